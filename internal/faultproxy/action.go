@@ -27,9 +27,10 @@ const (
 // functions of this package; the zero Action is not valid. An Action is a value
 // without state and may be used in several rules.
 type Action struct {
-	kind  actionKind
-	reply []byte
-	delay time.Duration
+	kind   actionKind
+	reply  []byte
+	answer func(cmd []string) []byte // not nil: it makes the reply
+	delay  time.Duration
 }
 
 // DropReply lets the request pass and execute, and swallows its reply, and only

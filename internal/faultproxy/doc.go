@@ -21,9 +21,10 @@
 // its connection. Only [Proxy.Close] throws such requests away. This is how the
 // late execution of an abandoned request is imitated.
 //
-// A [Fake] is a server made of one function, for replies that no real server
+// [NewFake] makes a server of one function, for replies that no real server
 // would give.
 //
 // Not understood are MONITOR, CLIENT REPLY OFF and SKIP (their replies cannot
-// be counted by looking at the requests), and TLS.
+// be counted by looking at the requests), the streamed types of RESP3 (no Redis
+// sends them), and TLS.
 package faultproxy

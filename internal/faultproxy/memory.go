@@ -63,12 +63,7 @@ func (m *Memory) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 // NewProxy is New for a server of this network.
 func (m *Memory) NewProxy(t testing.TB, backend string) *Proxy {
 	t.Helper()
-	p, err := startOn(m, backend)
-	if err != nil {
-		t.Fatalf("starting the proxy: %v", err)
-	}
-	t.Cleanup(p.Close)
-	return p
+	return startOn(t, m, backend)
 }
 
 func (m *Memory) dial(ctx context.Context, addr string) (net.Conn, error) {

@@ -48,26 +48,18 @@ type Proxy struct {
 	wg sync.WaitGroup // accept loops and links
 }
 
-// New starts a proxy for the server at backend and closes it when the test ends.
+// New starts a proxy for the server at backend, on a free port of 127.0.0.1, and closes it when the
+// test ends. The server is connected to when a client sends its first request, so it need not be there yet.
 func New(t testing.TB, backend string) *Proxy {
 	t.Helper()
-	p, err := Start(backend)
-	if err != nil {
-		t.Fatalf("starting the proxy: %v", err)
-	}
-	t.Cleanup(p.Close)
-	return p
+	return startOn(t, loopback{}, backend)
 }
 
-// Start starts a proxy for the server at backend, on a free port of 127.0.0.1.
-// The server is connected to when a client sends its first request, so it need
-// not be there yet. The caller must call Close.
-func Start(backend string) (*Proxy, error) { return startOn(loopback{}, backend) }
-
-func startOn(n network, backend string) (*Proxy, error) {
+func startOn(t testing.TB, n network, backend string) *Proxy {
+	t.Helper()
 	ln, err := n.listen("")
 	if err != nil {
-		return nil, fmt.Errorf("faultproxy: %w", err)
+		t.Fatalf("starting the proxy: %v", err)
 	}
 	p := &Proxy{
 		network: n,
@@ -76,7 +68,8 @@ func startOn(n network, backend string) (*Proxy, error) {
 		links:   make(map[*link]struct{}),
 	}
 	p.serve(ln)
-	return p, nil
+	t.Cleanup(p.Close)
+	return p
 }
 
 // Close closes every connection, throws held and delayed requests away and

@@ -34,6 +34,9 @@ func (l *link) readRequests() {
 		if h, gate, ok := l.p.takeRule(args); ok {
 			ex.handle, ex.act, ex.gate = h, h.rule.Do, gate
 		}
+		if ex.act.answer != nil {
+			ex.act.reply = ex.act.answer(args)
+		}
 		if ex.act.firesOnRequest() {
 			// Before the client can notice anything, so that a test which has seen
 			// the fault also sees it counted.

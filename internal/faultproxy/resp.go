@@ -128,65 +128,32 @@ func (r *respReader) value(depth int) (typ byte, text []byte, err error) {
 			if _, err = r.aggregate(rest, 2, depth); err != nil {
 				return typ, nil, err
 			}
-		case '.':
-			return typ, nil, nil // the end of an aggregate of unknown length
 		default:
 			return typ, nil, fmt.Errorf("%w: unknown type %q", errProtocol, typ)
 		}
 	}
 }
 
-// bulk reads what follows the length of a bulk string, which is "?" for a
-// string that comes in chunks.
+// bulk reads what follows the length of a bulk string.
 func (r *respReader) bulk(size []byte) ([]byte, error) {
-	if string(size) != "?" {
-		n, err := length(size, maxBulk)
-		if err != nil || n < 0 {
-			return nil, err
-		}
-		return r.body(n)
+	n, err := length(size, maxBulk)
+	if err != nil || n < 0 {
+		return nil, err
 	}
-	var text []byte
-	for {
-		line, err := r.line()
-		if err != nil {
-			return nil, err
-		}
-		if len(line) == 0 || line[0] != ';' {
-			return nil, fmt.Errorf("%w: %q is no chunk", errProtocol, line)
-		}
-		n, err := length(line[1:], maxBulk)
-		if err != nil || n <= 0 {
-			return text, err
-		}
-		chunk, err := r.body(n)
-		if err != nil {
-			return nil, err
-		}
-		text = append(text, chunk...)
-	}
+	return r.body(n)
 }
 
 // aggregate reads the elements of an array, set, push or map; per is the number
 // of values to one element. It returns the first value if it is a string.
 func (r *respReader) aggregate(size []byte, per, depth int) (first []byte, err error) {
-	streamed := string(size) == "?"
-	n := 0
-	if !streamed {
-		if n, err = length(size, maxElements); err != nil {
-			return nil, err
-		}
+	n, err := length(size, maxElements)
+	if err != nil {
+		return nil, err
 	}
-	for i := 0; streamed || i < n*per; i++ {
+	for i := range n * per {
 		typ, text, err := r.value(depth + 1)
 		if err != nil {
 			return nil, err
-		}
-		if typ == '.' {
-			if !streamed {
-				return nil, fmt.Errorf("%w: end of stream inside an aggregate of known length", errProtocol)
-			}
-			break
 		}
 		if i == 0 && (typ == '$' || typ == '+') {
 			first = text

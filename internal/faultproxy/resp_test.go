@@ -36,9 +36,6 @@ func TestReadFrame(t *testing.T) {
 		{"push", ">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n", "message", '>'},
 		{"attribute", "|1\r\n+ttl\r\n:1\r\n*1\r\n$1\r\na\r\n", "a", '*'},
 		{"inner attribute", "*2\r\n|1\r\n+x\r\n:1\r\n+a\r\n+b\r\n", "a", '*'},
-		{"streamed string", "$?\r\n;2\r\nab\r\n;1\r\nc\r\n;0\r\n", "", '$'},
-		{"streamed array", "*?\r\n+a\r\n:2\r\n.\r\n", "a", '*'},
-		{"streamed map", "%?\r\n+a\r\n:2\r\n.\r\n", "", '%'},
 		{"long", "$100000\r\n" + strings.Repeat("x", 100000) + "\r\n", "", '$'},
 		{"long line", "+" + strings.Repeat("x", 10000) + "\r\n", "", '+'},
 	}
