@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/keyspace"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/script"
 )
@@ -26,12 +27,7 @@ import (
 func bubble(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis)) {
 	t.Helper()
 	redistest.NoServer(t)
-	synctest.Test(t, func(t *testing.T) {
-		m := miniredis.NewMiniRedis()
-		m.ClockTTL(true)
-		t.Cleanup(m.Close)
-		fn(t, m)
-	})
+	synctest.Test(t, func(t *testing.T) { fn(t, memredis.NewMiniredis(t)) })
 }
 
 // enoughConns are so many that nobody in a bubble waits for one: go-redis reuses the timers of that, and one

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // network is what lies between the clients in a bubble and their miniredis: a proxy, which a test tells what
@@ -34,13 +35,8 @@ func newNetwork(t *testing.T, m *miniredis.Miniredis) *network {
 
 func networkOn(t *testing.T, memory *faultproxy.Memory, addr string, m *miniredis.Miniredis) *network {
 	t.Helper()
-	unused, err := m.Dial() // which starts the server
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = unused.Close()
+	memredis.Host(memory, addr, m)
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // of virtual time: what clients that were closed have begun ends
-	memory.Host(addr, m.Server().ServeConn)
 	return &network{memory.NewProxy(t, addr), m, memory}
 }
 
@@ -74,10 +70,7 @@ func servers(t *testing.T, n int) []*network {
 	t.Helper()
 	memory, nets := faultproxy.NewMemory(), make([]*network, n)
 	for i := range nets {
-		m := miniredis.NewMiniRedis()
-		m.ClockTTL(true)
-		t.Cleanup(m.Close)
-		nets[i] = networkOn(t, memory, fmt.Sprint("127.0.0.1:", i+1), m)
+		nets[i] = networkOn(t, memory, fmt.Sprint("127.0.0.1:", i+1), memredis.NewMiniredis(t))
 	}
 	return nets
 }

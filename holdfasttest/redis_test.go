@@ -131,9 +131,7 @@ func TestMiniredis(t *testing.T) {
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
 			m := servers[t]
 			if m == nil {
-				m = miniredis.NewMiniRedis()
-				m.ClockTTL(true)
-				t.Cleanup(m.Close)
+				m = memredis.NewMiniredis(t)
 				servers[t] = m
 			}
 			c := redis.NewClient(&redis.Options{

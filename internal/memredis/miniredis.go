@@ -13,16 +13,27 @@ import (
 // of the bubble.
 func Miniredis(t testing.TB, network *faultproxy.Memory, addr string) *miniredis.Miniredis {
 	t.Helper()
+	m := NewMiniredis(t)
+	Host(network, addr, m)
+	return m
+}
+
+// NewMiniredis is Miniredis on no network.
+func NewMiniredis(t testing.TB) *miniredis.Miniredis {
 	m := miniredis.NewMiniRedis()
 	m.ClockTTL(true)
+	t.Cleanup(m.Close)
+	return m
+}
+
+// Host starts a miniredis, also one that was closed, at an address of a network.
+func Host(network *faultproxy.Memory, addr string, m *miniredis.Miniredis) {
 	conn, err := m.Dial() // which starts it
 	if err != nil {
-		t.Fatal(err)
+		panic(err) // it opens no socket
 	}
 	_ = conn.Close()
 	network.Host(addr, m.Server().ServeConn)
-	t.Cleanup(m.Close)
-	return m
 }
 
 // Client returns a new client of an address in a network, closed at the end of the test.

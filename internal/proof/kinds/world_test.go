@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/proof/server"
 	"github.com/holdfast-go/holdfast/internal/script"
 )
@@ -63,12 +64,9 @@ func play(t *testing.T, machine *server.Machine, m mutant, seed uint64, scene fu
 			random: rand.New(rand.NewPCG(seed, 0)), scripts: map[string]string{}, beliefs: map[string][]belief{},
 			calm: time.Now().Add(4 * ttl),
 		}
-		unused, err := w.mini.Dial() // which starts it
-		require.NoError(t, err)
-		_ = unused.Close()
+		memredis.Host(w.network, address, w.mini)
 		t.Cleanup(func() { w.mini.Close(); time.Sleep(time.Minute) }) // virtual time, in which closed clients end
 		w.mini.Server().SetPreHook(w.serve)
-		w.network.Host(address, w.mini.Server().ServeConn)
 		scene(w)
 	})
 	return w

@@ -9,12 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/proof/pipe"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // counter is a hook of a client that counts the commands sent.
@@ -45,11 +45,11 @@ func TestHeldLocksOnSlowServer(t *testing.T) {
 			holding = 5 * ttl
 			most    = 10 // commands a second; without batches it would be a tenth of the number of locks
 		)
-		m := miniredis.NewMiniRedis()
-		defer m.Close()
-		m.ClockTTL(true)
-		client := pipe.Client(m, 200*time.Millisecond)
-		defer client.Close()
+		network := faultproxy.NewMemory()
+		m := memredis.Miniredis(t, network, "127.0.0.1:1")
+		far := network.NewProxy(t, "127.0.0.1:1")
+		far.Slow(200 * time.Millisecond)
+		client := memredis.Client(t, network, far.Addr())
 		var commands counter
 		client.AddHook(&commands)
 		l := newLocker(t, client, holdfast.WithTTL(ttl))

@@ -1,30 +1,54 @@
 package schedule
 
 import (
+	"context"
+	"net"
+	"sync"
 	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/proof/pipe"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // mini is a miniredis in a bubble, on its virtual time.
 type mini struct {
 	m       *miniredis.Miniredis
+	network *faultproxy.Memory
 	hook    redis.Hook // of the clients; nil: none
 	clients []*redis.Client
+
+	restarting sync.Mutex // who connects meanwhile waits, and is not refused
 }
 
+const address = "127.0.0.1:1"
+
 func newMini(hook redis.Hook) *mini {
-	p := &mini{m: miniredis.NewMiniRedis(), hook: hook}
+	p := &mini{m: miniredis.NewMiniRedis(), network: faultproxy.NewMemory(), hook: hook}
 	p.m.ClockTTL(true)
+	memredis.Host(p.network, address, p.m)
 	return p
 }
 
+func (p *mini) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	p.restarting.Lock()
+	defer p.restarting.Unlock()
+	return p.network.Dial(ctx, network, addr)
+}
+
+func (p *mini) restart() bool {
+	p.restarting.Lock()
+	defer p.restarting.Unlock()
+	p.m.Close()
+	memredis.Host(p.network, address, p.m)
+	return false
+}
+
 func (p *mini) client() *redis.Client {
-	c := pipe.Client(p.m, 0)
+	c := redis.NewClient(&redis.Options{Addr: address, Protocol: 2, DisableIdentity: true, Dialer: p.dial})
 	if p.hook != nil {
 		c.AddHook(p.hook)
 	}
@@ -54,7 +78,6 @@ func (p *mini) put(key, value string, ttl time.Duration) {
 
 func (p *mini) remove(key string)     { p.m.Del(key) }
 func (p *mini) flush()                { p.m.FlushAll() }
-func (p *mini) restart() bool         { p.m.Close(); return false } // the next connection starts it again
 func (p *mini) keys() []string        { return p.m.Keys() }
 func (p *mini) pass(d time.Duration)  { time.Sleep(d) } // virtual time
 func (p *mini) exact() bool           { return true }
