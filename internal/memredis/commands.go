@@ -14,9 +14,6 @@ import (
 	"github.com/alicebob/miniredis/v2/server"
 )
 
-// status is an answer such as OK.
-type status string
-
 // listener is who has subscribed. The server does not wait for it.
 type listener struct {
 	channels map[string]bool
@@ -27,14 +24,17 @@ type listener struct {
 func (s *Server) answer(c *server.Peer, name string, args ...string) (done bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var reply any
 	if strings.HasSuffix(name, "SUBSCRIBE") {
 		s.subscribe(c, strings.ToLower(name), args)
 		return true
 	}
-	reply = s.do(name, args)
-	c.Block(func(w *server.Writer) { write(w, reply) })
+	Reply(c, s.do(name, args))
 	return true
+}
+
+// Reply sends a reply to a client.
+func Reply(c *server.Peer, reply any) {
+	c.Block(func(w *server.Writer) { write(w, reply) })
 }
 
 func write(w *server.Writer, reply any) {
@@ -43,7 +43,7 @@ func write(w *server.Writer, reply any) {
 		w.WriteNull()
 	case error:
 		w.WriteError(v.Error())
-	case status:
+	case Status:
 		w.WriteInline(string(v))
 	case string:
 		w.WriteBulk(v)
@@ -77,7 +77,7 @@ func (s *Server) do(name string, args []string) any {
 		return s.learn(args[1])
 	case "script|flush":
 		clear(s.known)
-		return status("OK")
+		return Status("OK")
 	case "eval":
 		s.learn(args[0])
 		return s.run(find(args[0]), args[1:])
@@ -91,7 +91,7 @@ func (s *Server) do(name string, args []string) any {
 		return int64(len(s.all()))
 	case "flushall", "flushdb":
 		clear(s.keys)
-		return status("OK")
+		return Status("OK")
 	case "keys":
 		return s.all()
 	}
@@ -169,7 +169,7 @@ func (s *Server) doSet(key, text string, options []string) any {
 	}
 	s.calls["set"]-- // set counts it
 	s.set(key, text, ttl)
-	return status("OK")
+	return Status("OK")
 }
 
 // all returns the keys.
@@ -203,22 +203,22 @@ func (s *Server) run(x *script, args []string) any {
 
 // subscribe changes what a connection listens to, and confirms each.
 func (s *Server) subscribe(c *server.Peer, verb string, channels []string) {
-	ear := s.ears[c]
-	if ear == nil {
-		ear = &listener{make(map[string]bool), func(channel, text string) {
+	l := s.listeners[c]
+	if l == nil {
+		l = &listener{make(map[string]bool), func(channel, text string) {
 			c.Block(func(w *server.Writer) {
 				write(w, []any{"message", channel, text})
 				w.Flush() // which does not wait for the one who reads
 			})
 		}}
-		s.ears[c] = ear
+		s.listeners[c] = l
 		c.OnDisconnect(func() { s.leave(c) })
 	}
 	for _, channel := range channels {
-		if ear.channels[channel] = true; verb == "unsubscribe" {
-			delete(ear.channels, channel)
+		if l.channels[channel] = true; verb == "unsubscribe" {
+			delete(l.channels, channel)
 		}
-		c.Block(func(w *server.Writer) { write(w, []any{verb, channel, int64(len(ear.channels))}) })
+		Reply(c, []any{verb, channel, int64(len(l.channels))})
 	}
 }
 
@@ -226,22 +226,22 @@ func (s *Server) subscribe(c *server.Peer, verb string, channels []string) {
 func (s *Server) Listen(channel string, hear func()) (stop func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	ear := &listener{map[string]bool{channel: true}, func(string, string) { go hear() }} // ends with hear
-	s.ears[ear] = ear
-	return func() { s.leave(ear) }
+	l := &listener{map[string]bool{channel: true}, func(string, string) { go hear() }} // ends with hear
+	s.listeners[l] = l
+	return func() { s.leave(l) }
 }
 
 func (s *Server) leave(who any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.ears, who)
+	delete(s.listeners, who)
 }
 
 // publish tells a message to those who listen, and returns how many they are.
 func (s *Server) publish(channel, text string) any {
-	for _, ear := range s.ears {
-		if ear.channels[channel] {
-			ear.tell(channel, text)
+	for _, l := range s.listeners {
+		if l.channels[channel] {
+			l.tell(channel, text)
 		}
 	}
 	return s.listening(channel)
@@ -249,8 +249,8 @@ func (s *Server) publish(channel, text string) any {
 
 // listening returns how many listen to a channel.
 func (s *Server) listening(channel string) (n int64) {
-	for _, ear := range s.ears {
-		if ear.channels[channel] {
+	for _, l := range s.listeners {
+		if l.channels[channel] {
 			n++
 		}
 	}
@@ -261,7 +261,7 @@ func (s *Server) listening(channel string) (n int64) {
 func (s *Server) Listeners() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.ears)
+	return len(s.listeners)
 }
 
 // Data returns the texts that are there, by key.

@@ -107,7 +107,12 @@ func find(text string) *script {
 			return x
 		}
 	}
-	return interpreted(text)
+	return &script{text, func(s *Server, keys, args []string) any { // as Lua, which is slower
+		if s.lua == nil {
+			s.lua = NewInterpreter(func(command []string) any { return s.do(command[0], command[1:]) })
+		}
+		return s.lua.Run(s.lua.Compile(text), keys, args)
+	}}
 }
 
 // Eval runs a script by its text, known or not.

@@ -16,25 +16,23 @@ import (
 
 	"github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
-	lua "github.com/yuin/gopher-lua"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // Server is a redis-server in memory, with a clock of its own. It is safe for concurrent use.
 type Server struct {
-	mu    sync.Mutex
-	clock Clock
-	base  time.Time // when the clock was set
-	keys  map[string]*entry
-	known map[string]*script // by digest
-	calls map[string]int64   // of commands, those of scripts included
-	ears  map[any]*listener  // by connection
-	id    string
-	start time.Time // by its clock
+	mu        sync.Mutex
+	clock     Clock
+	base      time.Time // when the clock was set
+	keys      map[string]*entry
+	known     map[string]*script // by digest
+	calls     map[string]int64   // of commands, those of scripts included
+	listeners map[any]*listener  // by connection
+	id        string
+	start     time.Time // by its clock
 
-	vm       *lua.LState // nil until a script needs it
-	compiled map[string]*lua.LFunction
+	lua *Interpreter // nil until a script needs it
 
 	home *home // nil: it is on no network
 }
@@ -86,8 +84,8 @@ func (s *Server) Forget() {
 	defer s.mu.Unlock()
 	s.keys, s.known = make(map[string]*entry), make(map[string]*script)
 	s.calls = make(map[string]int64)
-	if s.ears == nil {
-		s.ears = make(map[any]*listener) // connections leave by themselves
+	if s.listeners == nil {
+		s.listeners = make(map[any]*listener) // connections leave by themselves
 	}
 	s.id, s.start = rand.Text(), s.now()
 }

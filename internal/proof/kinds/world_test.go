@@ -85,7 +85,7 @@ func (w *world) serve(peer *resp.Peer, name string, args ...string) bool {
 			}
 		}
 	}
-	write(peer, o.Reply)
+	memredis.Reply(peer, o.Reply)
 	return true
 }
 
@@ -108,24 +108,6 @@ func (w *world) run(name string, args ...string) server.Outcome {
 	w.at = o.After
 	w.trace = append(w.trace, fmt.Sprintf("%s %.4s %v: %v %v", time.Now().Format("04:05.000"), args[0], args[2:], o.Reply, o.Told))
 	return o
-}
-
-func write(peer *resp.Peer, reply any) {
-	switch r := reply.(type) {
-	case int64:
-		peer.WriteInt(int(r))
-	case string:
-		peer.WriteBulk(r)
-	case error:
-		peer.WriteError(r.Error())
-	case []any:
-		peer.WriteLen(len(r))
-		for _, element := range r {
-			write(peer, element)
-		}
-	default:
-		peer.WriteNull()
-	}
 }
 
 func (w *world) intN(n int) int {

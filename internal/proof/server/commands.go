@@ -7,10 +7,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
-// status is a simple reply such as OK.
-type status string
+// replyError is an error that a server replies.
+type replyError string
+
+func (e replyError) Error() string { return string(e) }
 
 const (
 	wrongType = replyError("WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -159,7 +163,7 @@ func set(m *Machine, v value, args []string) any {
 		}
 	}
 	m.keys.put(v)
-	return status("OK")
+	return memredis.Status("OK")
 }
 
 func incr(m *Machine, v value, _ []string) any {

@@ -7,11 +7,9 @@ package server
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
-	lua "github.com/yuin/gopher-lua"
-	"github.com/yuin/gopher-lua/parse"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // State is what a server knows: its keys and when they end. The zero State is that of an empty one. States of
@@ -30,8 +28,7 @@ type Outcome struct {
 
 // Machine runs scripts. It is not safe for concurrent use.
 type Machine struct {
-	vm       *lua.LState
-	scripts  map[string]*lua.FunctionProto
+	lua      *memredis.Interpreter
 	calls    []call
 	callIDs  map[string]Call
 	states   []keyspace
@@ -46,7 +43,7 @@ type Machine struct {
 }
 
 type call struct {
-	script     *lua.FunctionProto
+	script     memredis.Script
 	keys, args []string
 }
 
@@ -58,19 +55,9 @@ type question struct {
 
 // New returns a Machine.
 func New() *Machine {
-	m := &Machine{vm: lua.NewState(lua.Options{SkipOpenLibs: true}), scripts: map[string]*lua.FunctionProto{}}
+	m := &Machine{}
+	m.lua = memredis.NewInterpreter(m.do)
 	m.Reset()
-	for _, lib := range []lua.LGFunction{lua.OpenBase, lua.OpenTable, lua.OpenString, lua.OpenMath} {
-		m.vm.Push(m.vm.NewFunction(lib))
-		m.vm.Call(0, 0)
-	}
-	m.vm.SetGlobal("redis", m.vm.SetFuncs(m.vm.NewTable(), map[string]lua.LGFunction{
-		"call": m.command(true), "pcall": m.command(false),
-		"error_reply": func(vm *lua.LState) int {
-			vm.Push(errorTable(vm, vm.CheckString(1)))
-			return 1
-		},
-	}))
 	return m
 }
 
@@ -83,23 +70,13 @@ func (m *Machine) Reset() {
 
 // Call prepares a call of a script.
 func (m *Machine) Call(text string, keys, args []string) Call {
-	proto := m.scripts[text]
-	if proto == nil {
-		chunk, err := parse.Parse(strings.NewReader(text), "script")
-		if err == nil {
-			proto, err = lua.Compile(chunk, "script")
-		}
-		if err != nil {
-			panic(err) // a script that does not compile is no input
-		}
-		m.scripts[text] = proto
-	}
-	id := fmt.Sprintf("%p %q %q", proto, keys, args)
+	script := m.lua.Compile(text)
+	id := fmt.Sprintf("%p %q %q", script, keys, args)
 	if c, ok := m.callIDs[id]; ok {
 		return c
 	}
 	c := Call(len(m.calls))
-	m.calls = append(m.calls, call{proto, keys, args})
+	m.calls = append(m.calls, call{script, keys, args})
 	m.callIDs[id] = c
 	return c
 }
@@ -112,16 +89,7 @@ func (m *Machine) Run(at State, now time.Duration, c Call) Outcome {
 	}
 	m.keys, m.now, m.told = m.states[at].copy(), now, nil
 	m.keys.expire(m.millis())
-	m.vm.SetGlobal("KEYS", m.list(m.calls[c].keys))
-	m.vm.SetGlobal("ARGV", m.list(m.calls[c].args))
-	m.vm.Push(m.vm.NewFunctionFromProto(m.calls[c].script))
-	var reply any
-	if err := m.vm.PCall(0, 1, nil); err != nil {
-		reply = failed(err)
-	} else {
-		reply = toRedis(m.vm.Get(-1))
-		m.vm.Pop(1)
-	}
+	reply := m.lua.Run(m.calls[c].script, m.calls[c].keys, m.calls[c].args)
 	o := Outcome{m.intern(m.keys), reply, m.told}
 	m.outcomes[q] = o
 	return o
@@ -185,22 +153,3 @@ func (m *Machine) intern(keys keyspace) State {
 }
 
 func (m *Machine) millis() int64 { return m.now.Milliseconds() }
-
-func (m *Machine) list(items []string) *lua.LTable {
-	t := m.vm.CreateTable(len(items), 0)
-	for _, x := range items {
-		t.Append(lua.LString(x))
-	}
-	return t
-}
-
-// failed returns the reply of a script that ended with an error.
-func failed(err error) error {
-	var e *lua.ApiError
-	if asApi(err, &e) {
-		if t, ok := e.Object.(*lua.LTable); ok {
-			return replyError(lua.LVAsString(t.RawGetString("err")))
-		}
-	}
-	return replyError(err.Error())
-}
