@@ -12,45 +12,9 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// pipeHook is a hook on all commands, by themselves and in batches.
-type pipeHook struct {
-	before  func(cmds []redis.Cmder) error // its error ends the commands, unsent
-	alone   atomic.Int32
-	batches atomic.Int32
-	batched atomic.Int32
-}
-
-func (h *pipeHook) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-func (h *pipeHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		h.alone.Add(1)
-		if h.before != nil {
-			if err := h.before([]redis.Cmder{cmd}); err != nil {
-				return err
-			}
-		}
-		return next(ctx, cmd)
-	}
-}
-
-func (h *pipeHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		if cmds[0].Name() == "client" { // go-redis sets up a connection
-			return next(ctx, cmds)
-		}
-		h.batches.Add(1)
-		h.batched.Add(int32(len(cmds)))
-		if h.before != nil {
-			if err := h.before(cmds); err != nil {
-				return err
-			}
-		}
-		return next(ctx, cmds)
-	}
-}
 
 // together runs fn n times at the same time.
 func together(n int, fn func(i int)) {
@@ -89,12 +53,17 @@ func TestBatchHooks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				h := &pipeHook{}
+				var failing atomic.Bool
 				c := memClient(t, m)
-				c.AddHook(h)
+				c.AddHook(redistest.Hook(func(_ []redis.Cmder, send func() error) error {
+					if failing.Load() {
+						return before()
+					}
+					return send()
+				}))
 				l := newTestLocker(t, c)
 				warm(t, l)
-				h.before = func([]redis.Cmder) error { return before() }
+				failing.Store(true)
 				together(50, func(i int) {
 					_, err := l.TryAcquire(context.Background(), fmt.Sprint("k", i))
 					if !errors.Is(err, ErrUnavailable) || name == "shut" && !errors.Is(err, errShut) {
@@ -102,7 +71,7 @@ func TestBatchHooks(t *testing.T) {
 					}
 				})
 				synctest.Wait()
-				h.before = nil
+				failing.Store(false)
 				cycles(t, l, 50, 2)
 				require.NoError(t, l.Close())
 			})

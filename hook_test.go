@@ -10,24 +10,23 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // renaming returns a client with a hook that puts "p:" before the keys of these commands.
 func renaming(t *testing.T, m *miniredis.Miniredis, names ...string) *redis.Client {
 	c := memClient(t, m)
-	c.AddHook(&pipeHook{before: func(cmds []redis.Cmder) error {
-		for _, cmd := range cmds {
-			args := cmd.Args()
-			first, n := 1, 1
-			if strings.HasPrefix(cmd.Name(), "eval") {
-				first, n = 3, args[2].(int)
-			}
-			for i := first; slices.Contains(names, cmd.Name()) && i < first+n; i++ {
-				args[i] = "p:" + args[i].(string)
-			}
+	c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+		args := cmd.Args()
+		first, n := 1, 1
+		if strings.HasPrefix(cmd.Name(), "eval") {
+			first, n = 3, args[2].(int)
 		}
-		return nil
-	}})
+		for i := first; slices.Contains(names, cmd.Name()) && i < first+n; i++ {
+			args[i] = "p:" + args[i].(string)
+		}
+	}))
 	return c
 }
 

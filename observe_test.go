@@ -15,6 +15,8 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // events is an Observer that writes down what it is told.
@@ -207,7 +209,7 @@ func TestSilenceIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		c := memClient(t, miniredis.NewMiniRedis())
-		c.AddHook(&pipeHook{before: func([]redis.Cmder) error { return down }})
+		c.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error { return down }))
 		l := newTestLocker(t, c, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 		for range 3 {
 			go func() { _, _ = l.Acquire(t.Context(), "k") }() // ended by Close

@@ -19,38 +19,25 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// hookFn is a hook of single commands.
-type hookFn func(next redis.ProcessHook) redis.ProcessHook
-
-func (h hookFn) DialHook(next redis.DialHook) redis.DialHook          { return next }
-func (h hookFn) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return h(next) }
-func (h hookFn) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
-}
-
 // The answer to SET comes at the very moment at which time is up: the attempt sends no
 // second command, which would have no bound.
 func TestAnswerAtTheLastMoment(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		mustAcquire(t, memLocker(t, m, WithTTL(time.Hour), WithMaxHold(Unlimited)), "k")
 		var armed atomic.Bool
-		c := memClient(t, m)
-		c.AddHook(hookFn(func(next redis.ProcessHook) redis.ProcessHook {
-			return func(ctx context.Context, cmd redis.Cmder) error {
-				if !armed.Load() {
-					return next(ctx, cmd)
-				}
-				if cmd.Name() == "set" {
-					err := next(ctx, cmd)
-					end, _ := ctx.Deadline()
-					time.Sleep(time.Until(end))
-					return err
-				}
-				bound.Sleep(ctx, 10*time.Minute)
+		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			if !armed.Load() {
 				return next(ctx, cmd)
 			}
-		}))
-		l := newTestLocker(t, c)
+			if cmd.Name() == "set" {
+				err := next(ctx, cmd)
+				end, _ := ctx.Deadline()
+				time.Sleep(time.Until(end))
+				return err
+			}
+			bound.Sleep(ctx, 10*time.Minute)
+			return next(ctx, cmd)
+		})
 		warm(t, l)
 		armed.Store(true)
 		bad := 0
@@ -171,40 +158,19 @@ func TestQueueHungCalls(t *testing.T) {
 	})
 }
 
-// panicHook panics for commands that name "spoilt".
-type panicHook struct{ on atomic.Bool }
-
-func (h *panicHook) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (h *panicHook) has(cmd redis.Cmder) bool {
-	return h.on.Load() && strings.Contains(fmt.Sprint(cmd.Args()...), "spoilt")
-}
-func (h *panicHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if h.has(cmd) {
-			panic("spoilt key")
-		}
-		return next(ctx, cmd)
-	}
-}
-func (h *panicHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		for _, c := range cmds {
-			if h.has(c) {
-				panic("spoilt key")
-			}
-		}
-		return next(ctx, cmds)
-	}
-}
-
 // A hook that panics for one key costs the others of its batch time, not their keys.
 func TestBatchPanicForOne(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		c, h := memClient(t, m), &panicHook{}
-		c.AddHook(h)
+		var armed atomic.Bool
+		c := memClient(t, m)
+		c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+			if armed.Load() && strings.Contains(fmt.Sprint(cmd.Args()...), "spoilt") {
+				panic("spoilt key")
+			}
+		}))
 		l := newTestLocker(t, c, WithTTL(time.Hour))
 		bad, locks := hold(t, l, "spoilt"), held(t, l, 200)
-		h.on.Store(true)
+		armed.Store(true)
 		together(len(locks), func(i int) {
 			if i%20 == 0 {
 				_ = bad.Release()

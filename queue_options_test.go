@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/queue"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 )
 
@@ -115,7 +116,7 @@ func TestQueueShortLeases(t *testing.T) {
 					lockers := make([]*Locker, 4)
 					for i := range lockers {
 						c := memClient(t, m)
-						c.AddHook(&counter{&calls})
+						c.AddHook(redistest.EachCommand(func(redis.Cmder) { calls.Add(1) }))
 						lockers[i] = newTestLocker(t, c, opts...)
 					}
 					var inside atomic.Int32
@@ -154,17 +155,6 @@ func TestQueueShortLeases(t *testing.T) {
 			})
 		}
 	}
-}
-
-// counter counts commands.
-type counter struct{ n *atomic.Int64 }
-
-func (c *counter) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (c *counter) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error { c.n.Add(1); return next(ctx, cmd) }
-}
-func (c *counter) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error { c.n.Add(int64(len(cmds))); return next(ctx, cmds) }
 }
 
 // A margin longer than the lease of a hand-over leaves that no validity: the lock is

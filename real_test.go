@@ -264,22 +264,6 @@ func TestServerRestartsWithData(t *testing.T) {
 	require.NoError(t, k.Release())
 }
 
-// wrapErrors is a hook that decorates every error.
-type wrapErrors struct{}
-
-func (wrapErrors) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (wrapErrors) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if err := next(ctx, cmd); err != nil {
-			return fmt.Errorf("decorated: %w", err)
-		}
-		return nil
-	}
-}
-func (wrapErrors) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
-}
-
 // Scripts that the server has forgotten, at any moment, and through
 // hooks that decorate errors, are not noticed.
 func TestScriptFlush(t *testing.T) {
@@ -288,7 +272,7 @@ func TestScriptFlush(t *testing.T) {
 	for _, hooked := range []bool{false, true} {
 		c := s.Client()
 		if hooked {
-			c.AddHook(wrapErrors{})
+			c.AddHook(redistest.WrapErrors())
 		}
 		l := newTestLocker(t, c, WithTTL(time.Hour), WithRenewEvery(20*time.Millisecond))
 		flush := func() { require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err()) }

@@ -218,23 +218,6 @@ func TestReleaseSaysWhatEachDid(t *testing.T) {
 	})
 }
 
-// counted is a hook that counts the commands for locks.
-type counted struct{ *atomic.Int64 }
-
-func (counted) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (c counted) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if cmd.Name() == "evalsha" || cmd.Name() == "set" {
-			c.Add(1)
-		}
-		return next(ctx, cmd)
-	}
-}
-
-func (counted) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
-}
-
 // The hooks of clients are called, with or without ContextTimeoutEnabled, and
 // the limit of a node holds all the same, whatever limits the clients have.
 func TestHooksAreCalled(t *testing.T) {
@@ -246,7 +229,11 @@ func TestHooksAreCalled(t *testing.T) {
 			})
 			var calls atomic.Int64
 			for _, c := range clients {
-				c.AddHook(counted{&calls})
+				c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+					if cmd.Name() == "evalsha" || cmd.Name() == "set" {
+						calls.Add(1)
+					}
+				}))
 			}
 			l, err := New(clients, lasting(quiet)...)
 			require.NoError(t, err)

@@ -276,25 +276,6 @@ func TestCapOnTheHold(t *testing.T) {
 	})
 }
 
-// decorate is a hook that wraps every error.
-type decorate struct{}
-
-func (decorate) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (decorate) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error { return wrapped(next(ctx, cmd)) }
-}
-
-func (decorate) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error { return wrapped(next(ctx, cmds)) }
-}
-
-func wrapped(err error) error {
-	if err != nil {
-		return fmt.Errorf("decorated: %w", err)
-	}
-	return nil
-}
-
 // Scripts that the instances have forgotten are not noticed, at any moment, also
 // through hooks that wrap errors.
 func TestForgottenScripts(t *testing.T) {
@@ -302,7 +283,7 @@ func TestForgottenScripts(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		clients := x.clients(func(o *redis.Options) { o.ContextTimeoutEnabled = true }) // else there are no hooks
 		for _, c := range clients {
-			c.AddHook(decorate{})
+			c.AddHook(redistest.WrapErrors())
 		}
 		l, err := New(clients, append(lasting(holdfast.WithFencing()), quiet)...)
 		require.NoError(t, err)

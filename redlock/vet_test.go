@@ -242,20 +242,15 @@ func TestRestartsWhileOthersWait(t *testing.T) {
 }
 
 // old is a hook under which a server says that it is of an older version.
-type old string
-
-func (old) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (v old) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		err := next(ctx, cmd)
-		if info, ok := cmd.(*redis.StringCmd); ok && cmd.Name() == "info" {
-			info.SetVal(strings.Replace(info.Val(), "redis_version:", "redis_version:"+string(v)+"\r\nwas:", 1))
+func old(version string) redistest.Hook {
+	return func(cmds []redis.Cmder, send func() error) error {
+		err := send()
+		if info, ok := cmds[0].(*redis.StringCmd); ok && info.Name() == "info" {
+			info.SetVal(strings.Replace(info.Val(), "redis_version:", "redis_version:"+version+"\r\nwas:", 1))
 		}
 		return err
 	}
 }
-
-func (old) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook { return next }
 
 // A server before 7.0 may know its scripts still after a restart, and so would vote at once
 // then: it has no vote, unless it forgets nothing else either.

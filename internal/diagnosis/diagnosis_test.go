@@ -368,19 +368,12 @@ func TestDiagnoseOtherServers(t *testing.T) {
 }
 
 // panicking is a hook that panics on one command.
-type panicking struct{ command string }
-
-func (h panicking) DialHook(next redis.DialHook) redis.DialHook { return next }
-func (h panicking) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
-}
-func (h panicking) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if cmd.Name() == h.command {
-			panic("hook of " + h.command)
+func panicking(command string) redis.Hook {
+	return redistest.EachCommand(func(cmd redis.Cmder) {
+		if cmd.Name() == command {
+			panic("hook of " + command)
 		}
-		return next(ctx, cmd)
-	}
+	})
 }
 
 func TestDiagnoseWrappedClients(t *testing.T) {
@@ -392,9 +385,9 @@ func TestDiagnoseWrappedClients(t *testing.T) {
 	require.Equal(t, s.Addr(), d.Findings[0].Server, "as the server itself says")
 
 	c := s.Client()
-	c.AddHook(panicking{"evalsha"})
+	c.AddHook(panicking("evalsha"))
 	requireFinding(t, diagnosed(t, c), "reachable", holdfast.DiagnosisBad, "panicked: hook of evalsha")
-	c.AddHook(panicking{"info"})
+	c.AddHook(panicking("info"))
 	_, err := holdfast.Diagnose(t.Context(), c)
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
 	require.ErrorContains(t, err, "hook of info")

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -26,8 +27,6 @@ type recorder struct {
 	fail  func(cmd redis.Cmder) error // not nil: the answer
 }
 
-func (r *recorder) DialHook(next redis.DialHook) redis.DialHook { return next }
-
 func (r *recorder) note(cmd redis.Cmder) {
 	if cmd.Name() == "hello" {
 		return // a new connection
@@ -37,26 +36,15 @@ func (r *recorder) note(cmd redis.Cmder) {
 	r.names = append(r.names, cmd.Name())
 }
 
-func (r *recorder) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		r.note(cmd)
-		if r.fail != nil {
-			if err := r.fail(cmd); err != nil {
-				cmd.SetErr(err)
-				return err
-			}
+// answer fails a command, if the test says so.
+func (r *recorder) answer(cmds []redis.Cmder, send func() error) error {
+	if r.fail != nil {
+		if err := r.fail(cmds[0]); err != nil {
+			cmds[0].SetErr(err)
+			return err
 		}
-		return next(ctx, cmd)
 	}
-}
-
-func (r *recorder) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		for _, cmd := range cmds {
-			r.note(cmd)
-		}
-		return next(ctx, cmds)
-	}
+	return send()
 }
 
 // take returns the names, and forgets them.
@@ -78,7 +66,8 @@ func newClient(t *testing.T) (*redis.Client, *recorder) {
 	t.Cleanup(func() { _ = c.Close() })
 	require.NoError(t, c.Ping(t.Context()).Err())
 	r := &recorder{}
-	c.AddHook(r)
+	c.AddHook(redistest.EachCommand(r.note))
+	c.AddHook(redistest.Hook(r.answer))
 	return c, r
 }
 

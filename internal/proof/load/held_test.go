@@ -1,7 +1,6 @@
 package load
 
 import (
-	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -15,26 +14,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// counter is a hook of a client that counts the commands sent.
-type counter struct{ sent atomic.Int64 }
-
-func (c *counter) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-func (c *counter) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		c.sent.Add(1)
-		return next(ctx, cmd)
-	}
-}
-
-func (c *counter) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		c.sent.Add(int64(len(cmds)))
-		return next(ctx, cmds)
-	}
-}
 
 // Thousands of locks are held for five TTLs while each answer takes 200 ms: none is lost, and renewals are a few commands
 // a second. In virtual time, so that a busy machine loses none either.
@@ -50,8 +31,8 @@ func TestHeldLocksOnSlowServer(t *testing.T) {
 		far := network.NewProxy(t, "127.0.0.1:1")
 		far.Slow(200 * time.Millisecond)
 		client := memredis.Client(t, network, far.Addr())
-		var commands counter
-		client.AddHook(&commands)
+		var commands atomic.Int64
+		client.AddHook(redistest.EachCommand(func(redis.Cmder) { commands.Add(1) }))
 		l := newLocker(t, client, holdfast.WithTTL(ttl))
 		defer l.Close()
 		locks := make([]*holdfast.Lock, size(10_000, 3_000, 1_000))
@@ -59,9 +40,9 @@ func TestHeldLocksOnSlowServer(t *testing.T) {
 			locks[i], err = l.Acquire(t.Context(), fmt.Sprint("held:", i))
 			return err
 		})
-		before := commands.sent.Load()
+		before := commands.Load()
 		time.Sleep(holding) // virtual time
-		sent := commands.sent.Load() - before
+		sent := commands.Load() - before
 		t.Logf("%d commands in %v", sent, holding)
 		require.Less(t, sent, int64(most*holding/time.Second))
 		for _, k := range locks {

@@ -1,63 +1,32 @@
 package schedule
 
 import (
-	"context"
-	"crypto/sha1"
-	"encoding/hex"
-	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
-// mutant is a hook of a client that runs one script with a fault in it.
-type mutant struct{ digest, text, faulty string }
-
-func newMutant(t *testing.T, text, old, new string) *mutant {
+// newMutant returns a hook of a client that runs one script with a fault in it.
+func newMutant(t *testing.T, text, old, new string) redis.Hook {
 	require.Contains(t, text, old, "the script has changed")
-	sum := sha1.Sum([]byte(text))
-	return &mutant{hex.EncodeToString(sum[:]), text, strings.Replace(text, old, new, 1)}
-}
-
-func (m *mutant) change(cmd redis.Cmder) {
-	args := cmd.Args()
-	if len(args) < 2 {
-		return
-	}
-	if name := cmd.Name(); name != "evalsha" && name != "eval" {
-		return
-	}
-	if script := fmt.Sprint(args[1]); script == m.digest || script == m.text {
-		args[0], args[1] = "eval", m.faulty
-	}
-}
-
-func (m *mutant) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-func (m *mutant) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		m.change(cmd)
-		return next(ctx, cmd)
-	}
-}
-
-func (m *mutant) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		for _, cmd := range cmds {
-			m.change(cmd)
+	digest, faulty := script.New(text).Digest(), strings.Replace(text, old, new, 1)
+	return redistest.EachCommand(func(cmd redis.Cmder) {
+		if args := cmd.Args(); strings.HasPrefix(cmd.Name(), "eval") && (args[1] == digest || args[1] == text) {
+			args[0], args[1] = "eval", faulty
 		}
-		return next(ctx, cmds)
-	}
+	})
 }
 
 // Each fault in a script is found by some schedule, soon.
 func TestMutants(t *testing.T) {
 	t.Parallel()
-	for name, m := range map[string]*mutant{
+	for name, m := range map[string]redis.Hook{
 		"acquire does not look": newMutant(t, lua.Acquire, "if value then\n  others", "if false then\n  others"),
 		"release does not compare": newMutant(t, lua.Release,
 			"if value ~= ARGV[1] then", "if not value then"),

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
@@ -53,7 +54,7 @@ func TestSchedules(t *testing.T) {
 }
 
 // example makes the schedule of a seed happen on miniredis, with a hook in the clients.
-func example(t *testing.T, seed int, hook *mutant) (x plan, err error) {
+func example(t *testing.T, seed int, hook redis.Hook) (x plan, err error) {
 	x = plans.Example(seed)
 	synctest.Test(t, func(*testing.T) { err = run(newMini(hook), 3*time.Second, x) })
 	return x, err
