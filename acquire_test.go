@@ -19,8 +19,7 @@ import (
 
 // A context that has ended touches nothing.
 func TestAcquireWithEndedContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		mine := errors.New("mine")
 		ctx, cancel := context.WithCancelCause(t.Context())
@@ -41,8 +40,7 @@ func TestAcquireWithEndedContext(t *testing.T) {
 // An attempt that failed after it had taken the key is settled,
 // with a second look a second later.
 func TestAmbiguousAcquireIsSettled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			_, _ = s.server.Acquire(r)
 			// ... and once more, by an abandoned connection, after the clean-up.
@@ -67,8 +65,7 @@ func TestAmbiguousAcquireIsSettled(t *testing.T) {
 // Cancelled in flight: it comes back at once, and the grant
 // that arrives later is given back.
 func TestAcquireCancelledInFlight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			time.Sleep(2 * time.Second)
 			return s.server.Acquire(r)
@@ -92,8 +89,7 @@ func TestAcquireCancelledInFlight(t *testing.T) {
 
 // Cancel at every offset, the moment of the answer included.
 func TestAcquireCancelledAtAnyTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			time.Sleep(time.Millisecond)
 			g, err := s.server.Acquire(r)
@@ -124,8 +120,7 @@ func TestAcquireCancelledAtAnyTime(t *testing.T) {
 
 // A grant that arrives when its validity has ended is refused and settled.
 func TestGrantTooLate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			_, err := s.server.Acquire(r)
 			return Grant{Left: 2 * time.Millisecond}, err
@@ -155,8 +150,7 @@ func TestGrantTooLate(t *testing.T) {
 
 // Which error comes when.
 func TestAcquireErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		s.server.set("k", "bob/1", time.Hour)
 		var held *HeldError
@@ -223,8 +217,7 @@ func TestAcquireErrors(t *testing.T) {
 // What heals is tried again and is in the chain of the final error;
 // what does not ends the wait at once.
 func TestAcquireHealingAndFinal(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		busy := errors.New("BUSY")
 		var bad atomic.Int32
@@ -263,8 +256,7 @@ func TestAcquireHealingAndFinal(t *testing.T) {
 // A last attempt that the end of the wait cuts short does not hide why those before it have failed, even
 // when the lease of the last known holder has ended.
 func TestAcquireCutShort(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		serverHas(s, "k")
 		down := errors.New("no route to host")

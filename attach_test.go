@@ -174,8 +174,7 @@ func TestAttachArguments(t *testing.T) {
 
 // Lost answers change nothing: both calls may be sent again.
 func TestAttachLostReplies(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		for range 3 {
 			k := hold(t, l, "k")
@@ -196,8 +195,7 @@ func TestAttachLostReplies(t *testing.T) {
 // A server that does not answer holds nobody up for longer than promised, whatever the
 // client's own limits are.
 func TestAttachToASilentServer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t)) // whose client gives up after 3 s
 		left := hold(t, l, "left")
 		require.NoError(t, left.Detach())
@@ -219,8 +217,7 @@ func TestAttachToASilentServer(t *testing.T) {
 // An abandoned copy of the acquisition that runs when the lock has changed hands, and has been
 // released, takes it for nobody. It is found, as after a Release.
 func TestDetachAfterRepeatedAcquire(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, impatient))
 		require.NoError(t, hold(t, l, "first").Release())
 		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
@@ -241,8 +238,7 @@ func TestDetachAfterRepeatedAcquire(t *testing.T) {
 // first answer would only have been that the server does not know the script.
 func TestAttachBeforeTheAnswer(t *testing.T) {
 	for _, known := range []bool{true, false} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
 			if known {
 				require.NoError(t, hold(t, l, "first").Detach())
@@ -268,8 +264,7 @@ func TestAttachBeforeTheAnswer(t *testing.T) {
 // A server that hangs holds up neither, also with a client that has no timeouts; what it does when
 // it goes on leaves no lock that nobody holds.
 func TestAttachServerHangs(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = -1 }))
 		left, kept := hold(t, l, "left"), hold(t, l, "kept")
 		require.NoError(t, left.Detach())

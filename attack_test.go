@@ -21,13 +21,6 @@ import (
 // impatient is a client that soon gives up a reply and sends the command again.
 func impatient(o *redis.Options) { o.ReadTimeout = 200 * time.Millisecond }
 
-func mustAcquire(t *testing.T, l *Locker, key string, opts ...Option) *Lock {
-	t.Helper()
-	k, err := l.Acquire(t.Context(), key, opts...)
-	require.NoError(t, err)
-	return k
-}
-
 // renewed waits until all locks have been renewed by calls that began after this one.
 func renewed(t *testing.T, locks ...*Lock) {
 	t.Helper()
@@ -101,8 +94,7 @@ func TestHungShard(t *testing.T) {
 // Release whose reply is lost, and which the client then sends again by itself, is
 // no loss: nobody else can have had the lock.
 func TestReleaseRepeatedByClient(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		var lost int
 		l := newTestLocker(t, n.client(t), WithObserver(Observer{Lost: func(string, error) { lost++ }}))
 		k := hold(t, l, "k")
@@ -117,8 +109,7 @@ func TestReleaseRepeatedByClient(t *testing.T) {
 func TestLateCopiesOfSet(t *testing.T) {
 	for _, again := range []int{3, -1} {
 		for _, late := range []time.Duration{0, 600 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second} {
-			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				n := newNetwork(t, m)
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				l := newTestLocker(t, n.client(t, impatient, func(o *redis.Options) { o.MaxRetries = again }), WithTTL(time.Hour))
 				warm(t, l)
 				held := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
@@ -141,8 +132,7 @@ func TestLateCopiesOfSet(t *testing.T) {
 // trusted: no two holders. So it is also when the client's second copy was refused: the first may yet run.
 func TestLateCopyOfExtend(t *testing.T) {
 	for _, refuse := range []bool{false, true} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, impatient), WithTTL(10*time.Second), WithoutRenewal())
 			k := hold(t, l, "k")
 			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DelayRequest(time.Second)})
@@ -163,8 +153,7 @@ func TestLateCopyOfExtend(t *testing.T) {
 // What an attempt with too few acknowledgements does about it never hits the lock
 // that a later attempt of the same Acquire has been granted.
 func TestLateCleanUpOfReplicas(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		waits := faultproxy.Command("WAIT")
 		hung := n.Inject(faultproxy.Rule{Match: waits, Times: 1, Do: faultproxy.HoldReply()}) // which is that of a server without replicas
 		acked := n.Inject(faultproxy.Rule{Match: waits, Do: faultproxy.Raw(faultproxy.IntReply(1))})
@@ -182,8 +171,7 @@ func TestLateCleanUpOfReplicas(t *testing.T) {
 
 // A timeout of WithReplicas longer than the limit of a plain attempt is waited for.
 func TestReplicasLongTimeout(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(1))})
 		far := n.memory.NewProxy(t, n.Addr())
 		far.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Delay(attemptLimit + time.Second)})
@@ -196,8 +184,7 @@ func TestReplicasLongTimeout(t *testing.T) {
 
 // A refusal that may pass does not end the clean-up of an unknown outcome.
 func TestSettledDespiteRefusal(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(time.Hour))
 		warm(t, l)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.DropReplyAndClose()})
@@ -243,8 +230,7 @@ func TestNoEvalsha(t *testing.T) {
 // A server that has been silent since the holder's lease ended is unavailable: that
 // nobody answers is no sign of a holder.
 func TestSilenceIsNotHeld(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		hold(t, memLocker(t, m), "k", WithTTL(2*time.Second), WithoutRenewal())
 		l := newTestLocker(t, n.client(t))
 		got := acquiring(t.Context(), l, "k", WithWait(5*time.Second))
@@ -258,8 +244,7 @@ func TestSilenceIsNotHeld(t *testing.T) {
 
 // An Extend that was refused has not run: it limits nothing.
 func TestRefusedExtendLimitsNothing(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second), WithoutRenewal()), "k")
 		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
 		require.ErrorIs(t, k.Extend(t.Context(), 6*time.Second), ErrUnavailable)
@@ -270,8 +255,7 @@ func TestRefusedExtendLimitsNothing(t *testing.T) {
 
 // An Extend that the holder's own Release overtakes is no loss.
 func TestExtendOvertakenByRelease(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t)), "k")
 		held := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldRequest()})
 		got := make(chan error, 1)
@@ -289,8 +273,7 @@ func TestExtendOvertakenByRelease(t *testing.T) {
 // A renewal that the client would send again is called back when its lock is
 // released, whatever comes of the release.
 func TestRenewalIsCalledBack(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 500 * time.Millisecond }), WithTTL(6*time.Second))
 		k := hold(t, l, "k")
 		hung := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Hang()})
@@ -320,8 +303,7 @@ func (c askingContext) Err() error {
 
 // Code of users never runs while the Locker's own mutex is held.
 func TestContextThatAsksALock(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		outer := hold(t, l, "outer", WithTTL(300*time.Millisecond), WithoutRenewal())
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.Delay(400 * time.Millisecond)})
@@ -334,8 +316,7 @@ func TestContextThatAsksALock(t *testing.T) {
 // A Release that got no answer is made up for in the background, and a second one
 // learns of it.
 func TestReleaseIsMadeUpFor(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second)), "k")
 		n.Hang()
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
@@ -351,8 +332,7 @@ func TestReleaseIsMadeUpFor(t *testing.T) {
 // the loss: what was refused has not run, so it cannot have been our own deletion.
 func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 	for _, text := range []string{"LOADING Redis is loading", "READONLY You can't write against a read only replica."} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			k := hold(t, newTestLocker(t, n.client(t)), "k")
 			m.Del("k")
 			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse(text)})

@@ -44,8 +44,7 @@ func held(t *testing.T, l *Locker, n int) []*Lock {
 
 // A release follows its acquisition, and each command runs once.
 func TestBatchOrder(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		warm(t, l)
 		n.ResetLog()
@@ -68,8 +67,7 @@ func TestBatchOrder(t *testing.T) {
 // A connection that breaks in the middle of a batch fails what was not answered, and
 // go-redis repeats none of it, though it may repeat 3 times.
 func TestBatchBroken(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(3)))
 		locks := held(t, l, 40)
 		n.ResetLog()
@@ -116,8 +114,7 @@ func TestBatchBroken(t *testing.T) {
 // by its own first try.
 func TestBatchBrokenAcquire(t *testing.T) {
 	for _, again := range []int{-1, 3} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(again)))
 			warm(t, l)
 			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 12, Times: 2, Do: faultproxy.DropReplyAndClose()})
@@ -142,8 +139,7 @@ func TestBatchBrokenAcquire(t *testing.T) {
 
 // Releases at the same time do not keep go-redis from repeating acquisitions.
 func TestBatchBrokenAmongReleases(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		locks := held(t, l, 40)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 8, Times: 1, Do: faultproxy.DropReplyAndClose()})
@@ -212,8 +208,7 @@ func TestBatchOwnErrors(t *testing.T) {
 // A connection that hangs delays the commands on it, and the others by a moment.
 func TestBatchOneHangs(t *testing.T) {
 	for hung := range direct + 2 { // also when all flights of the lane hang
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t)) // whose client gives up after 3 s
 			warm(t, l)
 			var wg sync.WaitGroup
@@ -237,8 +232,7 @@ func TestBatchOneHangs(t *testing.T) {
 
 // The end of one caller ends nothing for the others in its batch.
 func TestBatchOneEnds(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
 		warm(t, l)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(time.Millisecond)})
@@ -279,8 +273,7 @@ func TestBatchSmallPool(t *testing.T) {
 
 // A lock that is held needs no new connection, and one that fails costs it nothing.
 func TestNoNewConnections(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		var dials atomic.Int32
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) {
 			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {

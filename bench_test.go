@@ -172,20 +172,16 @@ const (
 // holdMany takes many locks.
 func holdMany(b *testing.B, l *Locker) []*Lock {
 	locks := make([]*Lock, heldLocks)
-	var wg sync.WaitGroup
-	for g := range 16 {
-		wg.Go(func() {
-			for i := g; i < len(locks); i += 16 {
-				k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
-				if err != nil {
-					b.Error(err)
-					return
-				}
-				locks[i] = k
+	together(16, func(g int) {
+		for i := g; i < len(locks); i += 16 {
+			k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
+			if err != nil {
+				b.Error(err)
+				return
 			}
-		})
-	}
-	wg.Wait()
+			locks[i] = k
+		}
+	})
 	if b.Failed() {
 		b.FailNow()
 	}

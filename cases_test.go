@@ -19,8 +19,7 @@ import (
 // Whatever comes of it, Release leaves no goroutine behind, as the bubble proves, and a
 // Locker that is not used has none.
 func TestNoGoroutineIsLeft(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second))
 		warm(t, l)
 		for i := range 100 {
@@ -121,8 +120,7 @@ func TestWallClockJumps(t *testing.T) {
 	for _, jump := range []time.Duration{time.Hour, -time.Hour} {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 			l := memLocker(t, m, WithTTL(30*time.Second))
-			k, err := l.Acquire(t.Context(), "k")
-			require.NoError(t, err)
+			k := hold(t, l, "k")
 			time.Sleep(5 * time.Second)
 			before := k.ValidUntil()
 			l.mu.Lock()
@@ -140,12 +138,11 @@ func TestWallClockJumps(t *testing.T) {
 func TestUnlimitedWait(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
-		k, err := l.Acquire(t.Context(), "k")
-		require.NoError(t, err)
+		k := hold(t, l, "k")
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		time.AfterFunc(time.Second, func() { m.SetError("LOADING for a while") })
-		_, err = l.Acquire(ctx, "k", WithWait(Unlimited))
+		_, err := l.Acquire(ctx, "k", WithWait(Unlimited))
 		m.SetError("")
 		require.ErrorIs(t, err, ErrUnavailable)
 		require.NotErrorIs(t, err, ErrNotAcquired)

@@ -64,8 +64,7 @@ func TestClose(t *testing.T) {
 func TestCloseWhileStoreHangs(t *testing.T) {
 	for _, n := range []int{1, 16, 100} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &fakeStore{}
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
 				g := s.newGate()
 				s.release = func(context.Context, Lease) error { g.wait(); return errors.New("down") }
 				l := fakeLocker(t, s)
@@ -90,23 +89,18 @@ func TestCloseWhileStoreHangs(t *testing.T) {
 // Close while an Acquire hangs in the store: the caller is told at once, and what
 // the attempt may have taken is settled.
 func TestCloseDuringAcquire(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			g, err := s.server.Acquire(r)
 			time.Sleep(time.Second)
 			return g, err
 		}
 		l := fakeLocker(t, s)
-		failed := make(chan error)
-		go func() {
-			_, err := l.Acquire(t.Context(), "k")
-			failed <- err
-		}()
+		failed := acquiring(t.Context(), l, "k")
 		time.Sleep(500 * time.Millisecond)
 		start := time.Now()
 		go func() { _ = l.Close() }()
-		require.ErrorIs(t, <-failed, ErrClosed)
+		require.ErrorIs(t, (<-failed).err, ErrClosed)
 		require.Zero(t, time.Since(start))
 		require.NoError(t, l.Close())
 		require.LessOrEqual(t, time.Since(start), 5*time.Second)
@@ -118,8 +112,7 @@ func TestCloseDuringAcquire(t *testing.T) {
 
 // Close waits for a settlement under way.
 func TestCloseSettles(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		bad := true
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			_, _ = s.server.Acquire(r)
@@ -144,8 +137,7 @@ func TestCloseSettles(t *testing.T) {
 
 // The error of a release is Close's, and such a lock can be released later.
 func TestCloseError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		boom := refusal.Final(errors.New("MISCONF"))
 		s.release = func(context.Context, Lease) error { return boom }
 		l := fakeLocker(t, s)
@@ -163,8 +155,7 @@ func TestCloseError(t *testing.T) {
 // What the background could not settle by the end of Close is given up: nothing is
 // sent long after it.
 func TestCloseEndsSettling(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(context.Context, Request) (Grant, error) { return Grant{}, errors.New("EOF") }
 		s.release = func(context.Context, Lease) error {
 			time.Sleep(3 * time.Second)
@@ -188,8 +179,7 @@ func TestCloseEndsSettling(t *testing.T) {
 // An observer that ends its goroutine (a test's FailNow does) keeps Close from
 // releasing nothing.
 func TestCloseDespiteGoexit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithObserver(Observer{Released: func(string, time.Duration) { runtime.Goexit() }}))
 		for i := range 40 {
 			hold(t, l, fmt.Sprint(i))

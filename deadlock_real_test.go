@@ -187,23 +187,18 @@ func TestDeadlockDetectionIsQuiet(t *testing.T) {
 // A lock that was broken to end a deadlock, by a command whose answer was lost, is no longer believed
 // held either.
 func TestDeadlockBreakWithoutAnswer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		oldest := memLocker(t, m, WithTTL(time.Hour), WithDeadlockAfter(deadlockAfter))
 		youngest := newTestLocker(t, n.client(t), WithTTL(time.Hour), WithDeadlockAfter(deadlockAfter), WithDeadlockBreak())
 		a := hold(t, oldest, "a")
 		time.Sleep(time.Millisecond)
 		b := hold(t, youngest, "b")
 		lost := n.Inject(faultproxy.Rule{Match: releases(a), Times: 1, Do: faultproxy.DropReplyAndClose()})
-		done := make(chan error, 1)
-		go func() { // ends with a
-			_, err := oldest.Acquire(a.Context(), "b")
-			done <- err
-		}()
+		done := acquiring(a.Context(), oldest, "b") // ends with a
 		got, err := youngest.Acquire(b.Context(), "a", WithWait(20*time.Second))
 		require.NoError(t, err)
 		require.Equal(t, 1, lost.Fired())
-		require.ErrorIs(t, <-done, ErrLost)
+		require.ErrorIs(t, (<-done).err, ErrLost)
 		lostBecause(t, a, LostBroken)
 		require.NoError(t, got.Release())
 		require.NoError(t, b.Release())

@@ -151,16 +151,12 @@ func TestNoDeadlockWithAnOldRecord(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		a, b := memLocker(t, m, WithDeadlockAfter(deadlockAfter)), memLocker(t, m, WithDeadlockAfter(deadlockAfter))
 		ka, kb := hold(t, a, "a"), hold(t, b, "b")
-		got := make(chan error, 1)
-		go func() { // ends with its Acquire
-			_, err := a.Acquire(ka.Context(), "b", WithWait(3*deadlockAfter))
-			got <- err
-		}()
+		got := acquiring(ka.Context(), a, "b", WithWait(3*deadlockAfter))
 		time.Sleep(2 * deadlockAfter)
 		old, err := memClient(t, m).HGetAll(t.Context(), "{a}:waits").Result()
 		require.NoError(t, err)
 		require.Len(t, old, 1)
-		require.ErrorIs(t, <-got, ErrNotAcquired)
+		require.ErrorIs(t, (<-got).err, ErrNotAcquired)
 		require.NoError(t, memClient(t, m).HSet(t.Context(), "{a}:waits", old).Err())
 		_, err = b.Acquire(kb.Context(), "a", WithWait(10*deadlockAfter))
 		require.NotErrorIs(t, err, ErrDeadlock)
@@ -368,15 +364,11 @@ func TestDeadlockRecordGoesWithItsLock(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
 		a, b := hold(t, l, "a"), hold(t, l, "b")
-		done := make(chan error, 1)
-		go func() { // ends with the lock that it stands on
-			_, err := l.Acquire(a.Context(), "b")
-			done <- err
-		}()
+		done := acquiring(a.Context(), l, "b") // ends with the lock that it stands on
 		time.Sleep(defaultDeadlockAfter + defaultDeadlockAfter/2)
 		require.True(t, m.Exists("{a}:waits"))
 		require.NoError(t, a.Release())
-		require.ErrorIs(t, <-done, ErrReleased)
+		require.ErrorIs(t, (<-done).err, ErrReleased)
 		time.Sleep(time.Second)
 		require.False(t, m.Exists("{a}:waits"))
 		require.NoError(t, b.Release())

@@ -313,8 +313,7 @@ func TestNilLock(t *testing.T) {
 }
 
 func TestErrorsOfDo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		failure := errors.New("the work failed")
 		err := l.Do(t.Context(), "k", func(context.Context) error { return failure })

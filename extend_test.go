@@ -36,8 +36,7 @@ func TestExtend(t *testing.T) {
 
 // Impossible values are refused and nothing is sent.
 func TestExtendInvalid(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k", WithMargin(time.Second))
 		until := k.ValidUntil()
@@ -97,8 +96,7 @@ func TestExtendAbsent(t *testing.T) {
 // An Extend slower than the validity returns an error, and the lock is lost.
 // Its late success revives nothing and is settled.
 func TestExtendTooSlow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.extend = func(_ context.Context, l Lease) error {
 			time.Sleep(2900 * time.Millisecond)
 			return s.server.Extend(l)
@@ -129,8 +127,7 @@ func TestExtendDoesNotAdd(t *testing.T) {
 // An Extend to a shorter lease whose faultproxy.Action is unknown stays a ceiling, because it may
 // still be set; but it does not cost the lock while renewals get through.
 func TestExtendAbandoned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.extend = func(_ context.Context, l Lease) error {
 			if s.count("extend") == 1 {
@@ -166,8 +163,7 @@ func TestExtendAbandoned(t *testing.T) {
 
 // One lost reply to an Extend to a shorter lease does not cost the lock.
 func TestExtendLostReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.extend = func(_ context.Context, l Lease) error {
 			err := s.server.Extend(l)
@@ -188,8 +184,7 @@ func TestExtendLostReply(t *testing.T) {
 // The end of a validity that an Extend has shortened is told in time, though
 // the watchdog had meant to sleep for longer and no answer to the Extend came.
 func TestExtendShorterEndsInTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.extend = func(context.Context, Lease) error { g.wait(); return nil }
 		s.renew = func(_ context.Context, ls []Lease) []error { g.wait(); return each(ls, errors.New("down")) }
@@ -220,8 +215,7 @@ func TestExtendBeyondTheCap(t *testing.T) {
 // A lock whose lease reached to the cap on the hold is renewed again when Extend
 // has made the lease shorter.
 func TestExtendShorterBelowCap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(30*time.Second), WithMaxHold(20*time.Second))
 		k := hold(t, l, "k")
 		start := time.Now()
@@ -293,8 +287,7 @@ func TestExtendAndRenewalInFlight(t *testing.T) {
 	for name, renewalFirst := range map[string]bool{"renewal executed first": true, "extend executed first": false} {
 		for _, ttl := range []time.Duration{time.Second, time.Minute} {
 			t.Run(name+" "+ttl.String(), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					s := &fakeStore{}
+				fakeBubble(t, func(t *testing.T, s *fakeStore) {
 					g := s.newGate()
 					s.renew = func(_ context.Context, ls []Lease) []error {
 						if s.count("renew") > 1 {

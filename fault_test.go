@@ -31,8 +31,7 @@ func once(o *redis.Options) { o.MaxRetries, o.DialerRetries = -1, 1 }
 // commands that it means.
 func warm(t *testing.T, l *Locker, opts ...Option) {
 	t.Helper()
-	k, err := l.Acquire(t.Context(), "warm", opts...)
-	require.NoError(t, err)
+	k := hold(t, l, "warm", opts...)
 	require.NoError(t, k.Release())
 }
 
@@ -58,8 +57,7 @@ func TestLostAcquireReply(t *testing.T) {
 	for _, again := range []int{-1, 3} {
 		for name, do := range map[string]faultproxy.Action{"held back": faultproxy.HoldReply(), "closed": faultproxy.DropReplyAndClose()} {
 			t.Run(fmt.Sprintf("retries %d %s", again, name), func(t *testing.T) {
-				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-					n := newNetwork(t, m)
+				networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 					l := newTestLocker(t, n.client(t, retries(again)))
 					warm(t, l)
 					lost := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: do})
@@ -85,13 +83,11 @@ func TestLostAcquireReply(t *testing.T) {
 // client does.
 func TestLostAcquireReplyWaiting(t *testing.T) {
 	for _, again := range []int{-1, 3} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(again)))
 			warm(t, l)
 			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldReply()})
-			k, err := l.Acquire(t.Context(), "k")
-			require.NoError(t, err)
+			k := hold(t, l, "k")
 			requireOwner(t, m, k)
 			require.LessOrEqual(t, time.Until(k.ValidUntil()), m.TTL("k"))
 			require.NoError(t, k.Release())
@@ -102,8 +98,7 @@ func TestLostAcquireReplyWaiting(t *testing.T) {
 // An acquisition that was given up and runs at the server later is undone.
 func TestLateAcquire(t *testing.T) {
 	for _, late := range []time.Duration{0, 10 * time.Millisecond, time.Second, 5 * time.Second} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(time.Hour))
 			warm(t, l)
 			held := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
@@ -124,8 +119,7 @@ func TestLateAcquire(t *testing.T) {
 
 // Cancelling at any moment leaves the lock with the caller, or nobody.
 func TestCancelledInFlight(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
 		warm(t, l)
 		n.Jitter(6 * time.Millisecond)
@@ -152,8 +146,7 @@ func TestCancelledInFlight(t *testing.T) {
 // within its own bound, although the client waits for 3 s and tries again; and
 // nothing is renewed after Release.
 func TestHangingServer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 3 * time.Second }), WithTTL(2*time.Second))
 		k, other := hold(t, l, "k"), hold(t, l, "other")
 		n.Hang()
@@ -187,8 +180,7 @@ func TestHangingServer(t *testing.T) {
 
 // An Acquire that returned an error has no renewal running.
 func TestSlowAcquireIsNotRenewed(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(600*time.Millisecond))
 		warm(t, l)
 		slow := n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(400 * time.Millisecond)})
@@ -203,8 +195,7 @@ func TestSlowAcquireIsNotRenewed(t *testing.T) {
 
 // A grant that comes when its validity has passed is no grant, and is given back before it ends by itself.
 func TestGrantedTooLate(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		warm(t, l)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Delay(900 * time.Millisecond)})
@@ -219,8 +210,7 @@ func TestGrantedTooLate(t *testing.T) {
 // A Release without an answer can be called again, and the retry of an
 // old one never deletes a newer lock.
 func TestReleaseAgain(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second))
 		k := hold(t, l, "k")
 		n.Down()
@@ -245,8 +235,7 @@ func TestReleaseAgain(t *testing.T) {
 // A server that refuses the release: its text is there, the key too, and a
 // later Release works.
 func TestReleaseRefused(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t)), "k")
 		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
 		err := k.Release()
@@ -262,8 +251,7 @@ func TestReleaseRefused(t *testing.T) {
 func TestPassingAnswers(t *testing.T) {
 	for _, text := range []string{"BUSY Redis is busy", "LOADING Redis is loading", "CLUSTERDOWN The cluster is down",
 		"TRYAGAIN Multiple keys request during rehashing", "MASTERDOWN Link with MASTER is down"} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second))
 			warm(t, l)
 			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.Refuse(text)})
@@ -287,8 +275,7 @@ func TestPassingAnswers(t *testing.T) {
 func TestRefusalsAtOnce(t *testing.T) {
 	for _, text := range []string{"NOAUTH Authentication required.", "NOPERM this user has no permissions",
 		"ERR unknown command 'set'", "WRONGTYPE Operation against a key"} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(-1)))
 			warm(t, l)
 			set := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Refuse(text)})
@@ -303,8 +290,7 @@ func TestRefusalsAtOnce(t *testing.T) {
 
 // Garbage in place of replies is an error, never a crash.
 func TestGarbage(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second))
 		k := hold(t, l, "k")
 		for _, raw := range []string{":7\r\n", "*0\r\n", "$3\r\nabc\r\n", "*1\r\n$1\r\nx\r\n", "?what\r\n", "$-1\r\n"} {
@@ -324,8 +310,7 @@ func TestGarbage(t *testing.T) {
 // A holder that is cut off is told before anybody else gets in.
 func TestCutOffHolderIsToldFirst(t *testing.T) {
 	for _, ttl := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond, 30 * time.Second} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			waiter := memLocker(t, m, WithTTL(ttl))
 			for range 5 {
 				k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(ttl)), "k")
@@ -346,8 +331,7 @@ func TestCutOffHolderIsToldFirst(t *testing.T) {
 
 // A hundred waiters of one process put no more load on the server than one.
 func TestWaitersDoNotLoadTheServer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		k := hold(t, l, "k")
 		asked := func() int { return n.CountMatch(faultproxy.Command("SET")) + n.CountMatch(faultproxy.Script()) }

@@ -91,8 +91,7 @@ func TestGuaranteesOfStores(t *testing.T) {
 
 // Tokens that come from a log need no counter, and so no room for one in the cluster slot of the key.
 func TestBracesWithTokensOfLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		_, err := fakeLocker(t, s, WithFencing()).TryAcquire(t.Context(), "templates/{}")
 		require.ErrorIs(t, err, ErrInvalid)
 		l := lockerOn(t, logged{s}, s)

@@ -16,8 +16,7 @@ import (
 // A process with a stable name that was killed frees, when it is back, what it has left, and
 // nothing of others; while it lives nobody else does.
 func TestReleaseHolder(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		pod := func(client redis.UniversalClient) *Locker {
 			return newTestLocker(t, client, WithHolder("pod-0"), WithTTL(time.Hour))
 		}
@@ -56,8 +55,7 @@ func TestReleaseHolder(t *testing.T) {
 // Locks of the Locker that breaks those of its own name stay, also one whose grant is on its way:
 // else two would believe to have it.
 func TestBreakHolderWhileAcquiring(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithHolder("pod"))
 		require.NoError(t, hold(t, l, "first").Release())
 		left := hold(t, memLocker(t, m, WithHolder("pod")), "left")

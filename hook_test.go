@@ -36,15 +36,11 @@ func TestHookThatRenames(t *testing.T) {
 		l := newTestLocker(t, renaming(t, m, "set", "eval", "evalsha"))
 		plain := mustAcquire(t, memLocker(t, m), "k")
 		k := mustAcquire(t, l, "k")
-		got := make(chan *Lock, 1)
-		go func() { // ended by the lock
-			next, _ := l.Acquire(t.Context(), "k")
-			got <- next
-		}()
+		got := acquiring(t.Context(), l, "k")
 		time.Sleep(100 * time.Millisecond)
 		require.ElementsMatch(t, []string{"k", "p:k", "p:{k}:queue", "p:{k}:waiters"}, m.Keys())
 		require.NoError(t, k.Release())
-		require.NoError(t, (<-got).Release())
+		require.NoError(t, granted(t, got, patience).Release())
 		require.NoError(t, plain.Release())
 	})
 }

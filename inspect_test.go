@@ -21,8 +21,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
-	"github.com/holdfast-go/holdfast/internal/script"
-	"github.com/holdfast-go/holdfast/lua"
 )
 
 func TestInspect(t *testing.T) {
@@ -431,8 +429,7 @@ func TestOperatorRights(t *testing.T) {
 // A Break whose answer is lost may have broken the lock, and a second one finds it broken: the holder is told
 // all the same, and does not work on until its next renewal.
 func TestBreakWithoutAnswer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, memLocker(t, m), "k", WithTTL(time.Hour))
 		time.Sleep(time.Minute)
 		n.Inject(faultproxy.Rule{Match: releases(k), Times: 1, Do: faultproxy.DropReplyAndClose()})
@@ -446,7 +443,7 @@ func TestBreakWithoutAnswer(t *testing.T) {
 // releases matches the scripts that give up k.
 func releases(k *Lock) func(cmd []string) bool {
 	return func(cmd []string) bool {
-		return faultproxy.Script()(cmd) && cmd[1] == script.New(lua.Release).Digest() && slices.Contains(cmd, k.owner)
+		return isRelease(cmd) && slices.Contains(cmd, k.owner)
 	}
 }
 

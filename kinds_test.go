@@ -36,8 +36,7 @@ func TestKindsThatMakeNoSense(t *testing.T) {
 
 // One command takes a place and one gives it back, and that hands it to the first waiter.
 func TestPlaceCostsTwoCommands(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, other := newTestLocker(t, n.client(t), WithLimit(maxLimit)), newTestLocker(t, n.client(t), WithLimit(maxLimit))
 		require.NoError(t, hold(t, l, "k").Release())
 		hold(t, l, "k", WithPlaces(maxLimit-1))

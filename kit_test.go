@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"log/slog"
 	"net"
 	"slices"
 	"strconv"
@@ -59,8 +58,7 @@ func memLocker(t *testing.T, m *miniredis.Miniredis, opts ...Option) *Locker {
 // newTestLocker returns a Locker that is closed at the end of the test.
 func newTestLocker(t *testing.T, client redis.UniversalClient, opts ...Option) *Locker {
 	t.Helper()
-	quiet := WithLogger(slog.New(slog.DiscardHandler))
-	l, err := New(client, append([]Option{quiet}, opts...)...)
+	l, err := New(client, append([]Option{quiet()}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(func() { closeAtOnce(l) })
 	return l

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -96,8 +95,7 @@ func TestWhatEndsALead(t *testing.T) {
 
 // A function that is slow to stop after a loss keeps the other candidates of its Locker waiting.
 func TestNeverTwoLeadersInAProcess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		var running, terms atomic.Int32
 		together(2, func(int) {

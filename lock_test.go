@@ -11,11 +11,10 @@ import (
 func TestHoldAndRelease(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithTTL(3*time.Second))
-		k, err := l.Acquire(t.Context(), "a")
-		require.NoError(t, err)
+		k := hold(t, l, "a")
 		time.Sleep(5 * time.Minute)
 		require.NoError(t, k.Err(), "the watchdog renews")
-		_, err = l.TryAcquire(t.Context(), "a")
+		_, err := l.TryAcquire(t.Context(), "a")
 		require.ErrorIs(t, err, ErrNotAcquired)
 		require.NoError(t, k.Release())
 		require.False(t, m.Exists("a"))

@@ -28,6 +28,12 @@ type network struct {
 	memory *faultproxy.Memory
 }
 
+// networkBubble is bubble with a network before the miniredis.
+func networkBubble(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis, n *network)) {
+	t.Helper()
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) { fn(t, m, newNetwork(t, m)) })
+}
+
 func newNetwork(t *testing.T, m *miniredis.Miniredis) *network {
 	t.Helper()
 	return networkOn(t, faultproxy.NewMemory(), "127.0.0.1:1", m)

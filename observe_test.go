@@ -126,8 +126,7 @@ func TestObserverRefused(t *testing.T) {
 
 // An observer that blocks delays neither renewals nor the loss.
 func TestObserverBlocks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{
 			Renewed:       func(string) { g.wait() },
@@ -152,8 +151,7 @@ func TestObserverBlocks(t *testing.T) {
 
 // An observer that panics harms nothing.
 func TestObserverPanics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var log bytes.Buffer
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
 			WithObserver(Observer{
@@ -181,8 +179,7 @@ func TestObserverPanics(t *testing.T) {
 
 // A store that panics is an error, not the end of the process.
 func TestStorePanics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.change(func() { s.renew = func(context.Context, []Lease) []error { panic("boo") } })
 		s.extend = func(context.Context, Lease) error { panic("boo") }
 		l := fakeLocker(t, s, WithTTL(3*time.Second))

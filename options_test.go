@@ -8,7 +8,6 @@ import (
 	"math"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -220,8 +219,7 @@ func TestCallOverridesNew(t *testing.T) {
 }
 
 func TestOverridingReachesTheServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(time.Minute), WithPrefix("p:"), WithHolder("a"))
 		k := hold(t, l, "k", WithTTL(time.Second), WithPrefix("q:"), WithHolder("b"))
 		require.Equal(t, "k", k.Key())
@@ -319,8 +317,7 @@ func TestInvalidCallsSendNothing(t *testing.T) {
 }
 
 func TestInvalidExtendSendsNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(time.Minute), WithRenewEvery(10*time.Second))
 		k := hold(t, l, "k")
 		for _, d := range []time.Duration{math.MinInt64, -time.Second, 0, 1, minTTL - 1, maxTTL + 1, 11 * time.Second} {

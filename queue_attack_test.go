@@ -64,8 +64,7 @@ func TestAnswerAtTheLastMoment(t *testing.T) {
 // A release whose first try never reached a server is told that the lock is somebody
 // else's.
 func TestReleaseThatWasNotSent(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)))
 		k := hold(t, l, "k")
 		n.Down()
@@ -143,8 +142,7 @@ func TestQueueNULChannel(t *testing.T) {
 
 // Calls that hang do not keep a waiter from asking again.
 func TestQueueHungCalls(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = -1 }))
 		warm(t, l)
 		require.NoError(t, m.Set("k", "dead"))
@@ -185,8 +183,7 @@ func TestBatchPanicForOne(t *testing.T) {
 // What a Locker sends first, to learn that the server runs scripts, may run late, when
 // the acquisition that it was sent for holds the lock: it must not give that back.
 func TestProbeThatRunsLate(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVAL"), Times: 1, Do: faultproxy.HoldRequest()})
 		k := hold(t, newTestLocker(t, n.client(t, impatient, retries(-1))), "k")
 		require.Equal(t, 1, late.Fired())

@@ -2,8 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"crypto/sha1"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"strings"
@@ -17,14 +15,12 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
 // digestOf is what a server calls a script.
-func digestOf(text string) string {
-	sum := sha1.Sum([]byte(text))
-	return hex.EncodeToString(sum[:])
-}
+func digestOf(text string) string { return script.New(text).Digest().(string) }
 
 // isWait matches the calls of those who wait.
 func isWait(cmd []string) bool {
@@ -45,8 +41,7 @@ func nothingLeft(t *testing.T, s *redistest.Server, but ...string) {
 // A message is all that a waiter needs: it has the lock although no call of it gets
 // through.
 func TestQueueByMessageAlone(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, memLocker(t, m), "k")
 		got := acquiring(t.Context(), newTestLocker(t, n.client(t)), "k")
 		time.Sleep(100 * time.Millisecond)
@@ -105,8 +100,7 @@ func TestQueueSubscriberKilled(t *testing.T) {
 // A subscription from which nothing comes, without an error, costs the time to a
 // call, and is given up after a few grants that were found without their messages.
 func TestQueueFrozenSubscription(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
 		subscribes := faultproxy.Command("SUBSCRIBE")
 		frozen := n.Inject(faultproxy.Rule{Match: subscribes, Times: 1, Do: faultproxy.Hang()})
@@ -137,8 +131,7 @@ func TestQueueErrorAtEachStep(t *testing.T) {
 	const text = "NOPERM no right"
 	for skip := range 3 {
 		for _, do := range []faultproxy.Action{faultproxy.Refuse(text), faultproxy.RawInstead([]byte("-" + text + "\r\n"))} { // instead of running, or of the answer alone
-			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				n := newNetwork(t, m)
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				l, other := newTestLocker(t, n.client(t, retries(-1))), memLocker(t, m)
 				warm(t, l)
 				k := hold(t, other, "k")
@@ -171,8 +164,7 @@ func TestQueueCallsThatFail(t *testing.T) {
 		for _, again := range []int{-1, 3} {
 			for skip := range 3 {
 				t.Run(fmt.Sprint(name, " retries ", again, " skip ", skip), func(t *testing.T) {
-					bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-						n := newNetwork(t, m)
+					networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 						l := newTestLocker(t, n.client(t, retries(again)))
 						warm(t, l)
 						k := hold(t, memLocker(t, m), "k")
@@ -198,8 +190,7 @@ func TestQueueCallsThatFail(t *testing.T) {
 // A server that hangs holds nobody in the queue beyond his own limit, and
 // what he leaves behind is cleaned up when it is back.
 func TestQueueHangingServer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, memLocker(t, m), "k")
 		l := newTestLocker(t, n.client(t, retries(3)))
 		ctx, cancel := context.WithCancel(t.Context())

@@ -277,8 +277,7 @@ func TestQueueForeignValue(t *testing.T) {
 // Scripts that are forgotten at any moment of a wait are not noticed, and
 // their texts are sent no oftener than they are forgotten.
 func TestQueueScriptFlush(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		a, b, admin := newTestLocker(t, n.client(t)), newTestLocker(t, n.client(t)), memClient(t, m)
 		k := hold(t, a, "k")
 		pass := func(flush func()) {

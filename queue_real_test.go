@@ -101,8 +101,7 @@ func idle(t *testing.T, l *Locker) {
 // What nobody waits for costs two commands, a look at the queue inside the second
 // one, and no message or subscription.
 func TestQueueCostsNothing(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		warm(t, l)
 		require.Equal(t, map[string]int{"set": 100, "evalsha": 100, "getrange": 100, "exists": 100, "del": 100}, n.costs(func() {
@@ -117,8 +116,7 @@ func TestQueueCostsNothing(t *testing.T) {
 // Locker.
 func TestQueueHandOverCost(t *testing.T) {
 	for _, waiters := range []int{2, 20, 200} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			lockers := []*Locker{newTestLocker(t, n.client(t)), newTestLocker(t, n.client(t))}
 			first := hold(t, lockers[1], "k")
 			done := make(chan error, waiters)
@@ -145,8 +143,7 @@ func TestQueueHandOverCost(t *testing.T) {
 // The calls of many waiters, for whatever keys, share script calls: their number
 // grows with time alone.
 func TestQueueCallsAreShared(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		ctx, cancel := context.WithCancel(t.Context())
 		var waiting []<-chan outcome
@@ -222,17 +219,13 @@ func TestQueueCancelledAtRelease(t *testing.T) {
 	s := redistest.Start(t)
 	a, b := newTestLocker(t, s.Client()), newTestLocker(t, s.Client())
 	var won atomic.Int32
-	var wg sync.WaitGroup
-	for worker := range 4 {
-		wg.Go(func() {
-			for i := range rounds(500) {
-				if !cancelledAtRelease(t, s, a, b, fmt.Sprint("k", worker, i%20), i, &won) {
-					return
-				}
+	together(4, func(worker int) {
+		for i := range rounds(500) {
+			if !cancelledAtRelease(t, s, a, b, fmt.Sprint("k", worker, i%20), i, &won) {
+				return
 			}
-		})
-	}
-	wg.Wait()
+		}
+	})
 	require.Positive(t, won.Load())
 	require.Less(t, won.Load(), int32(4*rounds(500)))
 	nothingLeft(t, s)

@@ -19,8 +19,7 @@ import (
 // nobody told: he asks.
 func TestQueueReleaseReplyLost(t *testing.T) {
 	for _, do := range []faultproxy.Action{faultproxy.HoldReply(), faultproxy.DropReplyAndClose()} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, retries(-1)))
 			k := hold(t, l, "k")
 			got := acquiring(t.Context(), l, "k")
@@ -44,8 +43,7 @@ func isRelease(cmd []string) bool {
 // waiters get the lock by their calls; and a subscription is made when it can be had.
 func TestQueueSubscribeRefused(t *testing.T) {
 	for _, text := range []string{"ERR max number of clients reached", "CLUSTERDOWN The cluster is down", "LOADING Redis is loading"} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
 			refusal := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Times: 1, Do: faultproxy.Refuse(text)})
 			k := hold(t, other, "k")

@@ -71,8 +71,7 @@ func TestHandOverIsOneCommand(t *testing.T) {
 		for range 20 {
 			l := newLocker()
 			wg.Go(func() {
-				k, err := l.Acquire(t.Context(), "k")
-				require.NoError(t, err)
+				k := hold(t, l, "k")
 				require.Greater(t, time.Until(k.ValidUntil()), queue.MaxClaim/2)
 				require.NoError(t, k.Release())
 			})
@@ -109,8 +108,7 @@ func TestDeadWaiters(t *testing.T) {
 		require.NoError(t, mortal.Close()) // from now on nothing is sent
 		got := make(chan time.Time, 1)
 		wg.Go(func() {
-			k, err := memLocker(t, m).Acquire(t.Context(), "k")
-			require.NoError(t, err)
+			k := hold(t, memLocker(t, m), "k")
 			got <- time.Now()
 			require.NoError(t, k.Release())
 		})
@@ -139,8 +137,7 @@ func TestWeakGrants(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				k, err := l.Acquire(t.Context(), "k")
-				require.NoError(t, err)
+				k := hold(t, l, "k")
 				require.Equal(t, 30*time.Second, m.TTL("k"), name)
 				require.Greater(t, time.Until(k.ValidUntil()), 20*time.Second, name)
 				require.NoError(t, k.Release())
@@ -156,11 +153,10 @@ func TestWeakGrants(t *testing.T) {
 func TestHandedLockIsRenewed(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		held := hold(t, memLocker(t, m), "k")
-		done := make(chan *Lock)
-		go func() { done <- hold(t, memLocker(t, m), "k") }()
+		got := acquiring(t.Context(), memLocker(t, m), "k")
 		time.Sleep(time.Second)
 		require.NoError(t, held.Release())
-		k := <-done
+		k := granted(t, got, patience)
 		require.LessOrEqual(t, m.TTL("k"), queue.MaxClaim)
 		time.Sleep(maxSleep + 10*time.Millisecond)
 		require.Greater(t, m.TTL("k"), 29*time.Second)
@@ -245,11 +241,10 @@ func TestHandedLockOutlivesAHungRenewal(t *testing.T) {
 			}
 			return next(ctx, cmd)
 		})
-		done := make(chan *Lock)
-		go func() { done <- hold(t, l, "k") }()
+		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Second)
 		require.NoError(t, held.Release())
-		k := <-done
+		k := granted(t, got, patience)
 		time.Sleep(10 * time.Second)
 		require.NoError(t, k.Err())
 		require.GreaterOrEqual(t, renewals.Load(), int32(2))
@@ -269,11 +264,10 @@ func TestConfirmationThatRunsLate(t *testing.T) {
 			late = func() { require.NoError(t, next(t.Context(), redis.NewCmd(ctx, cmd.Args()...))) }
 			return errDead
 		}, WithoutRenewal())
-		done := make(chan *Lock)
-		go func() { done <- hold(t, l, "k") }()
+		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Second)
 		require.NoError(t, held.Release())
-		k := <-done
+		k := granted(t, got, patience)
 		require.NotNil(t, late)
 		require.NoError(t, k.Extend(t.Context(), time.Hour))
 		late()

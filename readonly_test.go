@@ -15,10 +15,8 @@ func TestReplicaDoesNotTellOfLoss(t *testing.T) {
 	s := redistest.Start(t)
 	admin := s.Admin()
 	l := newTestLocker(t, s.Client())
-	k, err := l.Acquire(t.Context(), "k")
-	require.NoError(t, err)
-	theirs, err := l.Acquire(t.Context(), "theirs")
-	require.NoError(t, err)
+	k := hold(t, l, "k")
+	theirs := hold(t, l, "theirs")
 
 	require.NoError(t, admin.ReplicaOf(t.Context(), "127.0.0.1", "1").Err())
 	require.NoError(t, admin.ConfigSet(t.Context(), "replica-read-only", "no").Err())
@@ -38,7 +36,7 @@ func TestReplicaDoesNotTellOfLoss(t *testing.T) {
 		}
 		require.NoError(t, lock.Err(), lock.Key())
 	}
-	_, err = l.Attach(t.Context(), "k", k.Owner())
+	_, err := l.Attach(t.Context(), "k", k.Owner())
 	require.ErrorIs(t, err, ErrUnavailable)
 
 	require.NoError(t, admin.ReplicaOf(t.Context(), "NO", "ONE").Err())

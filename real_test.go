@@ -20,8 +20,7 @@ import (
 // An uncontended cycle is one SET and one EVALSHA. The first one of a Locker also
 // finds out, by one EVAL, that the server runs scripts. No PUBLISH.
 func TestTwoCommandsACycle(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		cycle := func() { require.NoError(t, hold(t, l, "k").Release()) }
 		first := n.costs(cycle)
@@ -33,8 +32,7 @@ func TestTwoCommandsACycle(t *testing.T) {
 
 // However many are the first at once, one EVAL finds out for all that the server runs scripts.
 func TestFirstOnesShareTheEval(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		together(500, func(i int) {
 			k, err := l.TryAcquire(t.Context(), fmt.Sprint("k", i))
@@ -51,8 +49,7 @@ func TestFirstOnesShareTheEval(t *testing.T) {
 
 // Who waits for that EVAL keeps its own bounds, and asks itself when the one who sent it has given up.
 func TestFirstOnesWithoutAnswer(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		n.Hang()
 		first, cancel := context.WithCancel(t.Context())
@@ -76,8 +73,7 @@ func TestFirstOnesWithoutAnswer(t *testing.T) {
 
 // Close gives back more locks than a server that is far away could release one after the other.
 func TestCloseManyFarAway(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
 		held(t, l, 600)
 		n.Slow(200 * time.Millisecond)
@@ -93,8 +89,7 @@ func TestFencingIsOneStep(t *testing.T) {
 	l := newTestLocker(t, s.Client(), WithFencing())
 	var last fencing.Token
 	for range 10 {
-		k, err := l.Acquire(t.Context(), "k")
-		require.NoError(t, err)
+		k := hold(t, l, "k")
 		require.Greater(t, k.Token(), last)
 		last = k.Token()
 		require.NoError(t, k.Extend(t.Context(), time.Minute))
@@ -107,8 +102,7 @@ func TestFencingIsOneStep(t *testing.T) {
 
 // Fencing costs one script call in place of one SET, and nothing else.
 func TestFencingCostsOneScriptCall(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		costs := func(opts ...Option) map[string]int {
 			l := newTestLocker(t, n.client(t), opts...)
 			require.NoError(t, hold(t, l, "k").Release())
@@ -360,10 +354,9 @@ func TestClientClosed(t *testing.T) {
 	s := redistest.Start(t)
 	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
 	l := newTestLocker(t, c)
-	k, err := l.Acquire(t.Context(), "k")
-	require.NoError(t, err)
+	k := hold(t, l, "k")
 	require.NoError(t, c.Close())
-	_, err = l.Acquire(t.Context(), "other")
+	_, err := l.Acquire(t.Context(), "other")
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.ErrorIs(t, err, redis.ErrClosed)
 	require.NotErrorIs(t, err, ErrClosed)
@@ -373,8 +366,7 @@ func TestClientClosed(t *testing.T) {
 // With the server gone a timed Acquire fails at its limit; one without a
 // limit gets the lock when the server is back.
 func TestServerGoneAtAcquire(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)))
 		n.Down()
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -424,8 +416,7 @@ func TestEvicted(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t, redistest.WithConfig("maxmemory", "4mb", "maxmemory-policy", "allkeys-random"))
 	l := newTestLocker(t, s.Client(), WithTTL(20*time.Second), WithRenewEvery(50*time.Millisecond))
-	k, err := l.Acquire(t.Context(), "k")
-	require.NoError(t, err)
+	k := hold(t, l, "k")
 	data := strings.Repeat("x", 10_000)
 	for i := 0; k.Context().Err() == nil; i++ {
 		require.NoError(t, s.Admin().Set(t.Context(), fmt.Sprint("d", i), data, 0).Err())

@@ -3,7 +3,6 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"sync"
 	"testing"
 	"time"
 
@@ -114,25 +113,21 @@ func TestReentrantAtOnce(t *testing.T) {
 		l := memLocker(t, m, Reentrant())
 		for range 20 {
 			root := hold(t, l, "k")
-			var wg sync.WaitGroup
-			for range 8 {
-				wg.Go(func() { // ends with its rounds
-					for range 20 {
-						k, err := l.Acquire(root.Context(), "k")
-						if err != nil {
-							t.Error(err)
-							return
-						}
-						if !m.Exists("k") {
-							t.Error("the key has gone under a Lock")
-						}
-						if err := k.Release(); err != nil {
-							t.Error(err)
-						}
+			together(8, func(int) { // ends with its rounds
+				for range 20 {
+					k, err := l.Acquire(root.Context(), "k")
+					if err != nil {
+						t.Error(err)
+						return
 					}
-				})
-			}
-			wg.Wait()
+					if !m.Exists("k") {
+						t.Error("the key has gone under a Lock")
+					}
+					if err := k.Release(); err != nil {
+						t.Error(err)
+					}
+				}
+			})
 			require.NoError(t, root.Release())
 			require.Empty(t, m.Keys())
 		}
@@ -141,8 +136,7 @@ func TestReentrantAtOnce(t *testing.T) {
 
 // The last Release of several that got no answer may be called again, whichever Lock it was of.
 func TestReentrantReleaseAgain(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), Reentrant())
 		k := hold(t, l, "k")
 		inner, err := l.Acquire(k.Context(), "k")

@@ -3,7 +3,6 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -34,8 +33,7 @@ func TestReleaseAfterCancel(t *testing.T) {
 
 // Of many concurrent Releases one is nil, others say that nothing is held.
 func TestReleaseConcurrently(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.release = func(_ context.Context, l Lease) error {
 			time.Sleep(time.Millisecond)
 			return s.server.Release(l)
@@ -46,18 +44,14 @@ func TestReleaseConcurrently(t *testing.T) {
 			time.Sleep(time.Duration(i) * 100 * time.Microsecond)
 			n := s.count("release")
 			var ok atomic.Int32
-			var wg sync.WaitGroup
-			for range 16 {
-				wg.Go(func() {
-					if err := k.Release(); err == nil {
-						ok.Add(1)
-					} else {
-						require.ErrorIs(t, err, ErrNotHeld)
-						require.NotErrorIs(t, err, ErrLost)
-					}
-				})
-			}
-			wg.Wait()
+			together(16, func(int) {
+				if err := k.Release(); err == nil {
+					ok.Add(1)
+				} else {
+					require.ErrorIs(t, err, ErrNotHeld)
+					require.NotErrorIs(t, err, ErrLost)
+				}
+			})
 			require.EqualValues(t, 1, ok.Load())
 			require.Equal(t, n+1, s.count("release"))
 		}
@@ -90,8 +84,7 @@ func TestNoHandle(t *testing.T) {
 
 // Release without an answer may be called again.
 func TestReleaseAfterUnavailable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		down := errors.New("connection refused")
 		s.release = func(context.Context, Lease) error { return down }
 		l := fakeLocker(t, s)
@@ -153,8 +146,7 @@ func TestReleaseLostReply(t *testing.T) {
 
 // A Release that is repeated touches no later acquisition.
 func TestReleaseTouchesNoLaterOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		s.release = func(_ context.Context, l Lease) error {
 			_ = s.server.Release(l)
@@ -173,8 +165,7 @@ func TestReleaseTouchesNoLaterOne(t *testing.T) {
 
 // Release is bounded by 5 s and by the validity, but tries once.
 func TestReleaseBound(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("x") }
 		s.renew = func(_ context.Context, ls []Lease) []error { return each(ls, errors.New("x")) }
@@ -208,8 +199,7 @@ func TestReleaseBound(t *testing.T) {
 // What passes is tried again; what does not is not; a definite
 // answer ends it at once.
 func TestReleaseErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		for _, text := range []string{"BUSY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN"} {
 			k := hold(t, l, "k")
@@ -241,8 +231,7 @@ func TestReleaseErrors(t *testing.T) {
 // Work that has ended with its context returns a bare "context canceled". Do tells that the lock was lost,
 // also where the key is still there for Release, or the server is silent.
 func TestDoTellsOfLoss(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		untilTheEnd := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 		err := l.Do(t.Context(), "k", untilTheEnd, WithMaxHold(4*time.Second))
@@ -267,8 +256,7 @@ func TestDoTellsOfLoss(t *testing.T) {
 // Do releases in every case, and returns the error of the work as it is, or joined with that of the
 // release.
 func TestDo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		mine := errors.New("mine")
 		require.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error {
@@ -299,8 +287,7 @@ func TestDo(t *testing.T) {
 // background. Release does not take that for its own doing, whatever the store says:
 // others may have had the lock since.
 func TestReleaseAfterCleanUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.renew = func(_ context.Context, leases []Lease) []error {
 			errs := s.server.Renew(leases)
 			time.Sleep(2500 * time.Millisecond) // it does not heed its context

@@ -191,8 +191,7 @@ func TestOverloadRefusesAndLosesNothing(t *testing.T) {
 }
 
 func TestWaitingCostsByProcess(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		require.NoError(t, m.Set("k", "other/1"))
 		for range 100 {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -86,8 +85,7 @@ func loseReplies(s *fakeStore) {
 
 // A server that hangs delays the clean-up of no other, and is asked little.
 func TestSettleBesideAHungServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		loseReplies(s)
 		most := hangs(s)
 		l := lockerOn(t, placedStore{s}, s)
@@ -106,8 +104,7 @@ func TestSettleBesideAHungServer(t *testing.T) {
 // A server that answers is asked more, so that one that is far away has no key for long that
 // nobody holds.
 func TestSettleManyFarAway(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		loseReplies(s)
 		s.release = func(_ context.Context, l Lease) error {
 			time.Sleep(50 * time.Millisecond)
@@ -124,8 +121,7 @@ func TestSettleManyFarAway(t *testing.T) {
 
 // Nor does it keep Close from giving back what the others have.
 func TestCloseBesideAHungServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		hangs(s)
 		l := lockerOn(t, placedStore{s}, s)
 		for i := range 2 * l.maxReleases() {
@@ -142,8 +138,7 @@ func TestCloseBesideAHungServer(t *testing.T) {
 
 // The first copy of an attempt whose repetition was refused may still take the lock.
 func TestLateCopyOfARefusedAttempt(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, k := newTestLocker(t, n.client(t)), hold(t, memLocker(t, m), "k")
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.DelayRequest(1500 * time.Millisecond)})
 		_, err := l.TryAcquire(t.Context(), "k")

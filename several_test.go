@@ -16,8 +16,7 @@ import (
 )
 
 func TestAcquireAllIsOneCommand(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithPrefix("p:"))
 		require.NoError(t, l.DoAll(t.Context(), []string{"x", "y"}, func(context.Context) error { return nil }))
 		require.Empty(t, m.Keys())

@@ -123,8 +123,7 @@ func TestCloseKeepsALongMargin(t *testing.T) {
 }
 
 func TestCloseNamesWhatIsLeft(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, start := newTestLocker(t, n.client(t)), time.Now()
 		for i := range 25 {
 			if k := hold(t, l, fmt.Sprint("k", i)); i%2 == 0 {

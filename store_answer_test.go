@@ -275,8 +275,7 @@ func TestHeldErrorStaysTheStores(t *testing.T) {
 
 // A lock without the token that was asked for is given back.
 func TestGrantWithoutToken(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
 			r.Fencing = false
 			return s.server.Acquire(r)
@@ -305,8 +304,7 @@ func (e *saidError) Final() bool               { return e.final }
 func (e *saidError) RetryAfter() time.Duration { return e.retryAfter }
 
 func TestRetryAfter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		for d, exact := range map[time.Duration]bool{
 			time.Millisecond: true, 7 * time.Millisecond: true, schedule.MaxPause: true,
@@ -337,8 +335,7 @@ func TestRetryAfter(t *testing.T) {
 // run caps all later leases.
 func TestMayHaveRunOfExtend(t *testing.T) {
 	for ran, lease := range map[bool]time.Duration{false: time.Minute, true: 5 * time.Second} {
-		synctest.Test(t, func(t *testing.T) {
-			s := &fakeStore{}
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			l := fakeLocker(t, s)
 			k := hold(t, l, "k")
 			// Of a reply alone it would follow that nothing has run, and of EOF that it may have.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -26,6 +27,12 @@ type fakeStore struct {
 	mu    sync.Mutex
 	calls []fakeCall
 	gates []*gate
+}
+
+// fakeBubble runs fn under virtual time, with a fakeStore.
+func fakeBubble(t *testing.T, fn func(t *testing.T, s *fakeStore)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { fn(t, &fakeStore{}) })
 }
 
 // change changes the functions while the store is in use.
@@ -260,6 +267,8 @@ func hold(t *testing.T, l *Locker, key string, opts ...Option) *Lock {
 	require.NoError(t, err)
 	return k
 }
+
+var mustAcquire = hold
 
 // ends waits for the end of a lock's context and returns when that was.
 func ends(k *Lock) time.Time {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -301,14 +300,10 @@ func TestDrain(t *testing.T) {
 			time.Sleep(500 * time.Millisecond)
 			panic("boo")
 		}
-		var wg sync.WaitGroup
-		for range 3 {
-			wg.Go(func() {
-				require.NoError(t, l.Close())
-				require.Equal(t, 1, calls, "all of them wait for it")
-			})
-		}
-		wg.Wait()
+		together(3, func(int) {
+			require.NoError(t, l.Close())
+			require.Equal(t, 1, calls, "all of them wait for it")
+		})
 		require.NoError(t, l.Close())
 		require.Equal(t, 1, calls)
 	})

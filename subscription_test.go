@@ -82,8 +82,7 @@ func TestBrokenIsHeardAfterSilence(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var all listeners
 		l, operator := newTestLocker(t, all.client(t, m)), memLocker(t, m)
-		k, err := l.Acquire(t.Context(), "k", WithTTL(time.Hour), WithoutRenewal(), WithMaxHold(time.Hour))
-		require.NoError(t, err)
+		k := hold(t, l, "k", WithTTL(time.Hour), WithoutRenewal(), WithMaxHold(time.Hour))
 		time.Sleep(time.Minute)
 		require.NoError(t, k.Err())
 		require.Equal(t, 1, all.count(), "a connection that lives is kept")
@@ -147,19 +146,15 @@ func TestCrowdKeepsItsSubscription(t *testing.T) {
 			}
 			return false
 		})
-		var wg sync.WaitGroup
-		for i := range 200 {
-			wg.Go(func() {
-				err := lockers[i/20%2].Do(t.Context(), fmt.Sprint("k", i%20), func(context.Context) error {
-					time.Sleep(50 * time.Millisecond)
-					return nil
-				})
-				if err != nil {
-					t.Error(err)
-				}
+		together(200, func(i int) {
+			err := lockers[i/20%2].Do(t.Context(), fmt.Sprint("k", i%20), func(context.Context) error {
+				time.Sleep(50 * time.Millisecond)
+				return nil
 			})
-		}
-		wg.Wait()
+			if err != nil {
+				t.Error(err)
+			}
+		})
 		require.EqualValues(t, 2, subscribed.Load())
 	})
 }

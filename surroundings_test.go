@@ -31,8 +31,7 @@ func eachClient(t *testing.T, fn func(*testing.T, *network, redis.UniversalClien
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				n := newNetwork(t, m)
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				fn(t, n, client(t, n))
 			})
 		})
@@ -177,8 +176,7 @@ func TestLeaseThatHasGrownIsShortened(t *testing.T) {
 }
 
 func TestDataAtTheKeyIsNeverReadWhole(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		k, outer := hold(t, l, "k"), hold(t, l, "outer")
 		require.NoError(t, m.Set("k", strings.Repeat("x", 1<<20)))
@@ -200,8 +198,7 @@ func TestErrorsShowNoPasswordAndNoControls(t *testing.T) {
 		"option":   func(o *redis.Options) { o.Password = password },
 		"provider": func(o *redis.Options) { o.CredentialsProvider = func() (string, string) { return "", password } },
 	} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			n := newNetwork(t, m)
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			n.Inject(faultproxy.Rule{
 				Match: faultproxy.AnyOf("hello", "auth"),
 				Do:    faultproxy.Refuse("ERR \x1b[2J unknown command 'auth', with args beginning with: '" + password + "' "),

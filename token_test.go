@@ -58,8 +58,7 @@ func TestFencingOption(t *testing.T) {
 // A token with a floor is the server's clock, as long as that is ahead of the counter; it
 // is part of the one step that takes the lock, and lost counters do not bring it back.
 func TestClockFloor(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithFencing(fencing.ClockFloor))
 		now := func() fencing.Token { return fencing.Token(time.Now().UnixMicro()) }
 		last := fencing.Token(0)
@@ -154,8 +153,7 @@ func TestSourceFails(t *testing.T) {
 		"is late": func(context.Context, string) (fencing.Token, error) { time.Sleep(time.Minute); return 7, nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &fakeStore{}
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
 				var seen []error
 				l := fakeLocker(t, s, WithFencing(next), WithObserver(Observer{
 					Acquired: func(string, time.Duration, int) { seen = append(seen, nil) },
@@ -214,20 +212,15 @@ func TestSourceConfirmation(t *testing.T) {
 
 // Close does not wait for a source longer than for a server, and its caller hears of it.
 func TestSourceAndClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithFencing(sourceFunc(func(ctx context.Context, _ string) (fencing.Token, error) {
 			<-ctx.Done()
 			return 0, ctx.Err()
 		})))
-		failed := make(chan error, 1)
-		go func() { // ends with Close
-			_, err := l.Acquire(context.WithoutCancel(t.Context()), "k")
-			failed <- err
-		}()
+		failed := acquiring(context.WithoutCancel(t.Context()), l, "k") // ends with Close
 		synctest.Wait()
 		require.NoError(t, l.Close())
-		require.ErrorIs(t, <-failed, ErrClosed)
+		require.ErrorIs(t, (<-failed).err, ErrClosed)
 		require.Zero(t, s.server.left("k"))
 	})
 }
@@ -236,8 +229,7 @@ func TestSourceAndClose(t *testing.T) {
 // one of the two finds the key gone is no loss.
 func TestSourceAndCloseMeet(t *testing.T) {
 	for i := range 40 {
-		synctest.Test(t, func(t *testing.T) {
-			s := &fakeStore{}
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			var releases atomic.Int64
 			s.release = func(ctx context.Context, lease Lease) error {
 				if releases.Add(1)-1 == int64(i%2) { // whichever that is
@@ -249,14 +241,10 @@ func TestSourceAndCloseMeet(t *testing.T) {
 				<-ctx.Done()
 				return 0, ctx.Err()
 			})))
-			failed := make(chan error, 1)
-			go func() { // ends with Close
-				_, err := l.Acquire(context.WithoutCancel(t.Context()), "k")
-				failed <- err
-			}()
+			failed := acquiring(context.WithoutCancel(t.Context()), l, "k") // ends with Close
 			synctest.Wait()
 			require.NoError(t, l.Close())
-			require.ErrorIs(t, <-failed, ErrClosed)
+			require.ErrorIs(t, (<-failed).err, ErrClosed)
 			require.Zero(t, s.server.left("k"))
 		})
 	}

@@ -168,8 +168,7 @@ func TestFailover(t *testing.T) {
 				set.Replica.Stop()
 				require.NoError(t, set.Primary.Admin().ClientKillByFilter(t.Context(), "TYPE", "replica").Err())
 			}
-			k, err := l.Acquire(t.Context(), "k", opts...)
-			require.NoError(t, err)
+			k := hold(t, l, "k", opts...)
 			set.Primary.Kill()
 			if !replicated {
 				set.Replica.Cont()
@@ -183,8 +182,7 @@ func TestFailover(t *testing.T) {
 			<-k.Context().Done()
 			require.ErrorIs(t, context.Cause(k.Context()), ErrLost)
 			require.ErrorIs(t, k.Release(), ErrLost)
-			other, err := l.Acquire(t.Context(), "k")
-			require.NoError(t, err)
+			other := hold(t, l, "k")
 			require.NoError(t, other.Release())
 		})
 	}
@@ -235,8 +233,7 @@ func TestSlotMoves(t *testing.T) {
 		spread[i], err = l.Acquire(t.Context(), fmt.Sprint("spread", i))
 		require.NoError(t, err)
 	}
-	pair, err := l.Acquire(t.Context(), "{k}pair")
-	require.NoError(t, err)
+	pair := hold(t, l, "{k}pair")
 	ctx, stop := context.WithCancel(t.Context())
 	var inside, most, cycles atomic.Int32
 	var wg sync.WaitGroup
@@ -318,8 +315,7 @@ func TestShardedClients(t *testing.T) {
 			l := newTestLocker(t, c, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond), WithFencing())
 			var locks []*Lock
 			for i := range 50 {
-				k, err := l.Acquire(t.Context(), fmt.Sprint("k", i))
-				require.NoError(t, err)
+				k := hold(t, l, fmt.Sprint("k", i))
 				require.Positive(t, k.Token())
 				locks = append(locks, k)
 			}

@@ -57,8 +57,7 @@ func TestDrift(t *testing.T) {
 
 // The drift of a call counts for its grant, its renewals and its Extends.
 func TestDriftOfCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(10*time.Second), WithDrift(0.125, 0))
 		require.Equal(t, 7750*time.Millisecond, time.Until(hold(t, l, "a").ValidUntil()))
 		k := hold(t, l, "b", WithDrift(0.25, time.Second))
@@ -125,8 +124,7 @@ func TestValidUntilOfRepeatedTry(t *testing.T) {
 
 // Impossible settings are refused and nothing is sent.
 func TestImpossibleSettings(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		sec := WithTTL(time.Second)
 		left := validityOf(time.Second, 100*time.Millisecond)

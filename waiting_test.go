@@ -15,8 +15,7 @@ import (
 
 // First come, first served in one process, and only the first asks.
 func TestWaitingInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
 		var mu sync.Mutex
@@ -24,8 +23,7 @@ func TestWaitingInOrder(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 50 {
 			wg.Go(func() {
-				k, err := l.Acquire(t.Context(), "k")
-				require.NoError(t, err)
+				k := hold(t, l, "k")
 				mu.Lock()
 				order = append(order, i)
 				mu.Unlock()
@@ -53,8 +51,7 @@ func TestWaitingInOrder(t *testing.T) {
 
 // Pauses grow from 10 to 250 ms, and each acquisition starts at the first.
 func TestPauses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		s.server.set("k", "somebody/else", time.Hour)
 		for range 20 {
@@ -74,8 +71,7 @@ func TestPauses(t *testing.T) {
 
 // A pause never reaches past the end of the holder's lease.
 func TestPauseEndsWithLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		for i := range 50 {
 			s.server.set("k", "somebody/else", 5*time.Second+time.Duration(i)*7*time.Millisecond)
@@ -90,8 +86,7 @@ func TestPauseEndsWithLease(t *testing.T) {
 // Whatever the waiter is at, it returns when its context ends. The TTL
 // plays no part in it. Options of the call count.
 func TestWaitEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(500*time.Millisecond), WithWait(10*time.Second))
 		g := s.newGate()
 		s.acquire = func(_ context.Context, r Request) (Grant, error) {
@@ -128,8 +123,7 @@ func TestWaitEnds(t *testing.T) {
 
 // The lock comes when the holder is through, however long that takes.
 func TestWaitOutlivesTTL(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l, other := fakeLocker(t, s, WithTTL(500*time.Millisecond)), fakeLocker(t, s, WithTTL(500*time.Millisecond))
 		k := hold(t, other, "k")
 		time.AfterFunc(3*time.Minute, func() { _ = k.Release() })
@@ -141,8 +135,7 @@ func TestWaitOutlivesTTL(t *testing.T) {
 
 // A waiter gets the lock at the moment of a Release in its own process.
 func TestLocalRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
 		got := make(chan *Lock)
@@ -158,21 +151,12 @@ func TestLocalRelease(t *testing.T) {
 
 // Cancel a waiter at the moment of the release.
 func TestCancelAtRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(time.Minute))
 		for range 500 {
 			k := hold(t, l, "k")
 			ctx, cancel := context.WithCancel(t.Context())
-			type result struct {
-				k   *Lock
-				err error
-			}
-			got := make(chan result)
-			go func() {
-				k, err := l.Acquire(ctx, "k")
-				got <- result{k, err}
-			}()
+			got := acquiring(ctx, l, "k")
 			time.Sleep(30 * time.Millisecond)
 			go cancel()
 			require.NoError(t, k.Release())
@@ -208,8 +192,7 @@ func TestMaxWaitersOfAPolledKey(t *testing.T) {
 // Waiting is idle: few commands, and no loop without a pause, in which the bubble's time would
 // stand still.
 func TestWaitingIsIdle(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		require.NoError(t, m.Set("k", "x/1"))
 		l := newTestLocker(t, n.client(t))
 		ran := n.costs(func() {

@@ -20,8 +20,7 @@ import (
 func TestLossAtValidUntil(t *testing.T) {
 	for _, n := range []int{1, 1000} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &fakeStore{}
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
 				g := s.newGate()
 				s.renew = func(_ context.Context, ls []Lease) []error {
 					g.wait()
@@ -48,8 +47,7 @@ func TestLossAtValidUntil(t *testing.T) {
 
 // Err knows the end even if no timer has run, and counts it as the loss.
 func TestErrNeedsNoTimer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithoutRenewal())
 		k := hold(t, l, "k")
 		k.until.Store(int64(clock.Now())) // the watchdog does not know, as if it had been stopped
@@ -78,8 +76,7 @@ func TestLossErrors(t *testing.T) {
 // A renewal that is confirmed after the end does not revive the lock, and its
 // key is compare-and-deleted, when its holder has had the margin to stop.
 func TestLateRenewalDoesNotRevive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			errs := s.server.Renew(ls) // the server renews, the answer is on its way
@@ -132,8 +129,7 @@ func TestRenewalErrorsAreRetried(t *testing.T) {
 
 // One error, or some, do not end the lock.
 func TestRenewalHealsAfterErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var bad atomic.Int32
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			if bad.Add(-1) >= 0 {
@@ -157,8 +153,7 @@ func TestRenewalHealsAfterErrors(t *testing.T) {
 func TestLostRenewalReply(t *testing.T) {
 	for name, late := range map[string]error{"fails late": errors.New("i/o timeout"), "succeeds late": nil} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &fakeStore{}
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
 				s.renew = func(ctx context.Context, ls []Lease) []error {
 					if s.count("renew")%3 == 1 {
 						<-ctx.Done()
@@ -180,8 +175,7 @@ func TestLostRenewalReply(t *testing.T) {
 
 // A renewal that fails after an Extend was confirmed is nothing to worry about.
 func TestRenewalFailsAfterExtend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			if s.count("renew") == 1 {
@@ -282,8 +276,7 @@ func TestWithoutRenewal(t *testing.T) {
 // When the parent context ends, the lock's has ended with the parent's cause;
 // nothing is renewed; the key stays, and Release deletes it.
 func TestParentEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var lost atomic.Int32
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
 		mine := errors.New("mine")
@@ -329,8 +322,7 @@ func TestWatchdogEnds(t *testing.T) {
 func TestManyLocks(t *testing.T) {
 	for name, spread := range map[string]time.Duration{"at once": 0, "spread": 150 * time.Microsecond} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &fakeStore{}
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
 				s.renew = func(_ context.Context, ls []Lease) []error {
 					time.Sleep(20 * time.Millisecond) // F-SLOW
 					return s.server.Renew(ls)
@@ -363,8 +355,7 @@ func TestManyLocks(t *testing.T) {
 // A server that is down for a while must not be stormed: the retries of many
 // locks share calls as well.
 func TestManyLocksWhileServerIsDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var down atomic.Bool
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			if time.Sleep(time.Millisecond); down.Load() {
@@ -392,8 +383,7 @@ func TestManyLocksWhileServerIsDown(t *testing.T) {
 
 // Each renewal counts from its own sending, so delays do not add up.
 func TestRenewalsDoNotDrift(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			errs := s.server.Renew(ls)
 			time.Sleep(90 * time.Millisecond)
@@ -418,8 +408,7 @@ func TestRenewalsDoNotDrift(t *testing.T) {
 
 // A day in the life of a lock.
 func TestOneDay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithMaxHold(Unlimited))
 		k := hold(t, l, "k")
 		hours := rounds(24)
@@ -432,8 +421,7 @@ func TestOneDay(t *testing.T) {
 
 // A lock that follows a loss has a renewal of its own.
 func TestRenewalAfterLoss(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var down atomic.Bool
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			if down.Load() {
@@ -461,8 +449,7 @@ func TestRenewalAfterLoss(t *testing.T) {
 // Renewals that hang for ever in a store that heeds no context do not take the
 // renewal away from locks that come after it has healed.
 func TestRenewalAfterManyHang(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		var hang atomic.Bool
 		s.renew = func(_ context.Context, ls []Lease) []error {
@@ -504,8 +491,7 @@ func TestLossIsNoContextError(t *testing.T) {
 
 // No renewal starts once Release has begun, not even one that was due before.
 func TestNoRenewalStartsAfterRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		l.mu.Lock() // the watchdog has taken the lock into a batch, and sends it when it gets to run
@@ -521,8 +507,7 @@ func TestNoRenewalStartsAfterRelease(t *testing.T) {
 
 // Renewal is off from the moment Release is called, whatever comes of it.
 func TestNoRenewalAfterRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("broken pipe") }
 		l := fakeLocker(t, s, WithTTL(2*time.Second))
@@ -545,8 +530,7 @@ func TestNoRenewalAfterRelease(t *testing.T) {
 
 // A renewal in flight that finds the key deleted by Release reports nothing.
 func TestRenewalMeetsRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			time.Sleep(300 * time.Microsecond)
 			return s.server.Renew(ls)
@@ -567,8 +551,7 @@ func TestRenewalMeetsRelease(t *testing.T) {
 
 // A short TTL gives no hot loop.
 func TestShortTTL(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		for _, ttl := range []time.Duration{10 * time.Millisecond, 11 * time.Millisecond, 100 * time.Millisecond} {
 			n := s.count("renew")
@@ -583,8 +566,7 @@ func TestShortTTL(t *testing.T) {
 
 // Settings belong to one acquisition.
 func TestSettingsAreTheLocks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		for i, ttl := range []time.Duration{time.Second, 500 * time.Millisecond, 3 * time.Second} {
 			k := hold(t, l, "k", WithTTL(ttl))
@@ -604,8 +586,7 @@ func TestSettingsAreTheLocks(t *testing.T) {
 
 // Answers of two renewals that come in the wrong order do not move validity back.
 func TestRenewalAnswersOutOfOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		g := s.newGate()
 		s.renew = func(_ context.Context, ls []Lease) []error {
 			errs := s.server.Renew(ls)
