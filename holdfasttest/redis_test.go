@@ -45,12 +45,14 @@ func (x *farm) clients(t *testing.T) (all []redis.UniversalClient) {
 	return all
 }
 
-func (x *farm) cut(t *testing.T) (heal func()) {
-	for _, p := range x.proxies {
+func (x *farm) cut(t *testing.T) (heal func()) { return cutOff(t, x.proxies) }
+
+func cutOff(t *testing.T, proxies []*faultproxy.Proxy) (heal func()) {
+	for _, p := range proxies {
 		p.Down()
 	}
 	return func() {
-		for _, p := range x.proxies {
+		for _, p := range proxies {
 			require.NoError(t, p.Up())
 		}
 	}
@@ -178,16 +180,7 @@ func TestRedlockInMemory(t *testing.T) {
 			require.NoError(t, err)
 			return l
 		},
-		Cut: func(t *testing.T) (heal func()) {
-			for _, p := range farms[t].proxies {
-				p.Down()
-			}
-			return func() {
-				for _, p := range farms[t].proxies {
-					require.NoError(t, p.Up())
-				}
-			}
-		},
+		Cut: func(t *testing.T) (heal func()) { return cutOff(t, farms[t].proxies) },
 		Failover: func(t *testing.T) {
 			synctest.Wait() // until all have the lock that a majority has
 			farms[t].servers[0].Restart()

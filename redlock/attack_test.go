@@ -182,10 +182,8 @@ func TestClusterMembers(t *testing.T) {
 		clients = append(clients, s.Client())
 	}
 	for _, opts := range [][]holdfast.Option{{holdfast.WithTTL(time.Second)}, lasting()} {
-		l, err := New(clients, append(opts, quiet)...)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = l.Close() })
-		_, err = l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
+		l := lockerOn(t, clients, opts...)
+		_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
 		require.ErrorIs(t, err, holdfast.ErrInvalid)
 		require.ErrorContains(t, err, "cluster")
 	}
@@ -235,9 +233,7 @@ func TestHooksAreCalled(t *testing.T) {
 					}
 				}))
 			}
-			l, err := New(clients, lasting(quiet)...)
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = l.Close() })
+			l := lockerOn(t, clients, lasting()...)
 			x.warm(l)
 			require.GreaterOrEqual(t, calls.Load(), int64(6))
 			x.proxies[1].Hang()

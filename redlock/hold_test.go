@@ -52,10 +52,7 @@ func (x *fleet) direct(opts ...holdfast.Option) *holdfast.Locker {
 	for _, s := range x.servers {
 		clients = append(clients, s.Client())
 	}
-	l, err := New(clients, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(x.t, err)
-	x.t.Cleanup(func() { _ = l.Close() })
-	return l
+	return lockerOn(x.t, clients, opts...)
 }
 
 // lefts returns what is left of a key on each server, negative where it is not.
@@ -285,9 +282,7 @@ func TestForgottenScripts(t *testing.T) {
 		for _, c := range clients {
 			c.AddHook(redistest.WrapErrors())
 		}
-		l, err := New(clients, append(lasting(holdfast.WithFencing()), quiet)...)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = l.Close() })
+		l := lockerOn(t, clients, lasting(holdfast.WithFencing())...)
 		flush := func() {
 			for _, s := range x.servers {
 				require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err())

@@ -121,9 +121,24 @@ func (x *fleet) clients(opts ...func(*redis.Options)) (all []redis.UniversalClie
 // locker returns a Locker on new clients, closed at the end of the test.
 func (x *fleet) locker(opts ...holdfast.Option) *holdfast.Locker {
 	x.t.Helper()
-	l, err := New(x.clients(), append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(x.t, err)
-	x.t.Cleanup(func() { _ = l.Close() })
+	return lockerOn(x.t, x.clients(), opts...)
+}
+
+// lockerOn returns a quiet Locker on these clients, closed at the end of the test.
+func lockerOn(t testing.TB, clients []redis.UniversalClient, opts ...holdfast.Option) *holdfast.Locker {
+	t.Helper()
+	l, err := New(clients, append([]holdfast.Option{quiet}, opts...)...)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+// lockerOf is lockerOn for a store whose transports the test has chosen.
+func lockerOf(t testing.TB, s *store, opts ...holdfast.Option) *holdfast.Locker {
+	t.Helper()
+	l, err := holdfast.NewWithStore(s, append([]holdfast.Option{quiet}, opts...)...)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
 	return l
 }
 

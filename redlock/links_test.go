@@ -24,9 +24,7 @@ func linkTo(t *testing.T, c *redis.Client, opts ...holdfast.Option) *redisTransp
 		made = newRedisTransport(c, on, 0)
 		return []transport{made}
 	}}
-	l, err := holdfast.NewWithStore(on, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
+	lockerOf(t, on, opts...)
 	return made
 }
 

@@ -18,14 +18,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
-// usual returns a Locker with the default times.
-func (x *fleet) usual(clients []redis.UniversalClient, opts ...holdfast.Option) *holdfast.Locker {
-	l, err := New(clients, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(x.t, err)
-	x.t.Cleanup(func() { _ = l.Close() })
-	return l
-}
-
 // Locks do not need the pools of the clients, which the service may have used up.
 func TestPoolsAreBusy(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
@@ -35,7 +27,7 @@ func TestPoolsAreBusy(t *testing.T) {
 			require.NoError(t, conn.DBSize(t.Context()).Err())
 			t.Cleanup(func() { _ = conn.Close() })
 		}
-		k, err := x.usual(clients, holdfast.WithFencing()).TryAcquire(t.Context(), "k")
+		k, err := lockerOn(t, clients, holdfast.WithFencing()).TryAcquire(t.Context(), "k")
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
 		require.NoError(t, k.Release())
@@ -73,7 +65,7 @@ func (x *fleet) forgetful() (clients []redis.UniversalClient, forget func()) {
 func TestIdleConnectionsAreForgotten(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		clients, forget := x.forgetful()
-		l := x.usual(clients, holdfast.WithObserver(holdfast.Observer{RenewalFailed: func(_ string, err error) { t.Error(err) }}))
+		l := lockerOn(t, clients, holdfast.WithObserver(holdfast.Observer{RenewalFailed: func(_ string, err error) { t.Error(err) }}))
 		x.warm(l)
 		forget()
 		k, err := l.TryAcquire(t.Context(), "k")
@@ -93,7 +85,7 @@ func TestDeadSubscriptionIsReplaced(t *testing.T) {
 		clients, forget := x.forgetful()
 		k := acquire(t, x.direct(), "k")
 		time.AfterFunc(time.Second, forget)
-		_, err := x.usual(clients).Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
+		_, err := lockerOn(t, clients).Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
 		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 		for _, p := range x.proxies {
 			require.Greater(t, p.Count("SUBSCRIBE"), 1, "nothing arrives on the first connection any more")
@@ -176,7 +168,7 @@ func TestTextOfServers(t *testing.T) {
 				inject(x.proxies, faultproxy.Rule{Match: faultproxy.Command(name), Do: faultproxy.Error(text)})
 			}
 			log, read := logged()
-			l, start := x.usual(x.clients(func(o *redis.Options) { o.Password = "open-sesame" }), log), time.Now()
+			l, start := lockerOn(t, x.clients(func(o *redis.Options) { o.Password = "open-sesame" }), log), time.Now()
 			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
 			require.Less(t, time.Since(start), time.Second)
 			var q *QuorumError

@@ -32,10 +32,7 @@ func (x *fleet) stored(change func(*redis.Options), opts ...holdfast.Option) (*h
 		}
 		return all
 	}}
-	l, err := holdfast.NewWithStore(s, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(x.t, err)
-	x.t.Cleanup(func() { _ = l.Close() })
-	return l, s
+	return lockerOf(x.t, s, opts...), s
 }
 
 // slowly is for clients that wait for d before they give up.

@@ -45,10 +45,7 @@ func (x *fleet) asUser(rules []string) []redis.UniversalClient {
 // asUser makes a Locker on the clients, closed at the end of the test.
 func asUser(t *testing.T, clients []redis.UniversalClient, opts ...holdfast.Option) *holdfast.Locker {
 	t.Helper()
-	l, err := New(clients, append(steady(holdfast.WithPrefix("lock:"), quiet), opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	return l
+	return lockerOn(t, clients, append(steady(holdfast.WithPrefix("lock:")), opts...)...)
 }
 
 // whole does all that Lockers can. Each hears of its own releases in any case, so that

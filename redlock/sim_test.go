@@ -275,10 +275,7 @@ func toldLocker(t *testing.T, n int, opts ...holdfast.Option) (*holdfast.Locker,
 		}
 		return all
 	}}
-	l, err := holdfast.NewWithStore(s, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	return l, links
+	return lockerOf(t, s, opts...), links
 }
 
 // graded is a server's refusal as links report it.

@@ -269,9 +269,7 @@ func TestOldServers(t *testing.T) {
 				for _, s := range x.servers {
 					require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err())
 				}
-				l, err := New(clients, append(opts, quiet)...)
-				require.NoError(t, err)
-				t.Cleanup(func() { _ = l.Close() })
+				l := lockerOn(t, clients, opts...)
 				k, err := l.TryAcquire(t.Context(), "k")
 				if ok || durable {
 					require.NoError(t, err, version)
