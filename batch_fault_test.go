@@ -13,6 +13,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
@@ -102,9 +103,7 @@ func TestBatchBroken(t *testing.T) {
 		locks = held(t, l, 40)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVALSHA"), Skip: 10, Times: 2, Do: faultproxy.DropReplyAndClose()})
 		together(len(locks), func(i int) {
-			if err := locks[i].Release(); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, locks[i].Release())
 		})
 		require.Empty(t, m.Keys())
 	})
@@ -120,16 +119,13 @@ func TestBatchBrokenAcquire(t *testing.T) {
 			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 12, Times: 2, Do: faultproxy.DropReplyAndClose()})
 			together(60, func(i int) {
 				k, err := l.Acquire(t.Context(), fmt.Sprint("k", i))
-				if err != nil {
-					t.Error(err)
+				if !assert.NoError(t, err) {
 					return
 				}
 				if got, err := m.Get(k.Key()); got != k.Owner() {
 					t.Errorf("%q has %q: %v", k.Key(), got, err)
 				}
-				if err := k.Release(); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, k.Release())
 			})
 			require.NoError(t, l.Close())
 			require.Empty(t, m.Keys())
@@ -152,9 +148,7 @@ func TestBatchBrokenAmongReleases(t *testing.T) {
 					return
 				}
 			}
-			if err := k.Release(); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, k.Release())
 		})
 	})
 }
@@ -167,9 +161,7 @@ func TestBatchNoScript(t *testing.T) {
 			locks := held(t, l, 40)
 			require.NoError(t, memClient(t, m).ScriptFlush(t.Context()).Err())
 			together(len(locks), func(i int) {
-				if err := locks[i].Release(); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, locks[i].Release())
 			})
 			require.Empty(t, m.Keys())
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/redistest"
@@ -31,8 +32,7 @@ func cycles(t *testing.T, l *Locker, n, times int) {
 	together(n, func(i int) {
 		for range times {
 			k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
-			if err != nil {
-				t.Error(err)
+			if !assert.NoError(t, err) {
 				return
 			}
 			if err := k.Release(); err != nil {

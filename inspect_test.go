@@ -15,6 +15,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
@@ -42,9 +43,7 @@ func TestInspect(t *testing.T) {
 	for i, ctx := range []context.Context{again.Context(), t.Context()} {
 		go func() { // ends with its lock
 			k, err := waiter.Acquire(context.WithoutCancel(ctx), "k")
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 			results <- k
 		}()
 		redistest.Eventually(t, patience, "it waits", func() bool {

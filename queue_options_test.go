@@ -10,6 +10,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
@@ -125,8 +126,7 @@ func TestQueueShortLeases(t *testing.T) {
 						go func() { // ends when it was served
 							defer func() { done <- struct{}{} }()
 							k, err := lockers[i%4].Acquire(t.Context(), "k")
-							if err != nil {
-								t.Error(err)
+							if !assert.NoError(t, err) {
 								return
 							}
 							if inside.Add(1) > 1 {

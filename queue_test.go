@@ -10,6 +10,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/queue"
@@ -28,8 +29,7 @@ func TestQueueOrder(t *testing.T) {
 			l := memLocker(t, m)
 			wg.Go(func() {
 				k, err := l.Acquire(t.Context(), "k")
-				if err != nil {
-					t.Error(err)
+				if !assert.NoError(t, err) {
 					return
 				}
 				mu.Lock()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -36,8 +37,7 @@ func TestFirstOnesShareTheEval(t *testing.T) {
 		l := newTestLocker(t, n.client(t))
 		together(500, func(i int) {
 			k, err := l.TryAcquire(t.Context(), fmt.Sprint("k", i))
-			if err != nil {
-				t.Error(err)
+			if !assert.NoError(t, err) {
 				return
 			}
 			require.NoError(t, k.Err())
@@ -305,9 +305,7 @@ func TestExclusionOnServer(t *testing.T) {
 						served.Add(1)
 						return nil
 					})
-					if err != nil {
-						t.Error(err)
-					}
+					assert.NoError(t, err)
 				})
 			}
 		}

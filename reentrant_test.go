@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -116,16 +117,13 @@ func TestReentrantAtOnce(t *testing.T) {
 			together(8, func(int) { // ends with its rounds
 				for range 20 {
 					k, err := l.Acquire(root.Context(), "k")
-					if err != nil {
-						t.Error(err)
+					if !assert.NoError(t, err) {
 						return
 					}
 					if !m.Exists("k") {
 						t.Error("the key has gone under a Lock")
 					}
-					if err := k.Release(); err != nil {
-						t.Error(err)
-					}
+					assert.NoError(t, k.Release())
 				}
 			})
 			require.NoError(t, root.Release())

@@ -14,6 +14,7 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -108,9 +109,7 @@ func TestRareGrantsAreHeardAfterSilence(t *testing.T) {
 				got <- time.Now()
 				err = next.Release()
 			}
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 		}()
 		time.Sleep(time.Minute)
 		all.die()
@@ -151,9 +150,7 @@ func TestCrowdKeepsItsSubscription(t *testing.T) {
 				time.Sleep(50 * time.Millisecond)
 				return nil
 			})
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 		})
 		require.EqualValues(t, 2, subscribed.Load())
 	})

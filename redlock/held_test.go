@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -88,9 +89,7 @@ func TestThousandsOfLocks(t *testing.T) {
 			wg.Go(func() { // ends after its share
 				for i := w; i < locks; i += 40 {
 					k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
-					if err != nil {
-						t.Error(err)
-					}
+					assert.NoError(t, err)
 					all[i] = k
 				}
 			})

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-
 	"fmt"
 	"log/slog"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -272,9 +272,7 @@ func TestMaxWaiters(t *testing.T) {
 		for _, who := range []*holdfast.Locker{l, l, other} {
 			wg.Go(func() { // ends when it has had the lock
 				err := who.Do(context.Background(), "k", func(ctx context.Context) error { return ctx.Err() }, holdfast.WithMaxWaiters(9))
-				if err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, err)
 			})
 		}
 		for _, who := range []*holdfast.Locker{l, other} {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -382,9 +383,7 @@ func TestReleaseWithWaiters(t *testing.T) {
 			var wg sync.WaitGroup
 			for range waiters {
 				wg.Go(func() { // ends when all before it have had the lock
-					if err := l.Do(context.Background(), "k", func(ctx context.Context) error { return ctx.Err() }); err != nil {
-						t.Error(err)
-					}
+					assert.NoError(t, l.Do(context.Background(), "k", func(ctx context.Context) error { return ctx.Err() }))
 				})
 			}
 			<-time.After(50 * time.Millisecond)

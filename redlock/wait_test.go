@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -38,9 +39,7 @@ func awaits(t *testing.T, l *holdfast.Locker, key string) (got chan *holdfast.Lo
 	ctx := context.WithoutCancel(t.Context())
 	go func() { // ends with its wait
 		k, err := l.Acquire(ctx, key, holdfast.WithWait(patience))
-		if err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, err)
 		got <- k
 	}()
 	return got
@@ -229,9 +228,7 @@ func TestWaitingIsCheap(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 50 {
 			wg.Go(func() { // ends when all before it have had the lock
-				if err := l.Do(context.Background(), "k", func(context.Context) error { return nil }); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, l.Do(context.Background(), "k", func(context.Context) error { return nil }))
 			})
 		}
 		<-time.After(200 * time.Millisecond) // pauses grow at first

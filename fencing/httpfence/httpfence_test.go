@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -260,13 +261,11 @@ func TestForwarded(t *testing.T) {
 	stock, c := serve(t, nil, func(_ http.ResponseWriter, r *http.Request) { body, _ = io.ReadAll(r.Body) })
 	shop, _ := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
 		forwarded, err := http.NewRequestWithContext(r.Context(), r.Method, stock+"/x", r.Body)
-		if err != nil {
-			t.Error(err)
+		if !assert.NoError(t, err) {
 			return
 		}
 		resp, err := c.Do(forwarded)
-		if err != nil {
-			t.Error(err)
+		if !assert.NoError(t, err) {
 			return
 		}
 		_ = resp.Body.Close()

@@ -20,6 +20,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/smithy-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -34,9 +35,7 @@ func TestVerify(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 { // services that start together
 		wg.Go(func() { // ends with its answer
-			if err := b.Verify(t.Context(), "together"); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, b.Verify(t.Context(), "together"))
 		})
 	}
 	wg.Wait()

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -232,9 +233,7 @@ func TestRelettingAtOnce(t *testing.T) {
 			other := l
 			other.TTL = time.Duration(10+i) * time.Second
 			wg.Go(func() { // ends with the answers
-				if err := s.Extend(t.Context(), other); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.Extend(t.Context(), other))
 			})
 		}
 		wg.Wait()

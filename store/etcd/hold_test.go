@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
@@ -111,8 +112,7 @@ func TestPartition(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { // ends when it has had the lock
 		next, err := other.Acquire(context.Background(), "k", holdfast.WithWait(patience))
-		if err != nil {
-			t.Error(err)
+		if !assert.NoError(t, err) {
 			return
 		}
 		if k.Context().Err() == nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -40,8 +41,7 @@ func TestManyFarFromTheLeader(t *testing.T) {
 	for i := range all {
 		wg.Go(func() { // ends with its lock
 			k, err := l.Acquire(t.Context(), fmt.Sprint("far", i), holdfast.WithWait(patience))
-			if err != nil {
-				t.Error(err)
+			if !assert.NoError(t, err) {
 				return
 			}
 			all[i] = k

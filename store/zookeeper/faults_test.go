@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -178,9 +179,7 @@ func contest(t *testing.T, servers []string, root string, length time.Duration, 
 					continue
 				}
 				got.Add(1)
-				if err := locks[n].enter(k); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, locks[n].enter(k))
 				hold := rand.N(50 * time.Millisecond)
 				if rand.N(20) == 0 {
 					hold = rand.N(2 * ttl)

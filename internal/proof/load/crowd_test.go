@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -26,9 +27,7 @@ func TestCrowd(t *testing.T) {
 	for i := range each * len(places) {
 		n := i % len(places)
 		wg.Go(func() {
-			if err := use(t.Context(), lockers[i/len(places)%2], fmt.Sprint("crowd:", n), &places[n]); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, use(t.Context(), lockers[i/len(places)%2], fmt.Sprint("crowd:", n), &places[n]))
 		})
 	}
 	wg.Wait()
@@ -68,9 +67,7 @@ func TestOneConnection(t *testing.T) {
 		n := i % len(places)
 		wg.Go(func() {
 			for range rounds {
-				if err := use(t.Context(), l, fmt.Sprint("busy:", n), &places[n]); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, use(t.Context(), l, fmt.Sprint("busy:", n), &places[n]))
 			}
 		})
 	}

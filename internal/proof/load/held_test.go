@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -63,9 +64,7 @@ func spread(t *testing.T, n int, do func(i int) error) {
 	for from := range workers {
 		wg.Go(func() {
 			for i := from; i < n; i += workers {
-				if err := do(i); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, do(i))
 			}
 		})
 	}

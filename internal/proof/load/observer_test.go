@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -93,9 +94,7 @@ func TestSlowObserver(t *testing.T) {
 		got := make(chan *holdfast.Lock)
 		go func() { // ended by the release
 			next, err := other.Acquire(t.Context(), "k")
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 			got <- next
 		}()
 		synctest.Wait()
