@@ -76,6 +76,14 @@ func newSession(t *testing.T) *session {
 	return s
 }
 
+// inSession runs a subtest beside the others, in a session of its own.
+func inSession(t *testing.T, name string, fn func(t *testing.T, s *session)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		fn(t, newSession(t))
+	})
+}
+
 func (s *session) watch() {
 	buffer := make([]byte, 1<<10)
 	for {
@@ -129,9 +137,7 @@ func TestTerminal(t *testing.T) {
 	t.Parallel()
 	redistest.Need(t)
 
-	t.Run("Ctrl-Z suspends the command and with it each holdfast", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "Ctrl-Z suspends the command and with it each holdfast", func(t *testing.T, s *session) {
 		s.enter(`holdfast run outer -- holdfast run k -- sh -c 'echo $$ $PPID >pids; echo begun; read x; echo got $x' | cat`)
 		s.see("begun")
 		s.keys(ctrlZ)
@@ -143,9 +149,7 @@ func TestTerminal(t *testing.T) {
 		s.see("got word")
 	})
 
-	t.Run("What the command has put into a group of its own is suspended, too", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "What the command has put into a group of its own is suspended, too", func(t *testing.T, s *session) {
 		s.enter(`cat >stray.sh; holdfast run k -- sh -c 'setsid sh stray.sh & until test -s pids; do sleep 0.1; done
 			echo $$ >>pids; echo begun; read x; >go; wait; echo got $x'`)
 		s.enter(`echo $$ >pids; until test -e go; do sleep 0.1; done; echo went on`)
@@ -161,9 +165,7 @@ func TestTerminal(t *testing.T) {
 		s.see("got word")
 	})
 
-	t.Run("Who is not suspended keeps the lock", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "Who is not suspended keeps the lock", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k --ttl 10s -- sh -c 'trap "" TSTP; echo begun; read x; echo got $x'; echo status $?`)
 		s.see("begun")
 		s.keys(ctrlZ)
@@ -178,9 +180,7 @@ func TestTerminal(t *testing.T) {
 		s.see("status 0")
 	})
 
-	t.Run("A lease that has ended meanwhile ends the command", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A lease that has ended meanwhile ends the command", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k --ttl 10s -- sh -c 'echo begun; exec sleep 60' </dev/null`)
 		s.see("begun")
 		s.keys(ctrlZ)
@@ -192,9 +192,7 @@ func TestTerminal(t *testing.T) {
 		s.see("status 70")
 	})
 
-	t.Run("A signal also reaches who is being started", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A signal also reaches who is being started", func(t *testing.T, s *session) {
 		s.enter(`cat >many.sh`)
 		s.enter(`for i in $(seq 200); do
 			test $i = 20 && kill -TERM $PPID
@@ -210,25 +208,19 @@ func TestTerminal(t *testing.T) {
 		}
 	})
 
-	t.Run("A signal reaches a command that has left the job", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A signal reaches a command that has left the job", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k -- setsid sh -c 'kill -TERM $PPID; exec sleep 60'; echo status $?`)
 		s.see("status 143")
 	})
 
-	t.Run("A signal leaves alone who is started to tidy up", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A signal leaves alone who is started to tidy up", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k -- sh -c 'trap "sh -c \"sleep 0.2; echo tidy\"; exit 3" TERM; kill -TERM $PPID; while :; do sleep 0.1; done'; echo status $?`)
 		if before := s.see("status 3"); !strings.Contains(before, "tidy") {
 			t.Errorf("%q", before)
 		}
 	})
 
-	t.Run("A pipeline is in the foreground as a whole", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A pipeline is in the foreground as a whole", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k -- sh -c 'echo one; read x </dev/tty; echo $x' | (
 			read x; echo saw $x; read x; echo saw $x; read x </dev/tty; echo got $x)`)
 		s.see("saw one")
@@ -238,9 +230,7 @@ func TestTerminal(t *testing.T) {
 		s.see("got three")
 	})
 
-	t.Run("A question in the background suspends both", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A question in the background suspends both", func(t *testing.T, s *session) {
 		s.enter(`holdfast run k -- sh -c 'echo $$ $PPID >pids; echo begun; read x </dev/tty; echo got $x' </dev/null &`)
 		s.see("begun")
 		s.enter(stopped)
@@ -250,9 +240,7 @@ func TestTerminal(t *testing.T) {
 		s.see("got word")
 	})
 
-	t.Run("Ctrl-C reaches the command once and ends a script", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "Ctrl-C reaches the command once and ends a script", func(t *testing.T, s *session) {
 		s.enter(`cat >loop.sh; sh loop.sh`)
 		s.enter(`for i in 1 2; do echo item $i; holdfast run k -- sh -c 'trap "echo caught; trap - INT" INT; echo begun; while :; do sleep 0.1; done'; done`)
 		s.keys("\x04")
@@ -267,9 +255,7 @@ func TestTerminal(t *testing.T) {
 		}
 	})
 
-	t.Run("Ctrl-C ends the wait and a script", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "Ctrl-C ends the wait and a script", func(t *testing.T, s *session) {
 		l, err := holdfast.New(s.server.Admin())
 		must(t, err)
 		t.Cleanup(func() { _ = l.Close() })
@@ -287,9 +273,7 @@ func TestTerminal(t *testing.T) {
 		}
 	})
 
-	t.Run("Watch draws a table", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "Watch draws a table", func(t *testing.T, s *session) {
 		var first *holdfast.Lock
 		for _, holder := range []string{"keeper", "waiter"} {
 			l, err := holdfast.New(s.server.Admin(), holdfast.WithHolder(holder))
@@ -314,9 +298,7 @@ func TestTerminal(t *testing.T) {
 		s.see("status 0")
 	})
 
-	t.Run("A command that cannot be started leaves the terminal alone", func(t *testing.T) {
-		t.Parallel()
-		s := newSession(t)
+	inSession(t, "A command that cannot be started leaves the terminal alone", func(t *testing.T, s *session) {
 		s.enter(`echo '#!/no/such/shell' >bad; chmod +x bad`)
 		s.enter(`sh -c 'holdfast run k -- ./bad; echo status $?; read x; echo got $x'`)
 		s.see("status 127")

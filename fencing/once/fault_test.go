@@ -101,14 +101,14 @@ func TestLostRepliesWithoutRetries(t *testing.T) {
 	t.Parallel()
 	proxied(t, -1, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
 		lose(p, 0, faultproxy.DropReplyAndClose())
-		_, err := r.Run(t.Context(), "a", nil2)
+		_, err := r.Run(t.Context(), "a", notCalled)
 		require.ErrorIs(t, err, once.ErrNotDone)
 		require.Empty(t, s.HGet("once:a", "state"), "nobody has the claim")
 
 		lose(p, 1, faultproxy.DropReplyAndClose())
 		_, err = r.Run(t.Context(), "a", gives("x", nil))
 		require.NoError(t, err)
-		got, err := r.Run(t.Context(), "a", nil2)
+		got, err := r.Run(t.Context(), "a", notCalled)
 		require.NoError(t, err)
 		require.Equal(t, "x", string(got))
 	})
@@ -139,7 +139,7 @@ func TestNotDoneInside(t *testing.T) {
 		return r.Run(ctx, "inner", gives("", once.NotDone(errors.New("refused"))))
 	})
 	require.ErrorIs(t, err, once.ErrUnknown)
-	_, err = r.Run(ctx, "outer", nil2)
+	_, err = r.Run(ctx, "outer", notCalled)
 	require.ErrorIs(t, err, once.ErrUnknown)
 	_, err = r.Run(ctx, "inner", gives("x", nil))
 	require.NoError(t, err)
@@ -158,7 +158,7 @@ func TestContextEndsAtBegin(t *testing.T) {
 			cancel(errors.New("enough"))
 			h.Release()
 		}()
-		_, err := r.Run(ctx, "a", nil2)
+		_, err := r.Run(ctx, "a", notCalled)
 		require.ErrorIs(t, err, once.ErrNotDone)
 		require.Empty(t, s.HGet("once:a", "state"), "nobody has the claim")
 	})
@@ -182,7 +182,7 @@ func TestOnServers(t *testing.T) {
 	_, err = r.Run(ctx, "b", gives("x", nil))
 	require.NoError(t, err)
 	require.NoError(t, s.Admin().Set(ctx, "once:text", "x", 0).Err())
-	_, err = r.Run(ctx, "text", nil2)
+	_, err = r.Run(ctx, "text", notCalled)
 	require.ErrorContains(t, err, "WRONGTYPE")
 }
 

@@ -182,14 +182,14 @@ func TestRunWithoutStore(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		_, err := r.Run(ctx, "a", func(context.Context) ([]byte, error) { cancel(); return []byte("x"), nil })
 		require.NoError(t, err)
-		got, err := r.Run(t.Context(), "a", nil2)
+		got, err := r.Run(t.Context(), "a", notCalled)
 		require.NoError(t, err)
 		require.Equal(t, "x", string(got))
 
 		got, err = r.Run(t.Context(), "b", func(context.Context) ([]byte, error) { p.Down(); return []byte("y"), nil })
 		require.ErrorIs(t, err, once.ErrNotRemembered)
 		require.Equal(t, "y", string(got))
-		_, err = r.Run(t.Context(), "c", nil2)
+		_, err = r.Run(t.Context(), "c", notCalled)
 		require.ErrorIs(t, err, once.ErrNotDone, "the store is down: it was not called")
 	})
 }
@@ -226,7 +226,7 @@ func TestRunEndsWithContext(t *testing.T) {
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, cause)
 		defer cancel()
 		s := &slow{begins: time.Minute}
-		_, err := newRunner(t, s).Run(ctx, "a", nil2)
+		_, err := newRunner(t, s).Run(ctx, "a", notCalled)
 		require.ErrorIs(t, err, once.ErrNotDone)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorIs(t, err, cause)
@@ -243,7 +243,7 @@ func TestRunEndsWithContext(t *testing.T) {
 	})
 }
 
-func nil2(context.Context) ([]byte, error) { panic("called") }
+func notCalled(context.Context) ([]byte, error) { panic("called") }
 
 // work claims an id and says so, and then does not end.
 func work() {
@@ -271,7 +271,7 @@ func TestKilledAtWork(t *testing.T) {
 	require.Equal(t, "begun", child.ReadLine(20*time.Second))
 	child.Kill()
 	r := newRunner(t, newStore(t, s))
-	_, err := r.Run(t.Context(), "a", nil2)
+	_, err := r.Run(t.Context(), "a", notCalled)
 	require.ErrorIs(t, err, once.ErrInProgress)
 	require.NoError(t, r.Forget(t.Context(), "a"))
 	_, err = r.Run(t.Context(), "a", gives("x", nil))
@@ -288,7 +288,7 @@ func TestRights(t *testing.T) {
 	require.NoError(t, err)
 	oncetest.Run(t, store)
 	require.NoError(t, s.Admin().Do(ctx, "ACL", "SETUSER", "app", "-evalsha", "-eval").Err())
-	_, err = newRunner(t, store).Run(ctx, "a", nil2)
+	_, err = newRunner(t, store).Run(ctx, "a", notCalled)
 	require.ErrorContains(t, err, "NOPERM")
 	require.ErrorIs(t, err, once.ErrNotDone)
 }

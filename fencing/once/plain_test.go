@@ -23,30 +23,34 @@ func requirePlain(t *testing.T, text string) {
 	require.Less(t, len(text), 2<<10)
 }
 
-// The text of a third party comes back in errors, for this call and for all later ones.
-func TestTextOfOthersIsPlain(t *testing.T) {
-	t.Parallel()
+// onMiniredis returns a Runner that sends nothing twice, and its server.
+func onMiniredis(t *testing.T) (*miniredis.Miniredis, *once.Runner) {
 	s := miniredis.RunT(t)
 	c := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1})
 	t.Cleanup(func() { _ = c.Close() })
 	store, err := once.NewRedis(c)
 	require.NoError(t, err)
-	r, err := once.New(store)
-	require.NoError(t, err)
+	return s, newRunner(t, store)
+}
+
+// The text of a third party comes back in errors, for this call and for all later ones.
+func TestTextOfOthersIsPlain(t *testing.T) {
+	t.Parallel()
+	s, r := onMiniredis(t)
 	ctx := t.Context()
 	cause := errors.New(forged + strings.Repeat(" paid", 1<<20))
 	fails := func(context.Context) ([]byte, error) { return nil, cause }
 
 	var unknown *once.UnknownError
 	for range 2 { // the second is told by the store
-		_, err = r.Run(ctx, "charge", fails)
+		_, err := r.Run(ctx, "charge", fails)
 		require.ErrorAs(t, err, &unknown)
 		requirePlain(t, err.Error())
 		require.Equal(t, cause.Error()[:1<<10], unknown.Reason, "as it was")
 	}
 	requirePlain(t, (&once.UnknownError{ID: "mine", Reason: forged}).Error())
 
-	_, err = r.Run(ctx, "refused", func(context.Context) ([]byte, error) { return nil, once.NotDone(cause) })
+	_, err := r.Run(ctx, "refused", func(context.Context) ([]byte, error) { return nil, once.NotDone(cause) })
 	require.ErrorIs(t, err, cause)
 	requirePlain(t, err.Error())
 
@@ -59,16 +63,10 @@ func TestTextOfOthersIsPlain(t *testing.T) {
 
 // What an earlier release has stored comes back as it was: only the text of the error is made plain.
 func TestStoredReasonStaysAsItWas(t *testing.T) {
-	s := miniredis.RunT(t)
-	c := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1})
-	t.Cleanup(func() { _ = c.Close() })
-	store, err := once.NewRedis(c)
-	require.NoError(t, err)
-	r, err := once.New(store)
-	require.NoError(t, err)
+	s, r := onMiniredis(t)
 	stored := "bank: timeout\n\tat transfer\r\n" + forged + strings.Repeat("\n", 900) // escaped it is longer than an error may be
 	s.HSet("once:charge", "state", "unknown", "run", "1", "since", "1", "payload", stored)
-	_, err = r.Run(t.Context(), "charge", func(context.Context) ([]byte, error) { return nil, errors.New("called again") })
+	_, err := r.Run(t.Context(), "charge", func(context.Context) ([]byte, error) { return nil, errors.New("called again") })
 	var unknown *once.UnknownError
 	require.ErrorAs(t, err, &unknown)
 	require.Equal(t, stored, unknown.Reason)
@@ -79,15 +77,9 @@ func TestStoredReasonStaysAsItWas(t *testing.T) {
 // A store that refuses, and says so in words of somebody else.
 func TestRefusalOfStoreIsPlain(t *testing.T) {
 	t.Parallel()
-	s := miniredis.RunT(t)
-	c := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1})
-	t.Cleanup(func() { _ = c.Close() })
-	store, err := once.NewRedis(c)
-	require.NoError(t, err)
-	r, err := once.New(store)
-	require.NoError(t, err)
+	s, r := onMiniredis(t)
 	s.SetError("ERR " + forged)
-	_, err = r.Run(t.Context(), "x", func(context.Context) ([]byte, error) { return nil, nil })
+	_, err := r.Run(t.Context(), "x", func(context.Context) ([]byte, error) { return nil, nil })
 	require.ErrorIs(t, err, once.ErrNotDone)
 	requirePlain(t, err.Error())
 }
