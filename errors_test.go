@@ -348,3 +348,15 @@ func TestIsFinal(t *testing.T) {
 	require.True(t, isFinal(unavailable("acquire", "k", refusal.Final(errors.New("x")))))
 	require.False(t, isFinal(unavailable("acquire", "k", errors.New("x"))))
 }
+
+// nil and zero Lockers.
+func TestNilLocker(t *testing.T) {
+	_, err := New(nil)
+	require.ErrorIs(t, err, ErrInvalid)
+	for _, l := range []*Locker{nil, {}} {
+		_, err := l.TryAcquire(t.Context(), "k")
+		require.ErrorIs(t, err, ErrInvalid)
+		require.ErrorIs(t, l.Do(t.Context(), "k", func(context.Context) error { return nil }), ErrInvalid)
+		require.NoError(t, l.Close(), "deferred before the error of New was looked at")
+	}
+}

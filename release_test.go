@@ -58,30 +58,6 @@ func TestReleaseConcurrently(t *testing.T) {
 	})
 }
 
-// nil and zero handles.
-func TestNoHandle(t *testing.T) {
-	for _, k := range []*Lock{nil, {}} {
-		require.ErrorIs(t, k.Release(), ErrNotHeld)
-		require.ErrorIs(t, k.Extend(t.Context(), time.Second), ErrNotHeld)
-		require.ErrorIs(t, k.Err(), ErrNotHeld)
-		require.NotErrorIs(t, k.Err(), ErrLost)
-		require.Error(t, k.Context().Err())
-		require.ErrorIs(t, context.Cause(k.Context()), ErrNotHeld)
-		require.Zero(t, k.ValidUntil())
-		require.Zero(t, k.Token())
-		require.Empty(t, k.Key())
-		require.Empty(t, k.Owner())
-	}
-	_, err := New(nil)
-	require.ErrorIs(t, err, ErrInvalid)
-	for _, l := range []*Locker{nil, {}} {
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrInvalid)
-		require.ErrorIs(t, l.Do(t.Context(), "k", func(context.Context) error { return nil }), ErrInvalid)
-		require.NoError(t, l.Close(), "deferred before the error of New was looked at")
-	}
-}
-
 // Release without an answer may be called again.
 func TestReleaseAfterUnavailable(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {

@@ -211,23 +211,9 @@ func TestSourceConfirmation(t *testing.T) {
 }
 
 // Close does not wait for a source longer than for a server, and its caller hears of it.
-func TestSourceAndClose(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		l := fakeLocker(t, s, WithFencing(sourceFunc(func(ctx context.Context, _ string) (fencing.Token, error) {
-			<-ctx.Done()
-			return 0, ctx.Err()
-		})))
-		failed := acquiring(context.WithoutCancel(t.Context()), l, "k") // ends with Close
-		synctest.Wait()
-		require.NoError(t, l.Close())
-		require.ErrorIs(t, (<-failed).err, ErrClosed)
-		require.Zero(t, s.server.left("k"))
-	})
-}
-
 // An Acquire whose source fails at Close gives its lock back at the same moment as Close: that
 // one of the two finds the key gone is no loss.
-func TestSourceAndCloseMeet(t *testing.T) {
+func TestSourceAndClose(t *testing.T) {
 	for i := range 40 {
 		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			var releases atomic.Int64

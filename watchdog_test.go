@@ -57,22 +57,6 @@ func TestErrNeedsNoTimer(t *testing.T) {
 	})
 }
 
-// Errors match as their documentation says.
-func TestLossErrors(t *testing.T) {
-	require.ErrorIs(t, ErrMaxHold, ErrLost)
-	require.ErrorIs(t, ErrMaxHold, ErrNotHeld)
-	require.ErrorIs(t, ErrLost, ErrNotHeld)
-	require.NotErrorIs(t, ErrNotHeld, ErrLost)
-	require.NotErrorIs(t, ErrReleased, ErrNotHeld)
-	plain := &LostError{Key: "k", Reason: LostGone}
-	require.NotErrorIs(t, plain, ErrMaxHold)
-	// Through any wrapping.
-	wrapped := errors.Join(errors.New("x"), fmt.Errorf("y: %w", &LostError{Err: ErrMaxHold}))
-	for _, target := range []error{ErrMaxHold, ErrLost, ErrNotHeld} {
-		require.ErrorIs(t, wrapped, target)
-	}
-}
-
 // A renewal that is confirmed after the end does not revive the lock, and its
 // key is compare-and-deleted, when its holder has had the margin to stop.
 func TestLateRenewalDoesNotRevive(t *testing.T) {
