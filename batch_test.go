@@ -4,77 +4,286 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
+	"time"
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
-// together runs fn n times at the same time.
-func together(n int, fn func(i int)) {
-	var wg sync.WaitGroup
-	for i := range n {
-		wg.Go(func() { fn(i) })
-	}
-	wg.Wait()
+// direct is how many commands go by themselves before others gather.
+const direct = 2
+
+// ask makes n calls of one try each for the locks, at the same time.
+func ask(l *Locker, op operation, locks []*Lock, limit time.Duration) []error {
+	errs := make([]error, len(locks))
+	together(len(locks), func(i int) {
+		_, errs[i] = l.run(&call{op: op, request: Request{Lease: locks[i].lease()}, caller: context.Background(), limit: limit})
+	})
+	return errs
 }
 
-// cycles has n goroutines take and release keys of their own.
-func cycles(t *testing.T, l *Locker, n, times int) {
-	t.Helper()
-	together(n, func(i int) {
-		for range times {
-			k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
-			if !assert.NoError(t, err) {
-				return
+// A release follows its acquisition, and each command runs once.
+func TestBatchOrder(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		warm(t, l)
+		n.ResetLog()
+		cycles(t, l, 64, 20)
+		taken := map[string]bool{} // by owner
+		for _, cmd := range n.Commands() {
+			switch cmd.Name() {
+			case "SET":
+				require.NotContains(t, taken, cmd.Args[2])
+				taken[cmd.Args[2]] = true
+			case "EVALSHA":
+				require.True(t, taken[cmd.Args[5]], "released before, or twice")
+				taken[cmd.Args[5]] = false
 			}
-			if err := k.Release(); err != nil {
-				t.Error(err)
-				return
+		}
+		require.Len(t, taken, 64*20)
+	})
+}
+
+// A connection that breaks in the middle of a batch fails what was not answered, and
+// go-redis repeats none of it, though it may repeat 3 times.
+func TestBatchBroken(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t, retries(3)))
+		locks := held(t, l, 40)
+		n.ResetLog()
+		// As many flights as go by themselves are held back, so that the others gather.
+		stuck := n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVALSHA"), Times: direct, Do: faultproxy.HoldReply()})
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVALSHA"), Skip: 10, Times: 1, Do: faultproxy.DropReplyAndClose()})
+		errs := ask(l, opRelease, locks, 2*time.Second)
+		stuck.Release()
+		failed := 0
+		for i, err := range errs {
+			times := n.CountMatch(func(cmd []string) bool {
+				return faultproxy.Command("EVALSHA")(cmd) && slices.Contains(cmd, locks[i].Owner())
+			})
+			require.LessOrEqual(t, times, 1)
+			if err != nil {
+				failed++
+				_, refused := refusal.Text(err)
+				require.False(t, refused)
+				continue
+			}
+			require.False(t, m.Exists(locks[i].Key()))
+		}
+		require.Greater(t, failed, direct)
+		for i, k := range locks {
+			if errs[i] != nil {
+				_ = k.Release()
+			}
+			require.False(t, m.Exists(k.Key()))
+		}
+
+		// Release tries again by itself, and knows that an earlier try may have run.
+		locks = held(t, l, 40)
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVALSHA"), Skip: 10, Times: 2, Do: faultproxy.DropReplyAndClose()})
+		together(len(locks), func(i int) {
+			assert.NoError(t, locks[i].Release())
+		})
+		require.Empty(t, m.Keys())
+	})
+}
+
+// Acquisitions in a batch that breaks are repeated by go-redis, and none is refused
+// by its own first try.
+func TestBatchBrokenAcquire(t *testing.T) {
+	for _, again := range []int{-1, 3} {
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+			l := newTestLocker(t, n.client(t, retries(again)))
+			warm(t, l)
+			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 12, Times: 2, Do: faultproxy.DropReplyAndClose()})
+			together(60, func(i int) {
+				k, err := l.Acquire(t.Context(), fmt.Sprint("k", i))
+				if !assert.NoError(t, err) {
+					return
+				}
+				if got, err := m.Get(k.Key()); got != k.Owner() {
+					t.Errorf("%q has %q: %v", k.Key(), got, err)
+				}
+				assert.NoError(t, k.Release())
+			})
+			require.NoError(t, l.Close())
+			require.Empty(t, m.Keys())
+		})
+	}
+}
+
+// Releases at the same time do not keep go-redis from repeating acquisitions.
+func TestBatchBrokenAmongReleases(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		locks := held(t, l, 40)
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 8, Times: 1, Do: faultproxy.DropReplyAndClose()})
+		together(2*len(locks), func(i int) {
+			k := locks[i/2]
+			if i%2 == 0 {
+				var err error
+				if k, err = l.TryAcquire(t.Context(), fmt.Sprint("other", i)); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+			assert.NoError(t, k.Release())
+		})
+	})
+}
+
+// A server that has lost its scripts gets their texts, for each command.
+func TestBatchNoScript(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		for range 5 {
+			locks := held(t, l, 40)
+			require.NoError(t, memClient(t, m).ScriptFlush(t.Context()).Err())
+			together(len(locks), func(i int) {
+				assert.NoError(t, locks[i].Release())
+			})
+			require.Empty(t, m.Keys())
+		}
+	})
+}
+
+// Each command keeps its own answer.
+func TestBatchOwnErrors(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		locks := held(t, l, 60)
+		for i, k := range locks {
+			switch i % 3 {
+			case 1:
+				m.Del(k.Key())
+			case 2:
+				require.NoError(t, m.Set(k.Key(), "other/1"))
+			}
+		}
+		for i, err := range ask(l, opRelease, locks, time.Second) {
+			var lost *LostError
+			switch i % 3 {
+			case 0:
+				require.NoError(t, err)
+			case 1:
+				require.ErrorAs(t, err, &lost)
+				require.Equal(t, LostGone, lost.Reason)
+			case 2:
+				require.ErrorAs(t, err, &lost)
+				require.Equal(t, LostTaken, lost.Reason)
 			}
 		}
 	})
 }
 
-// A hook that panics or lets nothing through fails the commands
-// that it was called for, and the pipeline works on.
-func TestBatchHooks(t *testing.T) {
-	errShut := errors.New("shut")
-	for name, before := range map[string]func() error{
-		"panic": func() error { panic("hook") },
-		"shut":  func() error { return errShut },
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				var failing atomic.Bool
-				c := memClient(t, m)
-				c.AddHook(redistest.Hook(func(_ []redis.Cmder, send func() error) error {
-					if failing.Load() {
-						return before()
-					}
-					return send()
-				}))
-				l := newTestLocker(t, c)
-				warm(t, l)
-				failing.Store(true)
-				together(50, func(i int) {
-					_, err := l.TryAcquire(context.Background(), fmt.Sprint("k", i))
-					if !errors.Is(err, ErrUnavailable) || name == "shut" && !errors.Is(err, errShut) {
+// A connection that hangs delays the commands on it, and the others by a moment.
+func TestBatchOneHangs(t *testing.T) {
+	for hung := range direct + 2 { // also when all flights of the lane hang
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+			l := newTestLocker(t, n.client(t)) // whose client gives up after 3 s
+			warm(t, l)
+			var wg sync.WaitGroup
+			for i := range hung {
+				stuck := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldReply()})
+				wg.Go(func() { // ends with the client's second try
+					if k, err := l.Acquire(t.Context(), fmt.Sprint("stuck", i)); errors.Join(err, k.Release()) != nil {
 						t.Error(err)
 					}
 				})
-				synctest.Wait()
-				failing.Store(false)
-				cycles(t, l, 50, 2)
-				require.NoError(t, l.Close())
-			})
+				time.Sleep(10 * time.Millisecond) // it waits a moment for the others to come back
+				require.Equal(t, 1, stuck.Fired())
+			}
+			start := time.Now()
+			cycles(t, l, 30, 3)
+			require.Less(t, time.Since(start), 100*time.Millisecond, "%d hang", hung)
+			wg.Wait()
 		})
 	}
+}
+
+// The end of one caller ends nothing for the others in its batch.
+func TestBatchOneEnds(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
+		warm(t, l)
+		n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(time.Millisecond)})
+		together(60, func(i int) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			if i%2 == 0 {
+				time.AfterFunc(time.Duration(i)*time.Millisecond, cancel)
+			}
+			k, err := l.Acquire(ctx, fmt.Sprint("k", i))
+			if i%2 == 0 {
+				if err == nil {
+					_ = k.Release()
+				}
+				return
+			}
+			if err != nil {
+				t.Error(err)
+			} else if err := k.Release(); err != nil {
+				t.Error(err)
+			}
+		})
+		time.Sleep(10 * time.Second)
+		require.Empty(t, m.Keys())
+	})
+}
+
+// A pool of one connection is enough for any number of goroutines.
+func TestBatchSmallPool(t *testing.T) {
+	t.Parallel() // on a real server: in a bubble nobody may wait for a connection
+	for _, piped := range []int{-1, 0, 1} {
+		s := redistest.Start(t)
+		l := newTestLocker(t, s.Client(func(o *redis.Options) { o.PoolSize, o.PipelinePoolSize = 1, piped }))
+		cycles(t, l, 10, 5)
+		require.NoError(t, l.Close())
+	}
+}
+
+// A lock that is held needs no new connection, and one that fails costs it nothing.
+func TestNoNewConnections(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		var dials atomic.Int32
+		l := newTestLocker(t, n.client(t, func(o *redis.Options) {
+			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if dials.Add(1) > 1 {
+					time.Sleep(50 * time.Millisecond)
+					return nil, errDead
+				}
+				return n.memory.Dial(ctx, network, addr)
+			}
+		}), WithTTL(time.Minute))
+		k := hold(t, l, "k")
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Delay(20 * time.Millisecond)})
+		cycles(t, l, 2, 1)
+		require.Greater(t, dials.Load(), int32(1))
+		time.Sleep(2 * time.Minute)
+		require.NoError(t, errors.Join(k.Err(), k.Release()))
+	})
+}
+
+// One key of a batch whose rights are gone does not cost the others.
+func TestOneBadKeyOfABatch(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	l := newTestLocker(t, aclUser(t, s, "~a:*", "~{a:*", "~b:*", "~{b:*", "+@all"), WithRenewEvery(50*time.Millisecond))
+	good, bad := mustAcquire(t, l, "a:1", WithTTL(time.Hour)), mustAcquire(t, l, "b:1", WithTTL(time.Second))
+	require.NoError(t, s.Admin().Do(t.Context(), "ACL", "SETUSER", "app", "resetkeys", "~a:*", "~{a:*").Err())
+	renewed(t, good)
+	<-bad.Context().Done()
+	renewed(t, good)
+	require.NoError(t, good.Release())
 }

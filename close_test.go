@@ -205,3 +205,14 @@ func TestCloseTellsWhatItCutsOff(t *testing.T) {
 		require.NotContains(t, logged.String(), "key=quick")
 	})
 }
+
+// Close gives back more locks than a server that is far away could release one after the other.
+func TestCloseManyFarAway(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
+		held(t, l, 600)
+		n.Slow(200 * time.Millisecond)
+		require.NoError(t, l.Close())
+		require.Empty(t, m.Keys())
+	})
+}

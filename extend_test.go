@@ -11,6 +11,8 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // Extend sets what is left, longer or shorter, and later renewals use it.
@@ -317,4 +319,54 @@ func TestExtendAndRenewalInFlight(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A copy of a short Extend that arrives late must not cut a longer lease that is
+// trusted: no two holders. So it is also when the client's second copy was refused: the first may yet run.
+func TestLateCopyOfExtend(t *testing.T) {
+	for _, refuse := range []bool{false, true} {
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+			l := newTestLocker(t, n.client(t, impatient), WithTTL(10*time.Second), WithoutRenewal())
+			k := hold(t, l, "k")
+			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DelayRequest(time.Second)})
+			if refuse {
+				n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+				require.ErrorIs(t, k.Extend(t.Context(), 2*time.Second), ErrUnavailable)
+			} else {
+				require.NoError(t, k.Extend(t.Context(), 2*time.Second))
+			}
+			require.NoError(t, k.Extend(t.Context(), time.Minute))
+			got := hold(t, memLocker(t, m), "k", WithWait(8*time.Second)) // the late copy has cut the lease
+			require.ErrorIs(t, k.Err(), ErrLost)
+			require.NoError(t, got.Release())
+		})
+	}
+}
+
+// An Extend that was refused has not run: it limits nothing.
+func TestRefusedExtendLimitsNothing(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second), WithoutRenewal()), "k")
+		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+		require.ErrorIs(t, k.Extend(t.Context(), 6*time.Second), ErrUnavailable)
+		require.NoError(t, k.Extend(t.Context(), time.Minute))
+		require.Greater(t, time.Until(k.ValidUntil()), 40*time.Second)
+	})
+}
+
+// An Extend that the holder's own Release overtakes is no loss.
+func TestExtendOvertakenByRelease(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, newTestLocker(t, n.client(t)), "k")
+		held := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldRequest()})
+		got := make(chan error, 1)
+		go func() { got <- k.Extend(t.Context(), time.Minute) }() // ends with its answer
+		synctest.Wait()
+		require.Equal(t, 1, held.Fired())
+		require.NoError(t, k.Release())
+		held.Release()
+		err := <-got
+		require.ErrorIs(t, err, ErrNotHeld)
+		require.NotErrorIs(t, err, ErrLost)
+	})
 }

@@ -13,43 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
-	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// patience ends a test that hangs. Nothing takes that long, however slow the machine is.
-const patience = time.Minute
-
-// retries is how often a client sends a command again, of which it soon gives up the reply.
-func retries(n int) func(*redis.Options) {
-	return func(o *redis.Options) { o.MaxRetries = n; o.ReadTimeout = 300 * time.Millisecond }
-}
-
-// once is a client that gives up at the first error.
-func once(o *redis.Options) { o.MaxRetries, o.DialerRetries = -1, 1 }
-
-// warm lets the Locker find out that scripts run, so that a test's faults hit the
-// commands that it means.
-func warm(t *testing.T, l *Locker, opts ...Option) {
-	t.Helper()
-	k := hold(t, l, "warm", opts...)
-	require.NoError(t, k.Release())
-}
-
-// absent waits until a key is gone. Its TTL must be longer than the patience of tests.
-func absent(t *testing.T, s *redistest.Server, key string) {
-	t.Helper()
-	redistest.Eventually(t, patience, key+" is gone", func() bool {
-		return s.Admin().Exists(context.Background(), key).Val() == 0
-	})
-}
-
-// requireOwner checks that a lock's key is its own.
-func requireOwner(t *testing.T, m *miniredis.Miniredis, k *Lock) {
-	t.Helper()
-	owner, err := m.Get(k.key)
-	require.NoError(t, err)
-	require.Equal(t, k.Owner(), owner)
-}
 
 // An Acquire whose reply was lost has the lock, or it has an error and
 // the key is gone soon. It is never refused by its own first try.
@@ -204,45 +168,6 @@ func TestGrantedTooLate(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnavailable)
 		time.Sleep(time.Until(start.Add(950 * time.Millisecond)))
 		require.False(t, m.Exists("k"))
-	})
-}
-
-// A Release without an answer can be called again, and the retry of an
-// old one never deletes a newer lock.
-func TestReleaseAgain(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second))
-		k := hold(t, l, "k")
-		n.Down()
-		require.ErrorIs(t, k.Release(), ErrUnavailable)
-		require.NoError(t, n.Up())
-		time.Sleep(2 * time.Second) // the client looks for the server once a second
-		require.NoError(t, k.Release())
-		require.False(t, m.Exists("k"))
-		require.ErrorIs(t, k.Release(), ErrNotHeld)
-
-		first := hold(t, l, "k")
-		lost := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldReply()})
-		require.NoError(t, first.Release(), "absent counts as released when an earlier try may have deleted it")
-		require.Equal(t, 1, lost.Fired())
-		second := hold(t, l, "k")
-		require.ErrorIs(t, first.Release(), ErrNotHeld)
-		requireOwner(t, m, second)
-		require.NoError(t, second.Release())
-	})
-}
-
-// A server that refuses the release: its text is there, the key too, and a
-// later Release works.
-func TestReleaseRefused(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		k := hold(t, newTestLocker(t, n.client(t)), "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
-		err := k.Release()
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "NOPERM")
-		require.True(t, m.Exists("k"))
-		require.NoError(t, k.Release())
 	})
 }
 

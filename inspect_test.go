@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -18,7 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
@@ -199,64 +197,6 @@ func TestInspectOnClusterAndRing(t *testing.T) {
 	}
 }
 
-// Who breaks a lock gives it to the first who waits, also in the same process, and its holder
-// hears of it at once, or when it begins to listen, long before its next renewal. Another one's lock
-// is not touched.
-func TestBreak(t *testing.T) {
-	for _, c := range []struct {
-		held  time.Duration
-		hears time.Duration // within which, after the break
-		opts  []Option
-	}{
-		{0, 2 * subscribeAfter, nil}, // it does not listen yet
-		{time.Minute, slack, nil},
-		{time.Minute, slack, []Option{WithoutRenewal(), WithMaxHold(time.Hour)}},
-	} {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			holder, operator := memLocker(t, m, WithHolder("stuck"), WithTTL(time.Hour)), memLocker(t, m, WithTTL(time.Hour))
-			k := hold(t, holder, "k", c.opts...)
-			require.ErrorIs(t, operator.Break(t.Context(), "k", "stuck"), ErrNotHeld)
-			require.ErrorIs(t, operator.Break(t.Context(), "k", k.Owner()+"x"), ErrNotHeld)
-			require.NoError(t, k.Err())
-			next := acquiring(t.Context(), operator, "k")
-			time.Sleep(c.held)
-			synctest.Wait()
-			start := time.Now()
-			require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
-			require.LessOrEqual(t, ends(k).Sub(start), c.hears)
-			if c.held > 0 {
-				lostBecause(t, k, LostBroken)
-			}
-			require.ErrorIs(t, k.Err(), ErrLost)
-			require.ErrorIs(t, k.Release(), ErrLost)
-			got := granted(t, next, slack)
-			require.NoError(t, got.Err())
-			require.ErrorIs(t, operator.Break(t.Context(), "k", k.Owner()), ErrNotHeld)
-			require.NoError(t, got.Release())
-			time.Sleep(time.Minute)
-			require.Empty(t, m.PubSubChannels(""), "nobody listens")
-			require.ErrorIs(t, operator.Break(t.Context(), "k", ""), ErrInvalid)
-			require.ErrorIs(t, operator.Break(t.Context(), "free", k.Owner()), ErrNotHeld)
-		})
-	}
-}
-
-// To ask whether a lock is still ours, as everybody may make us by a message, does not end it: also
-// not one that an operator has made to stay.
-func TestAskedWhetherHeld(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		client := memClient(t, m)
-		l := newTestLocker(t, client)
-		k := hold(t, l, "k")
-		require.NoError(t, client.Persist(t.Context(), "k").Err())
-		l.verifyOwner(k.Owner(), true)
-		time.Sleep(time.Second)
-		require.True(t, m.Exists("k"))
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Release())
-	})
-}
-
 // What WithInspect and WithLabels tell is there for as long as the lock, also after a hand-over and
 // renewals, and is not taken for that of the next holder.
 func TestLabels(t *testing.T) {
@@ -423,85 +363,4 @@ func TestOperatorRights(t *testing.T) {
 	n, err := l.BreakHolder(t.Context(), "pod")
 	require.NoError(t, err)
 	require.Equal(t, 1, n)
-}
-
-// A Break whose answer is lost may have broken the lock, and a second one finds it broken: the holder is told
-// all the same, and does not work on until its next renewal.
-func TestBreakWithoutAnswer(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		k := hold(t, memLocker(t, m), "k", WithTTL(time.Hour))
-		time.Sleep(time.Minute)
-		n.Inject(faultproxy.Rule{Match: releases(k), Times: 1, Do: faultproxy.DropReplyAndClose()})
-		operator, start := newTestLocker(t, n.client(t)), time.Now()
-		require.ErrorIs(t, operator.Break(t.Context(), "k", k.Owner()), ErrUnavailable)
-		require.LessOrEqual(t, ends(k).Sub(start), time.Second)
-		lostBecause(t, k, LostBroken)
-	})
-}
-
-// releases matches the scripts that give up k.
-func releases(k *Lock) func(cmd []string) bool {
-	return func(cmd []string) bool {
-		return isRelease(cmd) && slices.Contains(cmd, k.owner)
-	}
-}
-
-// On a Cluster only the master of a key is asked about its lock; and when one breaks it, a master that
-// hangs keeps nobody from hearing.
-func TestBreakWhileAnotherMasterHangs(t *testing.T) {
-	t.Parallel()
-	redistest.NeedVersion(t, 7, 0) // for sharded channels: plain ones may be those of the master that hangs
-	set := startPartial(t)
-	at := set.SlotOwner(keyspace.Slot("k"))
-	others := []*redistest.Server{set.Nodes[(at+1)%3], set.Nodes[(at+2)%3]}
-	k := hold(t, newTestLocker(t, set.Client()), "k", WithTTL(time.Hour))
-	redistest.Eventually(t, patience, "the holder listens", func() bool {
-		return len(set.Nodes[at].Admin().PubSubShardChannels(t.Context(), "holdfast:*").Val()) == 1
-	})
-	operator := newTestLocker(t, set.Client())
-	require.NoError(t, hold(t, operator, "{k}:first").Release(), "its client knows the cluster")
-	for range 20 {
-		_, err := operator.Inspect(t.Context(), "k")
-		require.NoError(t, err)
-	}
-	for _, n := range others {
-		require.Zero(t, n.CommandStats()["time"])
-	}
-	others[0].Stop()
-	done := make(chan error, 1)
-	go func() { done <- operator.Break(t.Context(), "k", k.Owner()) }() // ends with its limit
-	select {
-	case <-k.Context().Done():
-	case <-time.After(patience):
-		t.Error("the holder was not told")
-	}
-	others[0].Cont()
-	require.NoError(t, <-done)
-	lostBecause(t, k, LostBroken)
-}
-
-// One who only waits keeps the place, whatever an operator says; and an operator may break a lock of its own.
-func TestBreakLeavesThoseWhoWait(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l, operator := memLocker(t, m), memLocker(t, m)
-		k := hold(t, operator, "k")
-		next := make(chan *Lock, 2)
-		for range cap(next) {
-			go func() { next <- hold(t, l, "k") }() // ends with its lock
-			time.Sleep(time.Millisecond)
-		}
-		info, err := operator.Inspect(t.Context(), "k")
-		require.NoError(t, err)
-		require.Len(t, info.Waiters, 2)
-		require.ErrorIs(t, operator.Break(t.Context(), "k", info.Waiters[0].Owner), ErrNotHeld)
-		require.NoError(t, k.Release())
-		for _, w := range info.Waiters {
-			got := <-next
-			require.Equal(t, w.Owner, got.Owner())
-			require.NoError(t, got.Release())
-		}
-		own := hold(t, operator, "own")
-		require.NoError(t, operator.Break(t.Context(), "own", own.Owner()))
-		<-own.Context().Done()
-	})
 }

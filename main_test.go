@@ -17,8 +17,8 @@ func TestMain(m *testing.M) {
 
 		"service": childService,
 
-		"line-one":   childLine,
-		"line-crowd": childCrowd,
+		"waiter":  childWaiter,
+		"waiters": childWaiters,
 	})
 	_ = flag.Set("test.parallel", "16") // the flag exists; these tests wait more than they work
 	leaktest.Main(m)

@@ -6,7 +6,10 @@ import (
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // The loss of the lock that a flow began with ends the contexts of those nested in it, but they
@@ -42,5 +45,90 @@ func TestNestedReleaseAfterLossOfBoth(t *testing.T) {
 		m.Del("inner")
 		require.ErrorIs(t, inner.Release(), ErrLost)
 		require.ErrorIs(t, outer.Release(), ErrLost)
+	})
+}
+
+// Nested: a flow that asks for what it holds is told.
+func TestNested(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		client := memClient(t, m)
+		l, other := newTestLocker(t, client), newTestLocker(t, client)
+		a := hold(t, l, "a", WithHolder("me"))
+		b, err := l.Acquire(a.Context(), "b")
+		require.NoError(t, err)
+		type tag struct{}
+		derived, cancel := context.WithTimeout(context.WithValue(b.Context(), tag{}, 1), time.Hour)
+		defer cancel()
+		for _, ctx := range []context.Context{a.Context(), b.Context(), derived} {
+			for _, locker := range []*Locker{l, other} {
+				start := time.Now()
+				_, err = locker.Acquire(ctx, "a")
+				require.Zero(t, time.Since(start))
+				require.ErrorIs(t, err, ErrDeadlock)
+				require.NotErrorIs(t, err, ErrNotAcquired)
+				var dead *DeadlockError
+				require.ErrorAs(t, err, &dead)
+				require.Equal(t, "a", dead.Key)
+				require.Len(t, dead.Cycle, 1)
+				require.Equal(t, "me", dead.Cycle[0].Holder)
+				require.Equal(t, "a", dead.Cycle[0].Key)
+				require.Equal(t, "a", dead.Cycle[0].WaitsFor)
+				_, err = locker.TryAcquire(ctx, "a")
+				require.ErrorIs(t, err, ErrDeadlock)
+				require.ErrorIs(t, err, ErrNotAcquired)
+			}
+		}
+		_, err = l.TryAcquire(derived, "b")
+		require.ErrorIs(t, err, ErrDeadlock)
+		_, err = l.TryAcquire(derived, "a", WithPrefix("x:"))
+		require.NoError(t, err, "another key")
+		kept := context.WithoutCancel(derived)
+		require.NoError(t, a.Release())
+		require.Error(t, b.Err(), "its parent is a's context")
+		again, err := l.Acquire(kept, "a")
+		require.NoError(t, err)
+		require.NoError(t, again.Release())
+	})
+}
+
+// tagged is a client that cannot be compared.
+type tagged struct {
+	redis.UniversalClient
+	_ []string
+}
+
+// Nested locks on a client that cannot be compared are still found.
+func TestUncomparableClient(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := newTestLocker(t, tagged{UniversalClient: memClient(t, m)})
+		k := hold(t, l, "k")
+		_, err := l.TryAcquire(k.Context(), "k")
+		require.ErrorIs(t, err, ErrDeadlock)
+		require.NoError(t, k.Release())
+	})
+}
+
+// askingContext is a context that asks a lock when it is asked.
+type askingContext struct {
+	context.Context
+	k *Lock
+}
+
+func (c askingContext) Err() error {
+	if err := c.k.Err(); err != nil {
+		return err
+	}
+	return c.Context.Err()
+}
+
+// Code of users never runs while the Locker's own mutex is held.
+func TestContextThatAsksALock(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		outer := hold(t, l, "outer", WithTTL(300*time.Millisecond), WithoutRenewal())
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.Delay(400 * time.Millisecond)})
+		_, err := l.Acquire(askingContext{t.Context(), outer}, "inner")
+		require.ErrorIs(t, err, ErrLost, "the cause of the context that ended the call")
+		require.NoError(t, hold(t, l, "unrelated").Release())
 	})
 }

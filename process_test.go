@@ -129,3 +129,35 @@ func TestFIPSOnly(t *testing.T) {
 	require.Zero(t, p.Wait())
 	require.Zero(t, s.CommandStats()["evalsha"])
 }
+
+// childJob runs jobs under a lock, and says if another ran.
+func childJob() {
+	c := redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")})
+	l, err := New(c, WithTTL(time.Hour))
+	check(err)
+	for range 10 {
+		check(l.Do(context.Background(), "job", func(ctx context.Context) error {
+			f, err := os.OpenFile(os.Getenv("FILE"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+			if err != nil {
+				return fmt.Errorf("another job runs: %w", err)
+			}
+			time.Sleep(10 * time.Millisecond)
+			return errors.Join(f.Close(), os.Remove(f.Name()), ctx.Err())
+		}))
+	}
+	fmt.Println("done")
+}
+
+// Do keeps the lock for the whole callback, in three processes at once.
+func TestJobsDoNotOverlap(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	file := "FILE=" + t.TempDir() + "/running"
+	var children []*redistest.Process
+	for range 3 {
+		children = append(children, redistest.Child(t, "job", "ADDR="+s.Addr(), file))
+	}
+	for _, p := range children {
+		require.Equal(t, "done", p.ReadLine(patience))
+	}
+}

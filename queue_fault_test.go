@@ -330,3 +330,19 @@ func TestPlaceWithoutAReply(t *testing.T) {
 		require.Len(t, info.Waiters, 1)
 	})
 }
+
+// Calls that hang do not keep a waiter from asking again.
+func TestQueueHungCalls(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = -1 }))
+		warm(t, l)
+		require.NoError(t, m.Set("k", "dead"))
+		m.SetTTL("k", 2500*time.Millisecond)
+		got := acquiring(t.Context(), l, "k")
+		time.Sleep(time.Second)
+		hung := n.Inject(faultproxy.Rule{Match: isWait, Times: 3, Do: faultproxy.HoldRequest()})
+		k := granted(t, got, 15*time.Second)
+		require.Equal(t, 3, hung.Fired())
+		require.NoError(t, k.Release())
+	})
+}

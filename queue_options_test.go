@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -298,5 +299,28 @@ func TestQueueScriptFlush(t *testing.T) {
 		pass(func() {})
 		require.Equal(t, texts, n.CountMatch(faultproxy.Command("EVAL")))
 		require.NoError(t, k.Release())
+	})
+}
+
+// WithMaxWaiters does not refuse one who waits already, whose place ran out meanwhile.
+func TestMaxWaitersKeepsWhoWaits(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		hold(t, memLocker(t, m), "k")
+		ctx, cancel := context.WithCancel(t.Context())
+		first := acquiring(ctx, memLocker(t, m), "k", WithMaxWaiters(1))
+		synctest.Wait()
+		names, _ := keyspace.CompanionsOf("k")
+		// As if it had been silent for long, another has got the only place.
+		m.Del(names.Queue)
+		m.Del(names.Waiters)
+		_, err := m.ZAdd(names.Queue, 1, "other/1")
+		require.NoError(t, err)
+		m.HSet(names.Waiters, "other/1", "1 9999999999999 2000 0 PUBLISH c")
+		time.Sleep(time.Second)
+		places, err := m.ZMembers(names.Queue)
+		require.NoError(t, err)
+		require.Len(t, places, 2, "it is back, behind")
+		cancel()
+		require.ErrorIs(t, (<-first).err, context.Canceled)
 	})
 }

@@ -104,11 +104,11 @@ func TestQueueAtRandom(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	for round := range uint64(rounds(8)) {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) { lineAtRandom(t, m, rand.New(rand.NewPCG(seed, round))) })
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) { queueAtRandom(t, m, rand.New(rand.NewPCG(seed, round))) })
 	}
 }
 
-func lineAtRandom(t *testing.T, m *miniredis.Miniredis, r *rand.Rand) {
+func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *rand.Rand) {
 	var (
 		mu      sync.Mutex
 		beliefs []*Lock

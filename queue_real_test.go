@@ -20,61 +20,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// outcome is what came of an Acquire on a goroutine of its own.
-type outcome struct {
-	k   *Lock
-	err error
-}
-
-// acquiring starts an Acquire.
-func acquiring(ctx context.Context, l *Locker, key string, opts ...Option) <-chan outcome {
-	got := make(chan outcome, 1)
-	go func() { // ends with ctx, at the latest
-		k, err := l.Acquire(ctx, key, opts...)
-		got <- outcome{k, err}
-	}()
-	return got
-}
-
-// acquiringMany starts n of them, of several Lockers in turn, and returns when all have
-// a place, which they have got in that order.
-func acquiringMany(t *testing.T, c redis.Cmdable, n int, key string, lockers ...*Locker) (waiting []<-chan outcome) {
-	t.Helper()
-	for i := range n {
-		waiting = append(waiting, acquiring(t.Context(), lockers[i%len(lockers)], key))
-		queued(t, c, key, int64(i+1))
-	}
-	return waiting
-}
-
-// queued waits until n are in the queue of key.
-func queued(t *testing.T, c redis.Cmdable, key string, n int64) {
-	t.Helper()
-	names, ok := keyspace.CompanionsOf(key)
-	require.True(t, ok)
-	redistest.Eventually(t, patience, fmt.Sprintf("%d wait for %s", n, key), func() bool {
-		return c.ZCard(context.Background(), names.Queue).Val() == n
-	})
-}
-
-// granted returns the lock that an Acquire has got within a time that is far more
-// than it needs.
-func granted(t *testing.T, got <-chan outcome, within time.Duration) *Lock {
-	t.Helper()
-	select {
-	case o := <-got:
-		require.NoError(t, o.err)
-		return o.k
-	case <-time.After(within):
-		require.FailNow(t, "still waiting", "after %v", within)
-		return nil
-	}
-}
 
 // unsubscribed is for holders in tests that count channels: they renew so often that they need not listen for the
 // message that their lock was broken, however slow the machine is.
@@ -90,12 +38,6 @@ func channels(c *redis.Client) []string {
 func subscribedTo(t *testing.T, c *redis.Client, n int) {
 	t.Helper()
 	redistest.Eventually(t, patience, fmt.Sprintf("%d channels", n), func() bool { return len(channels(c)) == n })
-}
-
-// idle waits until a Locker has no goroutine.
-func idle(t *testing.T, l *Locker) {
-	t.Helper()
-	redistest.Eventually(t, patience, "the Locker is idle", func() bool { return l.group.Running() == 0 })
 }
 
 // What nobody waits for costs two commands, a look at the queue inside the second
@@ -253,9 +195,9 @@ func cancelledAtRelease(t *testing.T, s *redistest.Server, a, b *Locker, key str
 	return ok && assert.Equal(t, o.k.Owner(), s.Admin().Get(t.Context(), key).Val()) && assert.NoError(t, o.k.Release())
 }
 
-// childLine waits for a lock whenever it reads a line, says when it has it, and gives it
+// childWaiter waits for a lock whenever it reads a line, says when it has it, and gives it
 // back at the next line.
-func childLine() {
+func childWaiter() {
 	l, err := New(redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")}), WithLogger(slog.New(slog.DiscardHandler)))
 	check(err)
 	in := bufio.NewScanner(os.Stdin)
@@ -269,8 +211,8 @@ func childLine() {
 	}
 }
 
-// childCrowd has fifty waiters.
-func childCrowd() {
+// childWaiters has fifty waiters.
+func childWaiters() {
 	l, err := New(redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")}), WithLogger(slog.New(slog.DiscardHandler)))
 	check(err)
 	for range 50 {
@@ -294,7 +236,7 @@ func TestQueueOverProcesses(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for range 3 {
-		children = append(children, redistest.Child(t, "line-one", "ADDR="+s.Addr()))
+		children = append(children, redistest.Child(t, "waiter", "ADDR="+s.Addr()))
 	}
 	for round := range 2 {
 		for i, p := range children {
@@ -322,7 +264,7 @@ func TestQueueKilledProcesses(t *testing.T) {
 	s := redistest.Start(t)
 	holder := redistest.Child(t, "holder", "ADDR="+s.Addr(), "KEY=k", "TTL=1h")
 	require.Contains(t, holder.ReadLine(patience), "held")
-	crowd := redistest.Child(t, "line-crowd", "ADDR="+s.Addr())
+	crowd := redistest.Child(t, "waiters", "ADDR="+s.Addr())
 	queued(t, s.Admin(), "k", 50)
 	got := acquiring(t.Context(), newTestLocker(t, s.Client()), "k")
 	queued(t, s.Admin(), "k", 51)

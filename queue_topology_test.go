@@ -256,3 +256,23 @@ func TestQueueReplicas(t *testing.T) {
 		require.NoError(t, k.Release())
 	}
 }
+
+// Messages come for keys with any bytes in their hash tag: the server keeps the channel
+// as it is.
+func TestQueueNULChannel(t *testing.T) {
+	t.Parallel()
+	redistest.NeedVersion(t, 7, 0) // for sharded channels
+	cl := redistest.StartCluster(t, 1)
+	for _, key := range []string{"ab", "a\x00b", "a b\nc", "x{t\x00u}y"} {
+		k := mustAcquire(t, newTestLocker(t, cl.Client()), key)
+		l := newTestLocker(t, cl.Client())
+		got := acquiring(t.Context(), l, key)
+		c := cl.Nodes[0].Admin()
+		queued(t, c, key, 1)
+		names, _ := keyspace.CompanionsOf(key)
+		place := strings.Join(c.HVals(t.Context(), names.Waiters).Val(), "")
+		require.Contains(t, place, " SPUBLISH holdfast:{"+keyspace.Tag(key)+"}:")
+		require.NoError(t, k.Release())
+		require.NoError(t, granted(t, got, patience).Release())
+	}
+}

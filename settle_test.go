@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -148,5 +149,44 @@ func TestLateCopyOfARefusedAttempt(t *testing.T) {
 		require.True(t, m.Exists("k"))
 		time.Sleep(time.Second)
 		require.Empty(t, m.Keys())
+	})
+}
+
+// The first copy of a SET that the client has sent twice runs after Release,
+// or the only one of an acquisition that failed, long after its clean-up.
+func TestLateCopiesOfSet(t *testing.T) {
+	for _, again := range []int{3, -1} {
+		for _, late := range []time.Duration{0, 600 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second} {
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+				l := newTestLocker(t, n.client(t, impatient, func(o *redis.Options) { o.MaxRetries = again }), WithTTL(time.Hour))
+				warm(t, l)
+				held := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
+				k, err := l.TryAcquire(t.Context(), "k")
+				require.Equal(t, again > 0, err == nil)
+				if err == nil {
+					require.NoError(t, k.Release())
+				}
+				time.Sleep(late)
+				ran := n.costs(func() { held.Release(); synctest.Wait() })
+				require.Equal(t, 1, ran["set"])
+				time.Sleep(10 * time.Second)
+				require.False(t, m.Exists("k"))
+			})
+		}
+	}
+}
+
+// A refusal that may pass does not end the clean-up of an unknown outcome.
+func TestSettledDespiteRefusal(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(time.Hour))
+		warm(t, l)
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.DropReplyAndClose()})
+		refusal := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+		_, err := l.TryAcquire(t.Context(), "k")
+		require.ErrorIs(t, err, ErrUnavailable)
+		time.Sleep(time.Second)
+		require.Equal(t, 1, refusal.Fired())
+		require.False(t, m.Exists("k"))
 	})
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
-// tunedStore is a Store with settings of its own.
-type tunedStore struct {
+// configuredStore is a Store with settings of its own.
+type configuredStore struct {
 	*fakeStore
 	err     error         // of Configure
 	longest time.Duration // 0: any
@@ -25,12 +25,12 @@ type tunedStore struct {
 	calls    []CallSettings
 }
 
-func (s *tunedStore) Configure(c StoreSettings) error {
+func (s *configuredStore) Configure(c StoreSettings) error {
 	s.settings = append(s.settings, c)
 	return s.err
 }
 
-func (s *tunedStore) CheckCall(c CallSettings) error {
+func (s *configuredStore) CheckCall(c CallSettings) error {
 	s.asked = append(s.asked, c.TTL)
 	s.calls = append(s.calls, c)
 	if s.longest > 0 && c.TTL > s.longest {
@@ -42,7 +42,7 @@ func (s *tunedStore) CheckCall(c CallSettings) error {
 func TestStoreSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		logger := slog.New(slog.DiscardHandler)
-		s := &tunedStore{fakeStore: &fakeStore{}}
+		s := &configuredStore{fakeStore: &fakeStore{}}
 		l := lockerOn(t, s, s.fakeStore, StoreOption("a"), WithTTL(20*time.Second), StoreOption(2), WithFencing(),
 			WithLogger(logger), WithDrift(0.25, time.Millisecond), StoreOption(nil))
 		require.NoError(t, hold(t, l, "k", WithTTL(time.Second)).Release())
@@ -54,7 +54,7 @@ func TestStoreSettings(t *testing.T) {
 		require.Same(t, logger, got.Logger)
 		require.Equal(t, 251*time.Millisecond, got.Drift(time.Second))
 
-		s = &tunedStore{fakeStore: &fakeStore{}}
+		s = &configuredStore{fakeStore: &fakeStore{}}
 		_, err := NewWithStore(s)
 		require.NoError(t, err)
 		got = s.settings[0]
@@ -75,7 +75,7 @@ func TestStoreOptionRefused(t *testing.T) {
 		_, err := New(client, StoreOption(1))
 		require.ErrorIs(t, err, ErrInvalid)
 
-		s := &tunedStore{fakeStore: &fakeStore{}}
+		s := &configuredStore{fakeStore: &fakeStore{}}
 		l := lockerOn(t, s, s.fakeStore, StoreOption(1))
 		for _, try := range []func(context.Context, string, ...Option) (*Lock, error){l.Acquire, l.TryAcquire} {
 			k, err := try(t.Context(), "k", StoreOption(1))
@@ -86,7 +86,7 @@ func TestStoreOptionRefused(t *testing.T) {
 		require.Len(t, s.settings, 1)
 		require.NoError(t, hold(t, l, "k", WithTTL(time.Second)).Release(), "those of the constructor do not count")
 
-		s = &tunedStore{fakeStore: &fakeStore{}, err: errors.New("no such instance")}
+		s = &configuredStore{fakeStore: &fakeStore{}, err: errors.New("no such instance")}
 		l, err = NewWithStore(s, StoreOption(1))
 		require.Nil(t, l)
 		require.Equal(t, s.err, err)
@@ -97,7 +97,7 @@ func TestStoreOptionRefused(t *testing.T) {
 // A TTL that the store refuses is never sent.
 func TestCheckCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &tunedStore{fakeStore: &fakeStore{}, longest: 10 * time.Second}
+		s := &configuredStore{fakeStore: &fakeStore{}, longest: 10 * time.Second}
 		_, err := NewWithStore(s)
 		require.ErrorIs(t, err, ErrInvalid)
 		l := lockerOn(t, s, s.fakeStore, WithTTL(5*time.Second))
@@ -331,7 +331,7 @@ func TestDrainWhileStoreHangs(t *testing.T) {
 // A store that hears of a loss tells it, and the holder need not wait for the next renewal.
 func TestDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &tunedStore{fakeStore: &fakeStore{}}
+		s := &configuredStore{fakeStore: &fakeStore{}}
 		l := lockerOn(t, s, s.fakeStore)
 		doubt := s.settings[0].Doubt
 		for _, opts := range [][]Option{nil, {WithoutRenewal()}} {

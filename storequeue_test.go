@@ -121,7 +121,7 @@ func (s *fairStore) still(fn func()) {
 }
 
 // Those of several Lockers are served in order, by one attempt each, and nobody polls.
-func TestTurnsInOrder(t *testing.T) {
+func TestStoreQueueInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFairStore()
 		a, b := lockerOn(t, s, s.fakeStore), lockerOn(t, s, s.fakeStore)
@@ -153,7 +153,7 @@ func TestTurnsInOrder(t *testing.T) {
 }
 
 // However a wait ends, it leaves no place behind, and its error says who has the lock.
-func TestTurnGivenUp(t *testing.T) {
+func TestStoreQueueGivenUp(t *testing.T) {
 	cause := errors.New("the caller has gone")
 	for name, end := range map[string]func(l *Locker, cancel context.CancelCauseFunc) []Option{
 		"context": func(_ *Locker, cancel context.CancelCauseFunc) []Option {
@@ -203,7 +203,7 @@ func TestTurnGivenUp(t *testing.T) {
 
 // A store that does not heed its context delays nobody; what it may have left is given up
 // when it comes back, and only then is a goroutine gone.
-func TestTurnOfDeafStore(t *testing.T) {
+func TestStoreQueueOfDeafStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFairStore()
 		g := s.newGate()
@@ -225,7 +225,7 @@ func TestTurnOfDeafStore(t *testing.T) {
 }
 
 // What an Await fails with is tried again, unless it is final, and told at the end.
-func TestTurnFails(t *testing.T) {
+func TestStoreQueueFails(t *testing.T) {
 	down := errors.New("EOF")
 	for name, c := range map[string]struct {
 		err  error
@@ -269,7 +269,7 @@ type finalError struct{ error }
 func (finalError) Final() bool { return true }
 
 // A store that always says that it is our turn is not asked in a loop.
-func TestTurnAlways(t *testing.T) {
+func TestStoreQueueAlways(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFairStore()
 		s.await = func(context.Context, Request) error { return nil }
@@ -282,7 +282,7 @@ func TestTurnAlways(t *testing.T) {
 }
 
 // WithMaxWaiters is the store's to keep.
-func TestTurnFull(t *testing.T) {
+func TestStoreQueueFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFairStore()
 		_, err := NewWithStore(s, WithMaxWaiters(1))
@@ -305,7 +305,7 @@ type fullStore struct{ *fairStore }
 func (fullStore) CheckCall(c CallSettings) error { return c.Allow("this one", "WithMaxWaiters") }
 
 // Many come, wait and give up at any moment: no two hold the lock, and nobody is left over.
-func TestTurnsOfMany(t *testing.T) {
+func TestStoreQueueOfMany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFairStore()
 		l := lockerOn(t, s, s.fakeStore)

@@ -100,7 +100,7 @@ func TestClockFloor(t *testing.T) {
 }
 
 // Those who are handed the lock get a token with a floor, too.
-func TestClockFloorInLine(t *testing.T) {
+func TestClockFloorInQueue(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(), WithFencing(fencing.ClockFloor))
@@ -290,4 +290,42 @@ func TestSourceOrder(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A fence counter that is gone, or is no counter, is an answer, never a
+// wrong token and never a lock without one.
+func TestFenceCounterGone(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	a := s.Admin()
+	l := newTestLocker(t, s.Client(), WithFencing())
+	k, err := l.Acquire(t.Context(), "k")
+	require.NoError(t, err)
+	require.NoError(t, a.Del(t.Context(), "{k}:fence").Err())
+	require.NoError(t, k.Extend(t.Context(), time.Minute))
+	require.NoError(t, k.Release())
+	for _, set := range []func(){
+		func() { a.HSet(t.Context(), "{k}:fence", "f", "v") },
+		func() { a.Set(t.Context(), "{k}:fence", "words", 0) },
+		func() { a.Set(t.Context(), "{k}:fence", "9223372036854775807", 0) },
+	} {
+		a.Del(t.Context(), "{k}:fence")
+		set()
+		_, err = l.Acquire(t.Context(), "k")
+		require.ErrorIs(t, err, ErrUnavailable)
+		require.Zero(t, a.Exists(t.Context(), "k").Val(), "nothing was taken")
+	}
+	// The counter is gone when the repeated try of an owner asks for its token.
+	store := l.Store()
+	a.Del(t.Context(), "{k}:fence")
+	r := Request{Lease: Lease{Key: "k", Owner: "x/1", TTL: time.Minute}, Fencing: true}
+	first, err := store.Acquire(t.Context(), r)
+	require.NoError(t, err)
+	again, err := store.Acquire(t.Context(), r)
+	require.NoError(t, err)
+	require.Equal(t, first.Token, again.Token)
+	require.InDelta(t, time.Minute, again.Left, float64(time.Second))
+	a.Del(t.Context(), "{k}:fence")
+	_, err = store.Acquire(t.Context(), r)
+	require.ErrorContains(t, err, "counter is gone")
 }

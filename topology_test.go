@@ -3,9 +3,12 @@ package holdfast
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -16,17 +19,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// aclUser gives the server a user with these rights and returns its client.
-func aclUser(t *testing.T, s *redistest.Server, rules ...string) *redis.Client {
-	t.Helper()
-	args := []any{"ACL", "SETUSER", "app", "reset", "resetchannels", "on", ">secret"} // Redis 6.2 begins with all channels
-	for _, r := range rules {
-		args = append(args, r)
-	}
-	require.NoError(t, s.Admin().Do(t.Context(), args...).Err())
-	return s.Client(func(o *redis.Options) { o.Username, o.Password = "app", "secret" })
-}
 
 // documentedRights are those that the manual names for the default path.
 var documentedRights = []string{
@@ -109,48 +101,6 @@ func TestPlainClientOfACluster(t *testing.T) {
 	}
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.ErrorContains(t, err, "NewClusterClient")
-}
-
-// acknowledged waits until a write is acknowledged by a replica.
-func acknowledged(t *testing.T, primary *redistest.Server) {
-	t.Helper()
-	conn := primary.Admin().Conn()
-	defer func() { _ = conn.Close() }()
-	redistest.Eventually(t, patience, "a replica acknowledges a write", func() bool {
-		return conn.Set(t.Context(), "probe", "", time.Millisecond).Err() == nil &&
-			conn.Wait(t.Context(), 1, 100*time.Millisecond).Val() == 1
-	})
-}
-
-// Too few acknowledgements give the lock back, and say how many came.
-func TestReplicasAcknowledge(t *testing.T) {
-	t.Parallel()
-	primary := redistest.Start(t)
-	replica := redistest.Start(t, redistest.ReplicaOf(primary))
-	acknowledged(t, primary)
-	enough, few := WithReplicas(1, 10*time.Second), WithReplicas(1, 50*time.Millisecond)
-	for _, fenced := range []bool{false, true} {
-		opts := []Option{WithTTL(time.Hour)}
-		if fenced {
-			opts = append(opts, WithFencing())
-		}
-		l := newTestLocker(t, primary.Client(), opts...)
-		k := mustAcquire(t, l, "k", enough)
-		require.Equal(t, k.Owner(), replica.Admin().Get(t.Context(), "k").Val())
-		require.NoError(t, k.Release())
-
-		replica.Stop()
-		_, err := l.Acquire(t.Context(), "k", few)
-		var lack *ReplicaError
-		require.ErrorAs(t, err, &lack)
-		require.Equal(t, ReplicaError{Acked: 0, Wanted: 1}, *lack)
-		require.ErrorIs(t, err, ErrUnavailable)
-		absent(t, primary, "k")
-		replica.Cont()
-		require.NoError(t, mustAcquire(t, l, "k", enough).Release())
-	}
-	_, err := newTestLocker(t, primary.Client()).Acquire(t.Context(), "k", WithReplicas(2, time.Second))
-	require.ErrorContains(t, err, "1 of 2 replicas")
 }
 
 // A failover that has the lock is not noticed by its holder; one that lost
@@ -328,4 +278,68 @@ func TestShardedClients(t *testing.T) {
 			require.ErrorAs(t, err, &few)
 		})
 	}
+}
+
+// A plain client may talk to a server in cluster mode, or to a proxy over several:
+// keys that may not share a script are renewed one by one.
+func TestPlainClientOnClusterServer(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 1)
+	l := newTestLocker(t, set.Nodes[0].Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
+	renewed(t, mustAcquire(t, l, "a"), mustAcquire(t, l, "b"), mustAcquire(t, l, "c"))
+}
+
+// hungShard runs fn with Lockers on clients of several servers, of which the first is to hang.
+func hungShard(t *testing.T, fn func(t *testing.T, nets []*network, l *Locker)) {
+	for name, client := range map[string]func(*testing.T, []*network) redis.UniversalClient{
+		"ring":    func(t *testing.T, nets []*network) redis.UniversalClient { return ringClient(t, nets) },
+		"cluster": func(t *testing.T, nets []*network) redis.UniversalClient { return clusterClient(t, nets) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nets := servers(t, 3)
+				fn(t, nets, newTestLocker(t, client(t, nets)))
+			})
+		})
+	}
+}
+
+// A shard that does not answer costs its own locks only.
+func TestHungShard(t *testing.T) {
+	hungShard(t, func(t *testing.T, nets []*network, l *Locker) {
+		healthy := make(map[*Lock]bool)
+		for i := range 12 {
+			k := hold(t, l, fmt.Sprint("k", i), WithTTL(2*time.Second))
+			healthy[k] = !nets[0].m.Exists(k.Key())
+		}
+		require.Contains(t, slices.Collect(maps.Values(healthy)), true)
+		require.Contains(t, slices.Collect(maps.Values(healthy)), false, "some are on the server that hangs")
+		nets[0].Hang()
+		time.Sleep(20 * time.Second)
+		for k, ok := range healthy {
+			require.Equal(t, ok, k.Err() == nil, k.Key())
+		}
+	})
+}
+
+// Many locks on a shard that hangs, taken at different moments, do not use up the
+// renewals of the others.
+func TestHungShardWithManyLocks(t *testing.T) {
+	hungShard(t, func(t *testing.T, nets []*network, l *Locker) {
+		var healthy []*Lock
+		for i := range 60 { // a phase of its own for each
+			k := hold(t, l, fmt.Sprint("k", i), WithTTL(2*time.Second))
+			if !nets[0].m.Exists(k.Key()) {
+				healthy = append(healthy, k)
+				continue
+			}
+			require.NoError(t, k.Release())
+			hold(t, l, k.Key(), WithRenewEvery(time.Duration(500+20*i)*time.Millisecond))
+		}
+		nets[0].Hang()
+		time.Sleep(10 * time.Second)
+		for _, k := range healthy {
+			require.NoError(t, k.Err())
+		}
+	})
 }

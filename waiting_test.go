@@ -202,3 +202,35 @@ func TestWaitingIsIdle(t *testing.T) {
 		require.Less(t, ran["set"]+ran["evalsha"]+ran["eval"], 110)
 	})
 }
+
+// A server that has been silent since the holder's lease ended is unavailable: that
+// nobody answers is no sign of a holder.
+func TestSilenceIsNotHeld(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		hold(t, memLocker(t, m), "k", WithTTL(2*time.Second), WithoutRenewal())
+		l := newTestLocker(t, n.client(t))
+		got := acquiring(t.Context(), l, "k", WithWait(5*time.Second))
+		time.Sleep(time.Second)
+		n.Hang()
+		o := <-got
+		require.ErrorIs(t, o.err, ErrUnavailable)
+		require.NotErrorIs(t, o.err, ErrNotAcquired)
+	})
+}
+
+// A wait without end does not hide that the server is gone behind an old refusal.
+func TestUnlimitedWait(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		k := hold(t, l, "k")
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		time.AfterFunc(time.Second, func() { m.SetError("LOADING for a while") })
+		_, err := l.Acquire(ctx, "k", WithWait(Unlimited))
+		m.SetError("")
+		require.ErrorIs(t, err, ErrUnavailable)
+		require.NotErrorIs(t, err, ErrNotAcquired)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NoError(t, k.Release())
+	})
+}

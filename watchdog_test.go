@@ -11,79 +11,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/stretchr/testify/require"
-
-	"github.com/holdfast-go/holdfast/store/clock"
 )
-
-// Without any answer the context ends exactly at validUntil, and Err
-// is not nil from that moment on.
-func TestLossAtValidUntil(t *testing.T) {
-	for _, n := range []int{1, 1000} {
-		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			fakeBubble(t, func(t *testing.T, s *fakeStore) {
-				g := s.newGate()
-				s.renew = func(_ context.Context, ls []Lease) []error {
-					g.wait()
-					return each(ls, errors.New("too late"))
-				}
-				l := fakeLocker(t, s, WithTTL(3*time.Second))
-				locks := make([]*Lock, n)
-				for i := range locks {
-					locks[i] = hold(t, l, fmt.Sprint(i))
-					time.Sleep(200 * time.Microsecond)
-				}
-				for _, k := range locks {
-					until := k.ValidUntil()
-					require.NoError(t, k.Err())
-					require.Equal(t, until, ends(k))
-					lostBecause(t, k, LostExpired)
-				}
-				require.LessOrEqual(t, s.count("renew"), maxCalls)
-				g.open()
-			})
-		})
-	}
-}
-
-// Err knows the end even if no timer has run, and counts it as the loss.
-func TestErrNeedsNoTimer(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		l := fakeLocker(t, s, WithTTL(3*time.Second), WithoutRenewal())
-		k := hold(t, l, "k")
-		k.until.Store(int64(clock.Now())) // the watchdog does not know, as if it had been stopped
-		require.NoError(t, k.ctx.Err())
-		require.ErrorIs(t, k.Err(), ErrLost)
-		lostBecause(t, k, LostExpired)
-	})
-}
-
-// A renewal that is confirmed after the end does not revive the lock, and its
-// key is compare-and-deleted, when its holder has had the margin to stop.
-func TestLateRenewalDoesNotRevive(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			errs := s.server.Renew(ls) // the server renews, the answer is on its way
-			g.wait()
-			return errs
-		}
-		l := fakeLocker(t, s, WithTTL(3*time.Second))
-		k := hold(t, l, "k")
-		ends(k)
-		g.open()
-		lostBecause(t, k, LostExpired)
-		time.Sleep(300*time.Millisecond - 1) // the margin
-		synctest.Wait()
-		require.Positive(t, s.server.left("k"), "what the holder has begun may still be on its way")
-		time.Sleep(time.Nanosecond)
-		synctest.Wait()
-		require.Zero(t, s.server.left("k"), "settled")
-		s.server.set("k", "somebody/else", time.Hour)
-		time.Sleep(5 * time.Second)
-		require.Positive(t, s.server.left("k"), "by compare-and-delete")
-		require.ErrorIs(t, k.Release(), ErrLost)
-	})
-}
 
 // Renewal errors are tried again with growing pauses until validity ends.
 func TestRenewalErrorsAreRetried(t *testing.T) {
@@ -176,111 +104,6 @@ func TestRenewalFailsAfterExtend(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.NoError(t, k.Err())
 		require.NoError(t, k.Release())
-	})
-}
-
-// "not yours" ends the lock at the next renewal, and no
-// renewal follows. The foreign value stays.
-func TestNotYours(t *testing.T) {
-	for reason, admin := range map[string]func(m *miniredis.Miniredis){
-		LostGone:  func(m *miniredis.Miniredis) { m.Del("k") },
-		LostTaken: func(m *miniredis.Miniredis) { require.NoError(t, m.Set("k", "data")) },
-	} {
-		t.Run(reason, func(t *testing.T) {
-			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				l := memLocker(t, m, WithTTL(3*time.Second), quiet())
-				k := hold(t, l, "k")
-				time.Sleep(1500 * time.Millisecond)
-				admin(m)
-				start := time.Now()
-				require.LessOrEqual(t, ends(k).Sub(start), time.Second)
-				lostBecause(t, k, reason)
-				before := m.CommandCount()
-				time.Sleep(time.Minute)
-				require.Equal(t, before, m.CommandCount(), "no command follows")
-				require.Equal(t, reason == LostTaken, m.Exists("k"))
-				require.ErrorIs(t, k.Release(), ErrLost)
-				require.Equal(t, before, m.CommandCount(), "a known loss asks nothing")
-				require.Equal(t, reason == LostTaken, m.Exists("k"))
-			})
-		})
-	}
-}
-
-// The cap on the hold.
-func TestMaxHold(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(2*time.Second), quiet())
-		k := hold(t, l, "k", WithMaxHold(7*time.Second))
-		start := time.Now()
-		require.Equal(t, 7*time.Second, ends(k).Sub(start))
-		lostBecause(t, k, LostMaxHold)
-		require.ErrorIs(t, k.Err(), ErrMaxHold)
-		other := memLocker(t, m)
-		hold(t, other, "k")
-		require.LessOrEqual(t, time.Since(start), 9*time.Second)
-		require.ErrorIs(t, k.Release(), ErrLost, "somebody else has it")
-
-		k = hold(t, l, "default")
-		start = time.Now()
-		require.Equal(t, 10*time.Minute, ends(k).Sub(start))
-		require.NoError(t, k.Release(), "the key was its own until then")
-	})
-}
-
-// A fixed lease.
-func TestWithoutRenewal(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(3*time.Second), WithoutRenewal(), quiet())
-		k := hold(t, l, "k")
-		start := time.Now()
-		deadline, ok := k.Context().Deadline()
-		require.True(t, ok)
-		require.Equal(t, k.ValidUntil(), deadline)
-		require.Equal(t, deadline, ends(k))
-		lostBecause(t, k, LostExpired)
-		time.Sleep(time.Until(start.Add(2999 * time.Millisecond)))
-		require.True(t, m.Exists("k"))
-		time.Sleep(2 * time.Millisecond)
-		require.False(t, m.Exists("k"))
-		require.ErrorIs(t, k.Release(), ErrLost)
-		// A parent's earlier deadline counts.
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		k, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
-		deadline, _ = k.Context().Deadline()
-		require.Equal(t, time.Now().Add(time.Second), deadline)
-		// With renewal there is none.
-		_, ok = hold(t, l, "other", WithRenewEvery(time.Second)).Context().Deadline()
-		require.False(t, ok)
-	})
-}
-
-// When the parent context ends, the lock's has ended with the parent's cause;
-// nothing is renewed; the key stays, and Release deletes it.
-func TestParentEnds(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		var lost atomic.Int32
-		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
-		mine := errors.New("mine")
-		ctx, cancel := context.WithCancelCause(t.Context())
-		k, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
-		time.Sleep(1500 * time.Millisecond)
-		cancel(mine)
-		require.ErrorIs(t, k.Err(), mine)
-		require.ErrorIs(t, context.Cause(k.Context()), mine)
-		require.NotErrorIs(t, k.Err(), ErrLost)
-		n := s.count("renew")
-		time.Sleep(2400 * time.Millisecond)
-		require.Equal(t, n, s.count("renew"))
-		require.Positive(t, s.server.left("k"))
-		require.NoError(t, k.Release())
-		require.Zero(t, s.server.left("k"))
-		require.ErrorIs(t, k.Err(), mine, "the first cause stays")
-		require.Zero(t, lost.Load())
-		idleSoon(t, l)
 	})
 }
 
@@ -454,85 +277,6 @@ func TestRenewalAfterManyHang(t *testing.T) {
 	})
 }
 
-// What a renewal's own limit ended is not the caller's context error.
-func TestLossIsNoContextError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{renew: func(_ context.Context, ls []Lease) []error {
-			return each(ls, fmt.Errorf("dial: %w", context.DeadlineExceeded))
-		}}
-		var told error
-		l := fakeLocker(t, s, WithTTL(2*time.Second), WithObserver(Observer{Lost: func(_ string, err error) { told = err }}))
-		k := hold(t, l, "k")
-		ends(k)
-		lostBecause(t, k, LostExpired)
-		synctest.Wait()
-		for _, err := range []error{k.Err(), told} {
-			require.ErrorContains(t, err, "dial")
-			require.NotErrorIs(t, err, context.DeadlineExceeded)
-		}
-	})
-}
-
-// No renewal starts once Release has begun, not even one that was due before.
-func TestNoRenewalStartsAfterRelease(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		l := fakeLocker(t, s, WithTTL(3*time.Second))
-		k := hold(t, l, "k")
-		l.mu.Lock() // the watchdog has taken the lock into a batch, and sends it when it gets to run
-		batches := l.takeDue(clock.Now().Add(time.Second))
-		l.mu.Unlock()
-		require.Len(t, batches, 1)
-		s.change(func() { s.release = func(context.Context, Lease) error { return errors.New("down") } })
-		require.ErrorIs(t, k.Release(), ErrUnavailable)
-		l.renewAll(batches[0])
-		require.Zero(t, s.count("renew"))
-	})
-}
-
-// Renewal is off from the moment Release is called, whatever comes of it.
-func TestNoRenewalAfterRelease(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("broken pipe") }
-		l := fakeLocker(t, s, WithTTL(2*time.Second))
-		k := hold(t, l, "k")
-		time.Sleep(3 * time.Second)
-		n, left, start := s.count("renew"), s.server.left("k"), time.Now()
-		released := make(chan error, 1)
-		go func() { released <- k.Release() }()
-		for s.server.left("k") > 0 {
-			time.Sleep(50 * time.Millisecond)
-			require.LessOrEqual(t, s.server.left("k"), left)
-			left = s.server.left("k")
-		}
-		require.LessOrEqual(t, time.Since(start), 2*time.Second)
-		require.ErrorIs(t, <-released, ErrUnavailable)
-		require.Equal(t, n, s.count("renew"))
-		require.ErrorIs(t, k.Err(), ErrReleased)
-	})
-}
-
-// A renewal in flight that finds the key deleted by Release reports nothing.
-func TestRenewalMeetsRelease(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			time.Sleep(300 * time.Microsecond)
-			return s.server.Renew(ls)
-		}
-		var lost atomic.Int32
-		l := fakeLocker(t, s, WithTTL(time.Second), WithRenewEvery(time.Millisecond),
-			WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
-		for i := range 1000 {
-			k := hold(t, l, "k")
-			time.Sleep(time.Duration(i%40) * 50 * time.Microsecond)
-			require.NoError(t, k.Release())
-			require.ErrorIs(t, context.Cause(k.Context()), ErrReleased)
-		}
-		time.Sleep(time.Second)
-		require.Zero(t, lost.Load())
-	})
-}
-
 // A short TTL gives no hot loop.
 func TestShortTTL(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
@@ -588,4 +332,24 @@ func TestRenewalAnswersOutOfOrder(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, until, k.ValidUntil())
 	})
+}
+
+// When the wall clock has moved by itself everything is renewed at once, and
+// nothing is declared lost for it.
+func TestWallClockJumps(t *testing.T) {
+	for _, jump := range []time.Duration{time.Hour, -time.Hour} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			l := memLocker(t, m, WithTTL(30*time.Second))
+			k := hold(t, l, "k")
+			time.Sleep(5 * time.Second)
+			before := k.ValidUntil()
+			l.mu.Lock()
+			l.watch.wallSkew -= jump
+			l.mu.Unlock()
+			time.Sleep(2 * maxSleep)
+			require.NoError(t, k.Err())
+			require.GreaterOrEqual(t, k.ValidUntil().Sub(before), 5*time.Second, "renewed now")
+			require.NoError(t, k.Release())
+		})
+	}
 }

@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -233,9 +232,6 @@ func (s *fakeStore) newGate() *gate {
 func (g *gate) open() { g.once.Do(func() { close(g.ch) }) }
 func (g *gate) wait() { <-g.ch }
 
-// quiet keeps expected warnings out of the test's output.
-func quiet() Option { return WithLogger(slog.New(slog.DiscardHandler)) }
-
 // fakeLocker returns a Locker on s, closed at the end of the test.
 func fakeLocker(t *testing.T, s *fakeStore, opts ...Option) *Locker {
 	t.Helper()
@@ -258,40 +254,4 @@ func lockerOn(t *testing.T, store Store, s *fakeStore, opts ...Option) *Locker {
 		time.Sleep(time.Minute) // for what ends by itself
 	})
 	return l
-}
-
-// hold acquires, and fails the test if it cannot.
-func hold(t *testing.T, l *Locker, key string, opts ...Option) *Lock {
-	t.Helper()
-	k, err := l.Acquire(t.Context(), key, opts...)
-	require.NoError(t, err)
-	return k
-}
-
-var mustAcquire = hold
-
-// ends waits for the end of a lock's context and returns when that was.
-func ends(k *Lock) time.Time {
-	<-k.Context().Done()
-	return time.Now()
-}
-
-// lostBecause asserts that a lock is lost, with a reason.
-func lostBecause(t *testing.T, k *Lock, reason string) {
-	t.Helper()
-	for _, err := range []error{k.Err(), context.Cause(k.Context())} {
-		var lost *LostError
-		require.ErrorAs(t, err, &lost)
-		require.Equal(t, reason, lost.Reason)
-		require.Equal(t, k.Key(), lost.Key)
-		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, ErrNotHeld)
-	}
-}
-
-// idleSoon asserts that a Locker has no goroutine left after a moment.
-func idleSoon(t *testing.T, l *Locker) {
-	t.Helper()
-	time.Sleep(10 * time.Second)
-	require.Zero(t, l.group.Running(), "goroutines of the Locker")
 }

@@ -136,3 +136,14 @@ func (n *network) watch(command, key string) *atomic.Int32 {
 	})
 	return count
 }
+
+// retries is how often a client sends a command again, of which it soon gives up the reply.
+func retries(n int) func(*redis.Options) {
+	return func(o *redis.Options) { o.MaxRetries = n; o.ReadTimeout = 300 * time.Millisecond }
+}
+
+// once is a client that gives up at the first error.
+func once(o *redis.Options) { o.MaxRetries, o.DialerRetries = -1, 1 }
+
+// impatient is a client that soon gives up a reply and sends the command again.
+func impatient(o *redis.Options) { o.ReadTimeout = 200 * time.Millisecond }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -14,9 +15,6 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/queue"
 )
-
-// slack is what a call may take under virtual time, in which all of them take none.
-const slack = 10 * time.Millisecond
 
 // How long a wait takes depends on the holder alone; the TTL plays no part.
 func TestQueueOutlivesTTL(t *testing.T) {
@@ -246,5 +244,20 @@ func TestQueueTokensGrow(t *testing.T) {
 			require.Equal(t, k.Token(), ctxToken)
 		}
 		require.NoError(t, k.Release())
+	})
+}
+
+// What a waiter heard last is old when others are before it, and still the reason
+// why it did not get the lock.
+func TestOldKnowledgeIsNoSilence(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		require.NoError(t, m.Set("k", "dead"))
+		m.SetTTL("k", 150*time.Millisecond)
+		first := acquiring(t.Context(), memLocker(t, m), "k")
+		synctest.Wait()
+		_, err := memLocker(t, m).Acquire(t.Context(), "k", WithWait(600*time.Millisecond))
+		require.NoError(t, granted(t, first, slack).Err())
+		require.ErrorIs(t, err, ErrNotAcquired)
+		require.NotErrorIs(t, err, ErrUnavailable)
 	})
 }

@@ -1,0 +1,156 @@
+package holdfast
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// An uncontended cycle is one SET and one EVALSHA. The first one of a Locker also
+// finds out, by one EVAL, that the server runs scripts. No PUBLISH.
+func TestTwoCommandsACycle(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		cycle := func() { require.NoError(t, hold(t, l, "k").Release()) }
+		first := n.costs(cycle)
+		require.Equal(t, 1, first["eval"])
+		require.Equal(t, 1, first["evalsha"])
+		require.Equal(t, map[string]int{"set": 1, "evalsha": 1, "getrange": 1, "exists": 1, "del": 1}, n.costs(cycle))
+	})
+}
+
+// However many are the first at once, one EVAL finds out for all that the server runs scripts.
+func TestFirstOnesShareTheEval(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		together(500, func(i int) {
+			k, err := l.TryAcquire(t.Context(), fmt.Sprint("k", i))
+			if !assert.NoError(t, err) {
+				return
+			}
+			require.NoError(t, k.Err())
+		})
+		// One that looks at the very moment of the answer may ask once more.
+		require.Contains(t, []int{1, 2}, n.Count("EVAL"))
+	})
+}
+
+// Who waits for that EVAL keeps its own bounds, and asks itself when the one who sent it has given up.
+func TestFirstOnesWithoutAnswer(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		n.Hang()
+		first, cancel := context.WithCancel(t.Context())
+		start, errs := time.Now(), make(chan error, 2)
+		for _, ctx := range []context.Context{first, t.Context()} {
+			go func() { // ended by cancel, and by its own limit
+				_, err := l.Acquire(ctx, "k", WithWait(200*time.Millisecond))
+				errs <- err
+			}()
+		}
+		time.Sleep(20 * time.Millisecond)
+		cancel()
+		for range 2 {
+			require.ErrorIs(t, <-errs, ErrUnavailable)
+		}
+		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		n.Heal()
+		require.NoError(t, hold(t, l, "k").Release())
+	})
+}
+
+// With fencing a cycle is two script calls: grant and token are one step.
+func TestFencingIsOneStep(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	l := newTestLocker(t, s.Client(), WithFencing())
+	var last fencing.Token
+	for range 10 {
+		k := hold(t, l, "k")
+		require.Greater(t, k.Token(), last)
+		last = k.Token()
+		require.NoError(t, k.Extend(t.Context(), time.Minute))
+		require.Equal(t, last, k.Token())
+		require.NoError(t, k.Release())
+	}
+	require.Equal(t, time.Duration(-1), s.Admin().PTTL(t.Context(), "{k}:fence").Val())
+	require.Equal(t, fmt.Sprint(last), s.Admin().Get(t.Context(), "{k}:fence").Val())
+}
+
+// Fencing costs one script call in place of one SET, and nothing else.
+func TestFencingCostsOneScriptCall(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		costs := func(opts ...Option) map[string]int {
+			l := newTestLocker(t, n.client(t), opts...)
+			require.NoError(t, hold(t, l, "k").Release())
+			return n.costs(func() { require.NoError(t, hold(t, l, "k").Release()) })
+		}
+		plain := costs()
+		plain["evalsha"]++                                   // the grant; its SET stays, inside
+		plain["getrange"]++                                  // a copy that was sent again finds its own lock
+		plain["get"] = 2                                     // that the key is absent; the token as text
+		plain["incr"], plain["time"], plain["set"] = 1, 1, 2 // the counter and its floor
+		require.Equal(t, plain, costs(WithFencing()))
+	})
+}
+
+// The TTL on the server is what was asked, rounded up to milliseconds,
+// after Acquire, after a renewal and after Extend.
+func TestTTLOnServer(t *testing.T) {
+	for _, ttl := range []time.Duration{
+		10 * time.Millisecond, 1100 * time.Millisecond, 1500*time.Millisecond + time.Microsecond, time.Hour, 30 * 24 * time.Hour,
+	} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			want := (ttl + time.Millisecond - 1).Truncate(time.Millisecond)
+			k := hold(t, memLocker(t, m, WithMaxHold(Unlimited)), "k", WithTTL(ttl))
+			require.Equal(t, want, m.TTL("k"))
+			m.SetTTL("k", want/2)
+			time.Sleep(min(ttl, defaultTTL) / 2) // of virtual time, but an hour has many ticks
+			if ttl < defaultTTL {
+				require.Greater(t, m.TTL("k"), want/2, "it was renewed")
+				require.LessOrEqual(t, m.TTL("k"), want)
+			}
+			require.NoError(t, k.Extend(t.Context(), 2*ttl))
+			require.Equal(t, (2*ttl + time.Millisecond - 1).Truncate(time.Millisecond), m.TTL("k"))
+			require.NoError(t, k.Release())
+		})
+	}
+}
+
+// Without EVALSHA, whether renamed away or forbidden, scripts go by their text.
+func TestNoEvalsha(t *testing.T) {
+	t.Parallel()
+	renamed := redistest.Start(t, redistest.WithConfig("rename-command", `EVALSHA ""`))
+	forbidden := redistest.Start(t)
+	for _, c := range []redis.UniversalClient{renamed.Client(), aclUser(t, forbidden, "~*", "+@all", "-evalsha")} {
+		l := newTestLocker(t, c)
+		k := mustAcquire(t, l, "k")
+		require.NoError(t, k.Extend(t.Context(), time.Minute))
+		require.NoError(t, k.Release())
+	}
+}
+
+// What a Locker sends first, to learn that the server runs scripts, may run late, when
+// the acquisition that it was sent for holds the lock: it must not give that back.
+func TestProbeThatRunsLate(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVAL"), Times: 1, Do: faultproxy.HoldRequest()})
+		k := hold(t, newTestLocker(t, n.client(t, impatient, retries(-1))), "k")
+		require.Equal(t, 1, late.Fired())
+		late.Release()
+		synctest.Wait()
+		requireOwner(t, m, k)
+		require.NoError(t, k.Release())
+	})
+}
