@@ -27,17 +27,17 @@ func queued(t *testing.T, owners ...string) *server {
 
 func (s *server) requireQueue(owners ...string) {
 	s.t.Helper()
-	require.Equal(s.t, owners, s.c.ZRange(s.t.Context(), line[1], 0, -1).Val())
-	require.ElementsMatch(s.t, owners, s.c.HKeys(s.t.Context(), line[2]).Val())
+	require.Equal(s.t, owners, s.c.ZRange(s.t.Context(), queueKeys[1], 0, -1).Val())
+	require.ElementsMatch(s.t, owners, s.c.HKeys(s.t.Context(), queueKeys[2]).Val())
 }
 
 func (s *server) join(owner string) any {
-	return s.eval(lua.Wait, line, append(place(owner, 1, 0, rest), 1)...)
+	return s.eval(lua.Wait, queueKeys, append(place(owner, 1, 0, rest), 1)...)
 }
 
 // heartbeat returns the answer to call 5 of one group.
 func (s *server) heartbeat(owners ...any) any {
-	return s.eval(lua.Heartbeat, line[:3], append([]any{5, 2000, rest, len(owners)}, owners...)...).([]any)[0]
+	return s.eval(lua.Heartbeat, queueKeys[:3], append([]any{5, 2000, rest, len(owners)}, owners...)...).([]any)[0]
 }
 
 func TestJoin(t *testing.T) {
@@ -47,7 +47,7 @@ func TestJoin(t *testing.T) {
 		require.Equal(t, []any{int64(3)}, s.join(owner))
 	}
 	s.requireQueue("c", "b", "a")
-	require.Equal(t, "1 43202000 "+rest, s.HGet(line[2], "a"))
+	require.Equal(t, "1 43202000 "+rest, s.HGet(queueKeys[2], "a"))
 	s.FlushAll()
 	require.Equal(t, []any{int64(1), "0"}, s.join("a"), "the lock is free, and nobody waits")
 }
@@ -55,7 +55,7 @@ func TestJoin(t *testing.T) {
 // Eviction may take the entries and leave the queue.
 func TestHeartbeatGivesNewEntriesAnExpiry(t *testing.T) {
 	s := queued(t, "a")
-	s.Del(line[2])
+	s.Del(queueKeys[2])
 	s.join("b")
 	s.heartbeat("a", "b")
 	s.FastForward(6 * time.Second)
@@ -67,10 +67,10 @@ func TestHeartbeatKeepsPlaces(t *testing.T) {
 	s.SetTime(noon.Add(1500 * time.Millisecond))
 	s.FastForward(1500 * time.Millisecond)
 	require.Equal(t, []any{"holder/0", int64(8500), int64(1)}, s.heartbeat("b", "a"))
-	require.Equal(t, 5*time.Second, s.TTL(line[1]))
-	require.Equal(t, 5*time.Second, s.TTL(line[2]))
+	require.Equal(t, 5*time.Second, s.TTL(queueKeys[1]))
+	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
 	s.SetTime(noon.Add(3 * time.Second))
-	require.Equal(t, []any{int64(1), "b", int64(5), "0"}, s.eval(lua.Release, line, "holder/0", ""))
+	require.Equal(t, []any{int64(1), "b", int64(5), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	s.requireQueue("a")
 }
 
@@ -87,26 +87,26 @@ func TestHeartbeatTakesNothing(t *testing.T) {
 
 func TestHeartbeatOfSeveralGroups(t *testing.T) {
 	s := queued(t, "a")
-	got := s.eval(lua.Heartbeat, append([]string{"l", "lq", "lw"}, line[:3]...), 2, 2000, rest, 2, "x", "y", 3, 700, rest, 1, "a")
+	got := s.eval(lua.Heartbeat, append([]string{"l", "lq", "lw"}, queueKeys[:3]...), 2, 2000, rest, 2, "x", "y", 3, 700, rest, 1, "a")
 	require.Equal(t, []any{[]any{}, []any{"holder/0", int64(10000), int64(0)}}, got)
-	require.Equal(t, "3 43200700 "+rest, s.HGet(line[2], "a"))
+	require.Equal(t, "3 43200700 "+rest, s.HGet(queueKeys[2], "a"))
 }
 
 // A waiter that the releasing process names is served in its turn, on the terms that are named.
 func TestHandOverToAKnownWaiter(t *testing.T) {
 	s := queued(t, "a", "b")
-	require.Equal(t, []any{int64(1), "a", int64(1), "0"}, s.eval(lua.Release, line, "holder/0", "", "", "b", 4, "700 1"))
-	require.Equal(t, []any{int64(1), "b", int64(4), "43200000000"}, s.eval(lua.Release, line, "a", "", "", "b", 4, "700 1"))
+	require.Equal(t, []any{int64(1), "a", int64(1), "0"}, s.eval(lua.Release, queueKeys, "holder/0", "", "", "b", 4, "700 1"))
+	require.Equal(t, []any{int64(1), "b", int64(4), "43200000000"}, s.eval(lua.Release, queueKeys, "a", "", "", "b", 4, "700 1"))
 	s.requireKey("k", "b", 700*time.Millisecond)
-	require.Equal(t, int64(1), s.eval(lua.Release, line, "b", "", "", "without a place", 1, "700 0"))
+	require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, "b", "", "", "without a place", 1, "700 0"))
 }
 
 func TestReleaseWithTwoKeys(t *testing.T) {
 	s := queued(t, "a")
-	require.Equal(t, int64(2), s.eval(lua.Release, line[:2], "holder/0"))
-	s.Del(line[1])
+	require.Equal(t, int64(2), s.eval(lua.Release, queueKeys[:2], "holder/0"))
+	s.Del(queueKeys[1])
 	for _, c := range [][2]any{{other, int64(-1)}, {"holder/0", int64(1)}, {"holder/0", int64(0)}} {
-		require.Equal(t, c[1], s.eval(lua.Release, line[:2], c[0]))
+		require.Equal(t, c[1], s.eval(lua.Release, queueKeys[:2], c[0]))
 	}
 }
 
@@ -115,7 +115,7 @@ func TestDeadWaiterAfterClockIsSetBack(t *testing.T) {
 		s := queued(t, "dead", "a")
 		s.SetTime(noon.Add(-by))
 		s.heartbeat("a")
-		require.Equal(t, []any{int64(1), "a", int64(5), "0"}, s.eval(lua.Release, line, "holder/0", ""), by)
+		require.Equal(t, []any{int64(1), "a", int64(5), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""), by)
 	}
 }
 

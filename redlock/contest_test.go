@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // A job that runs once a tick on many hosts, each of which makes one attempt at the same moment: one of
@@ -83,6 +84,23 @@ func TestBareSet(t *testing.T) {
 				require.Equal(t, "a", held.Holder)
 				require.Positive(t, held.TTL)
 			}
+		})
+	}
+}
+
+// An acquisition is not refused because of what an earlier try of its own has left.
+func TestNotContendedByItself(t *testing.T) {
+	t.Parallel()
+	for _, fencing := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
+		virtual(t, 3, func(t *testing.T, x *fleet) {
+			l := x.locker(lasting(append(fencing, WithNodeTimeout(100*time.Millisecond), holdfast.WithHolder("a.1:2"))...)...)
+			x.warm(l)
+			lost := inject(x.proxies[:2], faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.DropReply()})
+			inject(x.proxies[:2], faultproxy.Rule{Match: giving("k"), Do: faultproxy.Refuse("BUSY Redis is busy running a script")})
+			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Second))
+			await(t, lost)
+			require.ErrorIs(t, err, holdfast.ErrUnavailable)
+			require.NotErrorIs(t, err, holdfast.ErrNotAcquired)
 		})
 	}
 }

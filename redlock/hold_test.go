@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,104 +19,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
-
-// patience is for what must happen, however busy the machine is, and before a lease of 30 s has ended.
-const patience = 20 * time.Second
-
-// lasting are options for locks whose keys do not end by themselves within a test, and
-// that are renewed often: what is gone was deleted, and what is held is not lost to a busy
-// machine. Instances vote at once, which is right where one Locker is alone or none restarts.
-func lasting(more ...holdfast.Option) []holdfast.Option {
-	return append([]holdfast.Option{
-		WithDurableInstances(), holdfast.WithTTL(30 * time.Second), WithNodeTimeout(300 * time.Millisecond),
-		holdfast.WithRenewEvery(50 * time.Millisecond),
-	}, more...)
-}
-
-// fleeting are options for locks that end soon unless they are renewed.
-func fleeting(more ...holdfast.Option) []holdfast.Option {
-	return append([]holdfast.Option{WithDurableInstances(), holdfast.WithTTL(900 * time.Millisecond)}, more...)
-}
-
-// with returns the fleet for a subtest.
-func (x *fleet) with(t testing.TB) *fleet {
-	y := *x
-	y.t = t
-	return &y
-}
-
-// direct returns a Locker that no fault of the proxies is for.
-func (x *fleet) direct(opts ...holdfast.Option) *holdfast.Locker {
-	x.t.Helper()
-	var clients []redis.UniversalClient
-	for _, s := range x.servers {
-		clients = append(clients, s.Client())
-	}
-	return lockerOn(x.t, clients, opts...)
-}
-
-// lefts returns what is left of a key on each server, negative where it is not.
-func (x *fleet) lefts(key string) (all []time.Duration) {
-	for _, s := range x.servers {
-		all = append(all, s.Admin().PTTL(context.Background(), key).Val())
-	}
-	return all
-}
-
-// everywhere waits until all servers have the lock.
-func (x *fleet) everywhere(k *holdfast.Lock) {
-	x.t.Helper()
-	redistest.Eventually(x.t, patience, "all have "+k.Key(), func() bool {
-		return len(x.having(k.Key(), k.Owner())) == len(x.servers)
-	})
-}
-
-// clean waits until no server has a key but those that fencing leaves. All must run.
-func (x *fleet) clean(within time.Duration) {
-	x.t.Helper()
-	var left []string
-	defer func() {
-		if x.t.Failed() {
-			x.t.Log("left behind:", left)
-		}
-	}()
-	redistest.Eventually(x.t, within, "no key is left", func() bool {
-		left = nil
-		for i, s := range x.servers {
-			keys, err := s.Admin().Keys(context.Background(), "*").Result()
-			if err != nil {
-				left = append(left, err.Error())
-			}
-			for _, key := range keys {
-				if key != floorKey && !strings.HasSuffix(key, ":fence") {
-					left = append(left, fmt.Sprintf("%d:%s", i, key))
-				}
-			}
-		}
-		return len(left) == 0
-	})
-}
-
-// acquire takes a lock that nobody has.
-func acquire(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
-	t.Helper()
-	ctx := context.WithoutCancel(t.Context())
-	k, err := l.Acquire(ctx, key, append([]holdfast.Option{holdfast.WithWait(patience)}, opts...)...)
-	require.NoError(t, err)
-	return k
-}
-
-// renewed waits for n more renewals, seen by the end of validity.
-func renewed(t testing.TB, n int, locks ...*holdfast.Lock) {
-	t.Helper()
-	for _, k := range locks {
-		for range n {
-			before := k.ValidUntil()
-			redistest.Eventually(t, patience, "a renewal of "+k.Key(), func() bool { return k.ValidUntil().After(before.Add(5 * time.Millisecond)) })
-		}
-		require.NoError(t, k.Err(), k.Key())
-	}
-}
 
 // What is left of the lease is what was asked, on all instances, after
 // Acquire, a renewal and Extend; Extend sets and does not add.

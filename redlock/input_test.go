@@ -344,3 +344,21 @@ func roundTrip(t *testing.T, x *fleet, l *holdfast.Locker, key, full string) {
 	require.NoError(t, k.Release())
 	require.NoError(t, <-next)
 }
+
+// A longest TTL without end would make every instance old enough, by an overflow.
+func TestLongestTTLIsBounded(t *testing.T) {
+	for _, d := range []time.Duration{holdfast.Unlimited, maxLongestTTL + 1, 1 << 62} {
+		_, err := New([]redis.UniversalClient{nowhere(t)}, WithLongestTTL(d), quiet)
+		require.ErrorIs(t, err, holdfast.ErrInvalid, d)
+	}
+}
+
+// The key of the floor under all counters is no lock.
+func TestFloorIsNoLock(t *testing.T) {
+	t.Parallel()
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		_, err := x.locker(lasting()...).TryAcquire(t.Context(), floorKey)
+		require.ErrorIs(t, err, holdfast.ErrInvalid)
+		x.clean(patience)
+	})
+}

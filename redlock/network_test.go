@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
-	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // Locks do not need the pools of the clients, which the service may have used up.
@@ -92,24 +92,6 @@ func TestDeadSubscriptionIsReplaced(t *testing.T) {
 		}
 		require.NoError(t, k.Release())
 	})
-}
-
-// The next renewal takes away what a lease has gained, also on an instance that answers after the quorum.
-func TestServerClockSetBack(t *testing.T) {
-	for _, affected := range []int{1, 3} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			k := acquire(t, x.locker(), "k")
-			x.everywhere(k)
-			x.proxies[0].Slow(20 * time.Millisecond)
-			for _, s := range x.servers[:affected] {
-				s.(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: -time.Hour})
-			}
-			require.Greater(t, x.lefts("k")[0], time.Hour)
-			time.Sleep(11 * time.Second)
-			require.LessOrEqual(t, slices.Max(x.lefts("k")), 30*time.Second)
-			require.NoError(t, k.Release())
-		})
-	}
 }
 
 // A renewal that runs after an Extend finds the lease too long, and must leave it so.
@@ -259,4 +241,34 @@ func largeValue(t *testing.T, x *fleet) {
 		require.Zero(t, s.CommandStats()["get"])
 	}
 	x.theirs()
+}
+
+// The hooks of clients are called, with or without ContextTimeoutEnabled, and
+// the limit of a node holds all the same, whatever limits the clients have.
+func TestHooksAreCalled(t *testing.T) {
+	t.Parallel()
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		for _, enabled := range []bool{true, false} {
+			clients := x.clients(func(o *redis.Options) {
+				o.ContextTimeoutEnabled, o.ReadTimeout, o.WriteTimeout = enabled, time.Hour, time.Hour
+			})
+			var calls atomic.Int64
+			for _, c := range clients {
+				c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+					if cmd.Name() == "evalsha" || cmd.Name() == "set" {
+						calls.Add(1)
+					}
+				}))
+			}
+			l := lockerOn(t, clients, lasting()...)
+			x.warm(l)
+			require.GreaterOrEqual(t, calls.Load(), int64(6))
+			x.proxies[1].Hang()
+			k := acquire(t, l, "k")
+			require.NoError(t, k.Release())
+			x.proxies[1].Heal()
+			x.warm(l) // it is asked again soon
+		}
+		x.clean(patience)
+	})
 }

@@ -176,55 +176,6 @@ func TestReleaseOfEndedLock(t *testing.T) {
 	})
 }
 
-// A release that a majority did not answer, or refused, is an error that says
-// so; a later one, or the background, deletes the key. From the first on nothing is
-// renewed, although what is left would be seen to rise.
-func TestReleaseWithoutMajority(t *testing.T) {
-	t.Parallel()
-	for name, fault := range map[string]func(x *fleet, i int) (heal func()){
-		"hanging": troubles["hanging"], "cut": troubles["cut"],
-		"refusing": func(x *fleet, i int) func() {
-			return x.proxies[i].Inject(faultproxy.Rule{Match: faultproxy.Script(), Do: faultproxy.Error("MISCONF no disk")}).Remove
-		},
-	} {
-		virtual(t, 5, func(t *testing.T, x *fleet) {
-			l := x.locker(fleeting(holdfast.WithTTL(600*time.Millisecond), holdfast.WithRenewEvery(50*time.Millisecond))...)
-			k := acquire(t, l, "k")
-			x.everywhere(k)
-			renewed(t, 1, k)
-			var heals []func()
-			for i := range 3 {
-				heals = append(heals, fault(x, i))
-			}
-			start := time.Now()
-			err := k.Release()
-			require.Less(t, time.Since(start), time.Second)
-			require.ErrorIs(t, err, holdfast.ErrUnavailable, name)
-			require.NotErrorIs(t, err, holdfast.ErrNotHeld)
-			if name == "refusing" {
-				require.ErrorContains(t, err, "MISCONF")
-			}
-			require.ErrorIs(t, context.Cause(k.Context()), holdfast.ErrReleased)
-			before := x.lefts("k")
-			for range 20 {
-				now := x.lefts("k")
-				for i := range now {
-					require.LessOrEqual(t, now[i], max(before[i], 0))
-				}
-				before = now
-				time.Sleep(5 * time.Millisecond)
-			}
-			for _, heal := range heals {
-				heal()
-			}
-			err = k.Release()
-			require.True(t, err == nil || errors.Is(err, holdfast.ErrLost), err) // the lease may have ended meanwhile
-			require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
-			x.clean(patience)
-		})
-	}
-}
-
 // Each acquisition has a value of its own: a release whose answers were lost, and
 // that is repeated when others have the lock, never takes it from them.
 func TestOldReleaseSparesNewLock(t *testing.T) {

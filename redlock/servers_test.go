@@ -97,3 +97,41 @@ func TestSameServerMetLater(t *testing.T) {
 		x.clean(patience)
 	})
 }
+
+// An address that comes to lead to a server with a vote, while a lock is held, gives it
+// no second one: the lock is lost, and not held twice.
+func TestRepointed(t *testing.T) {
+	t.Parallel()
+	for _, opts := range [][]holdfast.Option{nil, {WithDurableInstances()}} {
+		virtual(t, 3, func(t *testing.T, x *fleet) {
+			opts := append([]holdfast.Option{holdfast.WithTTL(2 * time.Second)}, opts...)
+			l := x.locker(opts...)
+			k := acquire(t, l, "k")
+			x.everywhere(k)
+			x.proxies[2].SetBackend(x.servers[0].Addr())
+			x.proxies[2].CutAll()
+			require.NoError(t, k.Err())
+			renewed(t, 2, k) // two of three are what they were
+			x.proxies[1].Down()
+			second := acquire(t, x.direct(opts...), "k")
+			require.ErrorIs(t, k.Err(), holdfast.ErrLost)
+			require.NoError(t, second.Release())
+		})
+	}
+}
+
+// The members of a cluster are no instances, and that is said at once.
+func TestClusterMembers(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 3)
+	var clients []redis.UniversalClient
+	for _, s := range set.Nodes {
+		clients = append(clients, s.Client())
+	}
+	for _, opts := range [][]holdfast.Option{{holdfast.WithTTL(time.Second)}, lasting()} {
+		l := lockerOn(t, clients, opts...)
+		_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
+		require.ErrorIs(t, err, holdfast.ErrInvalid)
+		require.ErrorContains(t, err, "cluster")
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
@@ -132,4 +133,110 @@ func TestMultiDBClient(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = c.Close() }()
 	requireFinding(t, diagnosed(t, c), "client", holdfast.DiagnosisBad, "MultiDBClient")
+}
+
+func TestDiagnoseReplicas(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartSentinel(t)
+	d := diagnosed(t, set.Client())
+	require.NoError(t, d.Err())
+	for _, f := range d.Findings {
+		require.Equal(t, set.Primary.Addr(), f.Server)
+	}
+	requireFinding(t, d, "replicas", holdfast.DiagnosisWarning, "Replicas connected: 1.", "WithReplicas")
+	requireFinding(t, d, "min-replicas", holdfast.DiagnosisWarning, "is off")
+	requireFinding(t, d, "rights", holdfast.DiagnosisOK)
+	require.NoError(t, set.Primary.Admin().ConfigSet(t.Context(), "min-replicas-to-write", "1").Err())
+	d = diagnosed(t, set.Client(), holdfast.WithReplicas(1, time.Second))
+	requireFinding(t, d, "replicas", holdfast.DiagnosisOK, "WithReplicas waits for 1")
+	requireFinding(t, d, "min-replicas", soundVersion(t), "is 1, ")
+	requireFinding(t, diagnosed(t, set.Client(), holdfast.WithReplicas(2, time.Second)), "replicas", holdfast.DiagnosisBad, "wants 2")
+
+	d = diagnosed(t, set.Replica.Client())
+	requireFinding(t, d, "role", holdfast.DiagnosisBad, "It is a replica")
+	requireFinding(t, d, "writes", holdfast.DiagnosisBad, "READONLY")
+	requireFinding(t, diagnosed(t, set.Sentinels[0].Client()), "role", holdfast.DiagnosisBad, "It is a Sentinel")
+	requireNothingLeft(t, set.Primary)
+	redistest.Eventually(t, patience, "nothing on the replica", func() bool {
+		return set.Replica.Admin().DBSize(t.Context()).Val() == 0
+	})
+}
+
+func TestDiagnoseACluster(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 3)
+	of := func(d *holdfast.Diagnosis, node int) *holdfast.Diagnosis {
+		return &holdfast.Diagnosis{Findings: slices.DeleteFunc(slices.Clone(d.Findings), func(f holdfast.Finding) bool { return f.Server != set.Nodes[node].Addr() })}
+	}
+	c := set.Client()
+	for _, client := range []redis.UniversalClient{c, struct{ *redis.ClusterClient }{c}} {
+		d := diagnosed(t, client, holdfast.WithFencing())
+		require.NoError(t, d.Err())
+		for i, node := range set.Nodes {
+			requireFinding(t, of(d, i), "cluster", holdfast.DiagnosisOK, "all slots")
+			requireFinding(t, of(d, i), "rights", holdfast.DiagnosisOK, "may do all")
+			requireNothingLeft(t, node)
+		}
+	}
+	d := diagnosed(t, c, holdfast.WithPrefix("{locks}:"))
+	require.NoError(t, d.Err())
+	require.Equal(t, 2, strings.Count(listed(d), "was not tried"))
+	require.Equal(t, 1, strings.Count(listed(d), "may do all"))
+
+	d = diagnosed(t, set.Nodes[0].Client())
+	requireFinding(t, d, "cluster", holdfast.DiagnosisBad, "not one for Clusters")
+
+	limited := func(rules ...string) *redis.ClusterClient {
+		for _, node := range set.Nodes {
+			aclUser(t, node, rules...)
+		}
+		return set.Client(func(o *redis.ClusterOptions) { o.Username, o.Password = "app", "secret" })
+	}
+	if !redistest.Before(t, 7, 0) { // whose users have all subcommands or none, and no sharded channels
+		d = diagnosed(t, limited("~*", "&*", "+@all", "-cluster|info", "-ssubscribe"))
+		requireFinding(t, d, "cluster", holdfast.DiagnosisWarning, "Not known: CLUSTER INFO is refused (NOPERM")
+		requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "SSUBSCRIBE is refused (NOPERM")
+	}
+	limited("~*", "&*", "+@all", "-readonly")
+	d = diagnosed(t, set.Client(func(o *redis.ClusterOptions) { o.Username, o.Password, o.ReadOnly = "app", "secret", true }))
+	require.ErrorContains(t, d.Err(), "+readonly")
+	d = diagnosed(t, limited("~*", "&*", "+@all", "-cluster"))
+	require.Len(t, d.Findings, 1)
+	requireFinding(t, d, "cluster", holdfast.DiagnosisBad, "Its members cannot be learned (NOPERM", "+cluster|shards")
+
+	set.Nodes[1].Kill()
+	d = diagnosed(t, c)
+	requireFinding(t, of(d, 0), "rights", holdfast.DiagnosisOK)
+	require.Len(t, of(d, 1).Findings, 1)
+	requireFinding(t, of(d, 1), "reachable", holdfast.DiagnosisBad, "does not answer")
+	require.ErrorIs(t, d.Err(), holdfast.ErrUnavailable)
+	redistest.Eventually(t, patience, "the cluster is down", func() bool {
+		return strings.Contains(set.Nodes[0].Admin().ClusterInfo(t.Context()).Val(), "cluster_state:fail")
+	})
+	d = diagnosed(t, set.Nodes[0].Client())
+	requireFinding(t, d, "cluster", holdfast.DiagnosisBad, "The Cluster is down")
+	requireFinding(t, d, "writes", holdfast.DiagnosisBad, "CLUSTERDOWN")
+}
+
+func TestDiagnoseARing(t *testing.T) {
+	t.Parallel()
+	a, b := redistest.Start(t), redistest.Start(t)
+	ring := redis.NewRing(&redis.RingOptions{
+		Addrs: map[string]string{"a": a.Addr(), "b": b.Addr()}, HeartbeatFrequency: 20 * time.Millisecond,
+	})
+	defer func() { _ = ring.Close() }()
+	d := diagnosed(t, ring)
+	require.NoError(t, d.Err())
+	require.Equal(t, 2, strings.Count(listed(d), "may do all"))
+	requireNothingLeft(t, a)
+	requireNothingLeft(t, b)
+	b.Kill()
+	redistest.Eventually(t, patience, "the shard is out", func() bool { return ring.Len() == 1 })
+	d = diagnosed(t, ring)
+	requireFinding(t, d, "reachable", holdfast.DiagnosisBad, "the Ring has taken it out")
+	require.ErrorContains(t, d.Err(), b.Addr())
+	a.Kill()
+	redistest.Eventually(t, patience, "all shards are out", func() bool { return ring.Len() == 0 })
+	_, err := holdfast.Diagnose(t.Context(), ring)
+	require.ErrorIs(t, err, holdfast.ErrUnavailable)
 }

@@ -96,7 +96,7 @@ func hours(d time.Duration) int64 {
 
 // What most tests run on does what the scripts do on a real server: random requests to both get
 // the same answers and leave the same behind.
-func TestLinks(t *testing.T) {
+func TestTransports(t *testing.T) {
 	t.Parallel()
 	real, memory := startServers(t, 1)[0], memredis.Start(t, faultproxy.NewMemory(), "127.0.0.1:1")
 	seed := rand.Uint64()
@@ -141,7 +141,7 @@ func TestLinks(t *testing.T) {
 
 // What is no lock stands in the way, or is an error that says so; it is never
 // overwritten nor deleted.
-func TestLinksMeetOtherTypes(t *testing.T) {
+func TestTransportsMeetOtherTypes(t *testing.T) {
 	s := startServers(t, 1)[0]
 	a := s.Admin()
 	link := linkTo(t, s.Client(), WithDurableInstances(), holdfast.WithTTL(time.Minute))
@@ -184,7 +184,7 @@ func TestLinksMeetOtherTypes(t *testing.T) {
 
 // Many requests of all kinds that share one flight get the answers that are theirs, also
 // when the server knows none of the scripts.
-func TestLinkAnswersInOrder(t *testing.T) {
+func TestTransportAnswersInOrder(t *testing.T) {
 	s := startServers(t, 1)[0]
 	link := linkTo(t, s.Client(), WithDurableInstances(), holdfast.WithTTL(time.Minute))
 	for range 3 {
