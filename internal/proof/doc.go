@@ -1,5 +1,10 @@
 // Package proof holds what holdfast's promises are tried against, beyond the tests that
-// stand beside the code: histories of what processes did, judged afterwards (package
-// history); all schedules of the protocols in small; random schedules against a model;
-// and loads that no service should see. It is a module of its own, for what it needs.
+// stand beside the code. It is a module of its own, for what it needs. From the scripts up to whole processes:
+//
+//   - server runs the library's scripts on servers that are values, for explore and kinds.
+//   - explore tries all schedules of the queue and of the majority, in small.
+//   - kinds tries limits, shared locks, leaders, ticks and AcquireAll: their scripts, and then whole Lockers.
+//   - schedule plays random schedules of plain locks against a model.
+//   - load has loads that no service should see.
+//   - history judges afterwards what processes did, such as those of examples/drill.
 package proof

@@ -142,11 +142,11 @@ func TestMajorityVariations(t *testing.T) {
 
 // What a waiter believes of answers and messages ends before the lock does, whatever is lost, late or read twice, and
 // tokens grow in the order of the grants.
-func TestLine(t *testing.T) {
+func TestQueue(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes seconds")
 	}
-	cases := map[string]line{
+	cases := map[string]queue{
 		"two who wait":                      {stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4},
 		"two who wait for a longer lease":   {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 3},
 		"three, one of whom does not queue": {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 4, plain: true},
@@ -155,7 +155,7 @@ func TestLine(t *testing.T) {
 		"three who wait":                    {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 4},
 	}
 	if *all {
-		maps.Copy(cases, map[string]line{
+		maps.Copy(cases, map[string]queue{
 			"three who wait, with two calls each": {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 1},
 			"two who wait for long":               {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 6},
 			"three who wait for long":             {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 2},
@@ -179,15 +179,15 @@ func TestLine(t *testing.T) {
 	}
 }
 
-func TestLineVariations(t *testing.T) {
+func TestQueueVariations(t *testing.T) {
 	const outlives = "a holder's belief outlives the key"
 	for name, c := range map[string]struct {
 		want string
-		x    line
+		x    queue
 	}{
-		"a message counts from when it is read": {outlives, line{stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4, fromReading: true}},
-		"a message counts from the latest call": {outlives, line{stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4, fromLatest: true}},
-		"a lease is confirmed that is not the same": {promises[lowToken], line{stays: 3, calls: 2, ttl: claim, tick: claim / 2, ends: 4, unchecked: true, first: []string{
+		"a message counts from when it is read": {outlives, queue{stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4, fromReading: true}},
+		"a message counts from the latest call": {outlives, queue{stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4, fromLatest: true}},
+		"a lease is confirmed that is not the same": {promises[lowToken], queue{stays: 3, calls: 2, ttl: claim, tick: claim / 2, ends: 4, unchecked: true, first: []string{
 			"0: comes", "0: call 1 runs", "0: gives up", "1: comes", "1: call 1 runs", "0: its release runs", "time passes",
 			"1: calls", "1: reads", "time passes", "2: comes",
 		}}},

@@ -8,8 +8,8 @@ import (
 )
 
 // Next tries all that can happen.
-func (x *line) Next(s lineState, emit func(to lineState, what string, a, b int)) {
-	done := func(to lineState, what string, a, b int) {
+func (x *queue) Next(s queueState, emit func(to queueState, what string, a, b int)) {
+	done := func(to queueState, what string, a, b int) {
 		x.tidy(&to)
 		emit(to, what, a, b)
 	}
@@ -44,7 +44,7 @@ func (x *line) Next(s lineState, emit func(to lineState, what string, a, b int))
 }
 
 // choices are what one who acquires may do by itself.
-func (x *line) choices(s lineState, i int, done func(to lineState, what string, a, b int)) {
+func (x *queue) choices(s queueState, i int, done func(to queueState, what string, a, b int)) {
 	to := s
 	k := &to.stays[i]
 	switch k.stage {
@@ -88,17 +88,17 @@ func (x *line) choices(s lineState, i int, done func(to lineState, what string, 
 }
 
 // ask makes a call.
-func (x *line) ask(s *lineState, k *stay) {
+func (x *queue) ask(s *queueState, k *stay) {
 	k.calls.Add(x.at(s.now))
 	k.flying |= 1 << k.calls.Made()
 }
 
-func (x *line) leave(k *stay) {
+func (x *queue) leave(k *stay) {
 	*k = stay{stage: gone, flying: k.flying, dropping: true}
 }
 
 // runCall runs one call. What it answers may be read any time later.
-func (x *line) runCall(s *lineState, i int, n uint8) {
+func (x *queue) runCall(s *queueState, i int, n uint8) {
 	k := &s.stays[i]
 	k.flying &^= 1 << n
 	reply := x.run(s, ask{kind: take, stay: uint8(i), n: n}).([]any)
@@ -118,7 +118,7 @@ func (x *line) runCall(s *lineState, i int, n uint8) {
 }
 
 // read takes in a grant, as Queue.Handed and acquisition.accept do.
-func (x *line) read(s *lineState, k *stay, n news) {
+func (x *queue) read(s *queueState, k *stay, n news) {
 	sent, believed := k.calls.Sent(int(n.call))
 	if n.message {
 		sent, believed = terms.Told(&k.calls, int(n.call), ms(n.left), x.at(s.now))
@@ -143,7 +143,7 @@ func (x *line) read(s *lineState, k *stay, n news) {
 }
 
 // grant is acquisition.grant.
-func (x *line) grant(s *lineState, k *stay, how string) {
+func (x *queue) grant(s *queueState, k *stay, how string) {
 	k.stage = holding
 	if !x.believes(s, k) {
 		x.leave(k)
@@ -158,7 +158,7 @@ func (x *line) grant(s *lineState, k *stay, how string) {
 }
 
 // runRenewal runs that of a holder, or that which confirms a lease.
-func (x *line) runRenewal(s *lineState, i int) {
+func (x *queue) runRenewal(s *queueState, i int) {
 	k := &s.stays[i]
 	sent := k.renewal - 1
 	k.renewal = 0
@@ -180,7 +180,7 @@ func (x *line) runRenewal(s *lineState, i int) {
 }
 
 // tidy ends beliefs, and forgets what makes no difference any more.
-func (x *line) tidy(s *lineState) {
+func (x *queue) tidy(s *queueState) {
 	for i := range s.stays[:x.stays] {
 		k := &s.stays[i]
 		if k.stage == holding && !x.believes(s, k) {
@@ -203,7 +203,7 @@ func (x *line) tidy(s *lineState) {
 }
 
 // forget drops news that would not be believed any more.
-func (x *line) forget(s *lineState, k *stay) {
+func (x *queue) forget(s *queueState, k *stay) {
 	if x.fromReading || x.fromLatest {
 		return
 	}

@@ -23,9 +23,9 @@ const (
 	firstToken = 2_000_000_000_000_000
 )
 
-// line is the queue of a lock on one server, with calls, answers and messages that are lost, late and read
+// queue is that of a lock on one server, with calls, answers and messages that are lost, late and read
 // again. The server runs the library's scripts, and waiters decide by its package lease. Time goes in ticks.
-type line struct {
+type queue struct {
 	stays int           // acquisitions, each by somebody else
 	calls int           // that each makes at most
 	ttl   time.Duration // of their leases
@@ -61,8 +61,8 @@ type ask struct {
 // known is the waiter that a release names, and its latest call; 0: none.
 type known struct{ stay, call uint8 }
 
-// lineState is one of the whole system.
-type lineState struct {
+// queueState is one of the whole system.
+type queueState struct {
 	now    uint8
 	broken uint8
 	token  int16 // the greatest that was granted
@@ -72,7 +72,7 @@ type lineState struct {
 
 // stay is one acquisition.
 type stay struct {
-	stage    lineStage
+	stage    queueStage
 	calls    lease.Calls
 	flying   uint8 // bit n: call n may yet run
 	dropping bool  // a release may yet run
@@ -85,10 +85,10 @@ type stay struct {
 	news     [mostNews]news
 }
 
-type lineStage uint8
+type queueStage uint8
 
 const (
-	away lineStage = iota
+	away queueStage = iota
 	waiting
 	confirming // a lease that is too short to start with
 	holding
@@ -103,28 +103,28 @@ type news struct {
 	left    int16 // in ms
 }
 
-func (x *line) at(ticks uint8) clock.Instant { return clock.Instant(time.Duration(ticks) * x.tick) }
+func (x *queue) at(ticks uint8) clock.Instant { return clock.Instant(time.Duration(ticks) * x.tick) }
 
 func owner(i int) string { return string(rune('a'+i)) + "/1" }
 
-func (x *line) believes(s *lineState, k *stay) bool {
+func (x *queue) believes(s *queueState, k *stay) bool {
 	return k.stage == holding && x.at(s.now) < x.at(k.sent).Add(terms.Validity(ms(k.left)))
 }
 
 func ms(n int16) time.Duration { return time.Duration(n) * time.Millisecond }
 
 // Start is an empty server.
-func (x *line) Start() lineState {
+func (x *queue) Start() queueState {
 	x.m, x.asks, x.facts = server.New(), map[ask]server.Call{}, map[server.State]string{}
 	x.tally = map[string]int{}
 	c, _ := keyspace.CompanionsOf("k")
 	x.keys = []string{"k", c.Queue, c.Waiters, c.Fence}
 	counter := x.m.Call("return redis.call('SET', KEYS[1], ARGV[1])", x.keys[3:], []string{strconv.FormatInt(firstToken, 10)})
-	return After(x, lineState{at: x.m.Run(0, epoch, counter).After}, x.first...)
+	return After(x, queueState{at: x.m.Run(0, epoch, counter).After}, x.first...)
 }
 
 // call returns a script call as the library makes it.
-func (x *line) call(a ask) server.Call {
+func (x *queue) call(a ask) server.Call {
 	c, ok := x.asks[a]
 	if ok {
 		return c
@@ -161,10 +161,10 @@ func tokenOf(text string) int16 {
 	return int16(n - firstToken)
 }
 
-func (x *line) queues(i int) bool { return !x.plain || i < x.stays-1 }
+func (x *queue) queues(i int) bool { return !x.plain || i < x.stays-1 }
 
 // run makes a call, and lets those whom the server has told of a grant hear of it.
-func (x *line) run(s *lineState, a ask) any {
+func (x *queue) run(s *queueState, a ask) any {
 	o := x.m.Run(s.at, epoch+time.Duration(s.now)*x.tick, x.call(a))
 	s.at = o.After
 	for _, text := range o.Told {
@@ -188,7 +188,7 @@ func (x *line) run(s *lineState, a ask) any {
 	return o.Reply
 }
 
-func (x *line) hear(k *stay, n news) {
+func (x *queue) hear(k *stay, n news) {
 	if k.stage != waiting && k.stage != confirming {
 		return
 	}
@@ -205,7 +205,7 @@ func (x *line) hear(k *stay, n news) {
 }
 
 // Broken says which promise s breaks.
-func (x *line) Broken(s lineState) string {
+func (x *queue) Broken(s queueState) string {
 	for i := range x.stays {
 		if x.believes(&s, &s.stays[i]) && x.m.Get(s.at, "k") != owner(i) {
 			return "a holder's belief outlives the key"
@@ -215,7 +215,7 @@ func (x *line) Broken(s lineState) string {
 }
 
 // Text tells a state.
-func (x *line) Text(s lineState) string {
+func (x *queue) Text(s queueState) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "at %v", time.Duration(s.now)*x.tick)
 	for i, k := range s.stays[:x.stays] {
