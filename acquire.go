@@ -66,7 +66,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	a.k = &Lock{l: a.l, config: cfg, key: full, owner: identity.NewOwner(cfg.holder), ttl: cfg.ttl}
 	a.nested = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
-		a.k.owner = a.taken.Owner
+		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
 	}
 	k := a.k
 	if err = a.enter(); err == nil {

@@ -52,6 +52,8 @@ type takenLock struct {
 	token fencing.Token
 	sent  clock.Instant
 	err   error
+
+	repeated bool // see Grant.Repeated
 }
 
 // begin starts the time of WithWait, unless it runs already.

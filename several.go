@@ -81,6 +81,9 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, w
 			l.settleTaken(taken[min(i, len(taken)):])
 			return nil, all.abandon(err)
 		}
+		if taken != nil && k.root != nil { // it stands on a grant whose key was gone
+			l.settleTaken(taken[i : i+1])
+		}
 		all.locks, inner = append(all.locks, k), k.Context()
 	}
 	all.ctx = &locksContext{inner, all.locks}
@@ -104,9 +107,10 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 		taken[i] = takenLock{Lease: leases[i], sent: a.start}
 	}
 	var tokens []fencing.Token
+	var repeated bool
 	c := call{op: opOther}
 	c.other = func(ctx context.Context) (err error) {
-		tokens, err = l.redis.AcquireAll(ctx, c.request, leases, cfg.prefix)
+		tokens, repeated, err = l.redis.AcquireAll(ctx, c.request, leases, cfg.prefix)
 		return err
 	}
 	a.completeCall(&c, a.start)
@@ -117,10 +121,13 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 		return nil, nil
 	}
 	if tokens == nil {
+		if repeated {
+			l.settleTaken(taken)
+		}
 		return nil, nil
 	}
 	for i, token := range tokens {
-		taken[i].token = token
+		taken[i].token, taken[i].repeated = token, repeated
 	}
 	return taken, nil
 }
@@ -144,7 +151,7 @@ func (s *Locks) abandon(err error) error {
 }
 
 // Context returns the context to work under. It ends when the first of the locks does, and after a loss its
-// cause is the *LostError that names the key. It carries no token: see Lock.
+// cause is the *LostError that names the key. It carries none of their tokens: see Lock.
 func (s *Locks) Context() context.Context {
 	if s == nil || s.ctx == nil {
 		return notHeldContext
@@ -224,10 +231,11 @@ func (c *locksContext) Err() error {
 	return c.Context.Err()
 }
 
-// Value hides the token of the last key, which would be shown to the resources of the others.
+// Value hides the token of the last key, which would be shown to the resources of the others. Locks without
+// tokens pass on that of an outer lock, as a single one does.
 func (c *locksContext) Value(key any) any {
 	v := c.Context.Value(key)
-	if _, isClaim := v.(fencing.Claim); isClaim {
+	if _, isClaim := v.(fencing.Claim); isClaim && slices.ContainsFunc(c.locks, func(k *Lock) bool { return k.Token() != 0 }) {
 		return nil
 	}
 	return v

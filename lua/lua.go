@@ -43,7 +43,7 @@ var (
 	Label = join("label")
 
 	// All takes several locks, or none.
-	All = join("token", "all")
+	All = join("read", "token", "others", "all")
 	// Holder tells who holds a lock, with its token and its description.
 	Holder = join("read", "others", "holder")
 	// Tick reads and raises the latest tick of a job.

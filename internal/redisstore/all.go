@@ -22,25 +22,25 @@ const probeKeys = 24
 
 // AcquireAll takes the exclusive locks of leases in one command, with the settings of r, and returns
 // their tokens. It returns none, and has taken nothing, if one is held or they cannot share a script.
-// prefix is where it may write keys of its own for a moment.
-func (s *Store) AcquireAll(ctx context.Context, r contract.Request, leases []contract.Lease, prefix string) ([]fencing.Token, error) {
+// prefix is where it may write keys of its own for a moment. repeated says that a copy of the command may yet run.
+func (s *Store) AcquireAll(ctx context.Context, r contract.Request, leases []contract.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error) {
 	if slices.ContainsFunc(leases, func(l contract.Lease) bool { return s.Client.Slot(l.Key) != s.Client.Slot(leases[0].Key) }) {
-		return nil, nil
+		return nil, false, nil
 	}
 	if err := s.prepare(ctx, leases[0]); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
-		return nil, nil
+		return nil, false, nil
 	}
-	tokens, err := s.takeAll(ctx, r, leases)
+	tokens, repeated, err = s.takeAll(ctx, r, leases)
 	if isSplit(err) {
-		return nil, nil
+		err = nil
 	}
-	return tokens, err
+	return tokens, repeated, err
 }
 
-func (s *Store) takeAll(ctx context.Context, r contract.Request, leases []contract.Lease) (tokens []fencing.Token, err error) {
+func (s *Store) takeAll(ctx context.Context, r contract.Request, leases []contract.Lease) (tokens []fencing.Token, repeated bool, err error) {
 	var keys, counters, owners []any
 	for _, l := range leases {
 		if keys, owners = append(keys, l.Key), append(owners, l.Owner); r.Fencing {
@@ -48,19 +48,21 @@ func (s *Store) takeAll(ctx context.Context, r contract.Request, leases []contra
 			counters = append(counters, fence)
 		}
 	}
+	first := &ownerArg{owner: leases[0].Owner}
+	owners[0] = first
 	args := slices.Concat(keys, counters, []any{clock.Millis(r.TTL), r.ClockFloor}, owners)
-	reply, err := s.run(ctx, s.ordinary, allScript, once, len(keys)+len(counters), args...)
+	reply, err := s.run(ctx, s.ordinary, allScript, repeatable, len(keys)+len(counters), args...)
 	if all, ok := reply.([]any); err != nil || ok && len(all) == 0 {
-		return nil, err
+		return nil, first.repeated(), err
 	}
 	for i := range leases {
 		token, err := strconv.ParseInt(field[string](reply, i), 10, 64)
 		if err != nil {
-			return nil, unexpected(reply)
+			return nil, first.repeated(), unexpected(reply)
 		}
 		tokens = append(tokens, fencing.Token(token))
 	}
-	return tokens, nil
+	return tokens, first.repeated(), nil
 }
 
 // isOneServer finds out, once, whether what a script writes to many keys is found at each of them. A
@@ -74,7 +76,7 @@ func (s *Store) isOneServer(ctx context.Context, prefix string) bool {
 		leases[i] = contract.Lease{Key: prefix + "holdfast:probe:" + identity.Random(8), Owner: "probe"}
 		deletes[i] = redis.NewCmd(ctx, "del", leases[i].Key)
 	}
-	_, err := s.takeAll(ctx, contract.Request{Lease: contract.Lease{TTL: 5 * time.Second}}, leases)
+	_, _, err := s.takeAll(ctx, contract.Request{Lease: contract.Lease{TTL: 5 * time.Second}}, leases)
 	if err == nil {
 		err = s.ordinary.ProcessAll(ctx, deletes)
 	}
