@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -185,8 +186,13 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	defer cancel()
 	full := l.config.prefix + key
 	member := len(now.Holders) > 0 && !now.Holders[0].Exclusive()
-	err = l.breakLock(limited, full, owner, member, func() error { l.redis.TellAll(limited, full, owner); return nil })
+	tell := func() error { l.redis.TellAll(limited, full, owner); return nil }
+	err = l.breakLock(limited, full, owner, member, tell)
 	var lost *LostError
+	if errors.As(err, &lost) && lost.Reason == LostTaken && !member && keyspace.HasCompanions(full) {
+		// The kind may have been read from an old primary, or before a Share.
+		err = l.breakLock(limited, full, owner, true, tell)
+	}
 	switch {
 	case errors.As(err, &lost):
 		other := ""
