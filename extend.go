@@ -58,6 +58,9 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 			return err
 		}
 		err := try()
+		if err == nil && k.config.about != "" { // they last as long as the lease did, and a reader's stand elsewhere
+			k.l.writeLabels(k)
+		}
 		if err == nil || errors.Is(err, ErrNotHeld) || errors.Is(err, ErrInvalid) {
 			return err
 		}
