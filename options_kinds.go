@@ -54,7 +54,8 @@ func Shared() Option {
 // Do takes the lock "KEY:tick:TIME" and never waits for it. It returns ErrNotAcquired if the tick is running
 // elsewhere, or if it or a later one has succeeded: that is, if the function has returned nil. A success is
 // remembered for a day. After a failure or a death a replica that comes later runs the tick. So does
-// one after a success that could not be recorded, which Do reports as ErrUnavailable.
+// one after a success that could not be recorded, which Do reports as ErrUnavailable after 30 seconds, or when the
+// lock has ended. With WithWait, Do waits that long for a server that fails, as in a failover.
 //
 // Runs of different ticks do not exclude each other; take a lock inside the function for that. Other calls
 // than Do refuse the option, because they cannot know of a success.

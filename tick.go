@@ -2,15 +2,20 @@ package holdfast
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // tickMemory is how long the success of a tick is remembered, at least.
 const tickMemory = 24 * time.Hour
+
+// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
+const recordLimit = 30 * time.Second
 
 // doTick is Do for a tick.
 //
@@ -24,17 +29,16 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 		return err
 	case !ok:
 		return invalid("ForTick, EachTick: this store cannot remember ticks")
-	case l.serving.Err() != nil:
+	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
 		return ErrClosed
 	}
-	j := job{l: l, store: store, cfg: cfg, key: key, full: full, tick: cfg.tick}
-	start := clock.Early()
+	j := job{l: l, store: store, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
 	if err := j.checkDue(ctx); err != nil {
-		cfg.refused(key, start, err)
+		cfg.refused(key, j.start, err)
 		return err
 	}
 	one := *cfg
-	one.tick, one.tickEvery = time.Time{}, 0
+	one.tick, one.tickEvery, one.reentrant = time.Time{}, 0, false
 	one.floored = one.floored || one.fencing && l.redis != nil // each tick has a counter, which must not stay
 	a := acquisition{l: l, ctx: ctx}
 	k, err := a.acquireKey("acquire", key+":tick:"+j.tick.UTC().Format(time.RFC3339Nano), &one, false)
@@ -58,20 +62,26 @@ type job struct {
 	store     tickKeeper
 	cfg       *config
 	key, full string
+	start     clock.Instant
 	tick      time.Time // zero until the server has told the time
 }
 
-// checkDue returns nil if neither the tick nor a later one has succeeded.
+// checkDue returns nil if neither the tick nor a later one has succeeded. It waits for a server that
+// fails as long as WithWait says.
 func (j *job) checkDue(ctx context.Context) error {
-	var last, now time.Time
-	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) (err error) {
-		last, now, err = j.store.LastTick(ctx, j.full)
-		return err
-	}}); err != nil {
-		return withContext(ctx, unavailable("read the latest tick of", j.key, err))
+	last, err := j.readLast(ctx)
+	if err != nil && j.cfg.wait > 0 {
+		waits, _, done := j.l.waitContext(ctx, capAt(j.start, j.cfg.wait))
+		defer done()
+		for n := 1; err != nil && !isFinal(err) && bound.Sleep(waits, schedule.Pause(n)); n++ {
+			last, err = j.readLast(ctx)
+		}
+		if err != nil && errors.Is(context.Cause(waits), ErrClosed) {
+			return ErrClosed
+		}
 	}
-	if j.tick.IsZero() {
-		j.tick = now.Round(j.cfg.tickEvery).Truncate(time.Millisecond)
+	if err != nil {
+		return withContext(ctx, unavailable("read the latest tick of", j.key, err))
 	}
 	if last.Before(j.tick) {
 		return nil
@@ -81,9 +91,26 @@ func (j *job) checkDue(ctx context.Context) error {
 	return &chain{text, []error{&HeldError{Key: j.key}}}
 }
 
-// record records the success, also if ctx has ended since.
+// readLast makes one try to read the latest tick that has succeeded. With the first answer EachTick gets its tick:
+// the one that was nearest when Do was called.
+func (j *job) readLast(ctx context.Context) (time.Time, error) {
+	var last, now time.Time
+	waited := clock.Early().Sub(j.start)
+	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) (err error) {
+		last, now, err = j.store.LastTick(ctx, j.full)
+		return err
+	}}); err != nil {
+		return time.Time{}, err
+	}
+	if j.tick.IsZero() {
+		j.tick = now.Add(-waited).Round(j.cfg.tickEvery).Truncate(time.Millisecond)
+	}
+	return last, nil
+}
+
+// record records the success, also if ctx, that of the tick's lock, has ended since.
 func (j *job) record(ctx context.Context) error {
-	end := clock.Now().Add(releaseLimit)
+	start := clock.Now()
 	for n := 1; ; n++ {
 		_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
 			return j.store.RecordTick(ctx, j.full, j.tick, max(tickMemory, j.cfg.tickEvery))
@@ -91,7 +118,7 @@ func (j *job) record(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		if isFinal(err) || clock.Now() >= end {
+		if tried := clock.Now().Sub(start); isFinal(err) || tried >= recordLimit || tried >= releaseLimit && ctx.Err() != nil {
 			return unavailable("the job has succeeded, but may run again: record the tick of", j.key, err)
 		}
 		time.Sleep(schedule.Pause(n))

@@ -1,0 +1,70 @@
+package holdfast
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+)
+
+// readOnlyFor has the network refuse all scripts for a while.
+func (n *network) readOnlyFor(d time.Duration) {
+	end, isScript := time.Now().Add(d), func(name string) bool { return name == "eval" || name == "evalsha" }
+	n.Inject(faultproxy.Rule{
+		Match: func(cmd []string) bool { return isScript(cmd[0]) && time.Now().Before(end) },
+		Do:    faultproxy.Refuse("READONLY replica"),
+	})
+}
+
+// WithWait lets a tick wait for its server. It stays the tick that was nearest when Do was called.
+func TestTickWaitsThroughAFailover(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		n, job, planned := newNetwork(t, m), func(context.Context) error { return nil }, time.Now()
+		l, each := newTestLocker(t, n.client(t)), EachTick(10*time.Second)
+		n.readOnlyFor(8 * time.Second)
+		require.ErrorIs(t, l.Do(t.Context(), "job", job, each), ErrUnavailable)
+		require.ErrorContains(t, l.Do(t.Context(), "job", job, each, WithWait(time.Second)), "READONLY")
+		require.NoError(t, l.Do(t.Context(), "job", job, each, WithWait(time.Minute)))
+		require.ErrorIs(t, l.Do(t.Context(), "job", job, ForTick(planned)), ErrNotAcquired)
+		require.NoError(t, l.Do(t.Context(), "job", job, each), "the next tick")
+
+		n.readOnlyFor(time.Minute)
+		time.AfterFunc(time.Second, func() { _ = l.Close() })
+		require.ErrorIs(t, l.Do(t.Context(), "job", job, each, WithWait(time.Hour)), ErrClosed)
+	})
+}
+
+// A failover that the lock outlasts does not cost the record.
+func TestTickIsRecordedAfterAFailover(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		n := newNetwork(t, m)
+		l := newTestLocker(t, n.client(t), ForTick(time.Now()))
+		job := func(context.Context) error { n.readOnlyFor(defaultTTL / 2); return nil }
+		require.NoError(t, l.Do(t.Context(), "job", job))
+		require.ErrorIs(t, l.Do(t.Context(), "job", job), ErrNotAcquired)
+	})
+}
+
+func TestHolderRunsATickDuringShutdown(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, job, tick := memLocker(t, m), func(context.Context) error { return nil }, ForTick(time.Now())
+		k := hold(t, l, "k")
+		time.AfterFunc(0, func() { _ = l.Shutdown(t.Context()) })
+		time.Sleep(time.Second)
+		require.ErrorIs(t, l.Do(t.Context(), "job", job, tick), ErrClosed)
+		require.NoError(t, l.Do(k.Context(), "job", job, tick))
+	})
+}
+
+func TestTickIsNotReentrant(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, Reentrant(), ForTick(time.Now()))
+		require.ErrorIs(t, l.Do(t.Context(), "job", func(ctx context.Context) error {
+			return l.Do(ctx, "job", func(context.Context) error { return nil })
+		}), ErrNotAcquired)
+	})
+}
