@@ -172,10 +172,8 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		if err != nil {
 			err = k.interpret(err)
 		}
-		if err == nil && k.config.leads && k.l.redis != nil { // here, where Close waits for it
-			ctx, cancel := context.WithTimeout(context.Background(), min(c.limit, end.Sub(clock.Now())))
-			k.l.redis.Proclaim(ctx, k.key, k.owner, 0)
-			cancel()
+		if err == nil && k.config.leads { // here, where Close waits for it
+			k.proclaimEnd(min(c.limit, end.Sub(clock.Now())))
 		}
 		if err == nil || errors.Is(err, ErrLost) {
 			return err
@@ -285,7 +283,9 @@ func (l *Locker) releaseLater(k *Lock, err error) {
 		Answered: func(err error, first, unsure bool) {
 			if first {
 				forget.Stop()
-				l.releasedLater(k, err, unsure)
+				if l.releasedLater(k, err, unsure); k.config.leads {
+					l.group.Start(func() { k.proclaimEnd(settleLimit) }) // ends within that
+				}
 			}
 		},
 	})

@@ -115,6 +115,21 @@ func (l *Listener) Refused() bool {
 	return l.refused != 0 && clock.Early() < l.refused
 }
 
+// Hears reports whether the server has confirmed the subscription to a channel that is in use.
+func (l *Listener) Hears(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ch := l.channels[name]
+	return ch.conn != nil && ch.failures == 0
+}
+
+// Doubt has all connections made anew, unless a message comes soon.
+func (l *Listener) Doubt() {
+	for range maxMisses {
+		l.Missed()
+	}
+}
+
 // Missed reports that a message should have come and has not. A connection can die without an error.
 func (l *Listener) Missed() {
 	l.mu.Lock()

@@ -1,6 +1,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -27,7 +28,7 @@ import (
 
 const (
 	unheardLook = 10 * time.Second // how often a follower looks at a holder that says nothing
-	deafLook    = time.Second      // or if it may not subscribe
+	deafLook    = time.Second      // or while it has no subscription
 )
 
 // Follower follows the lock of one key.
@@ -38,6 +39,7 @@ type Follower struct {
 	changed  chan struct{} // one element
 	lasts    atomic.Int64  // the clock.Instant until which the leader has said that its lease lasts
 	leader   string        // the owner value that was last seen; guarded by followers.mu
+	silent   string        // the last holder whose silence has cast doubt on the subscription
 	failures int           // of attempts, in a row
 }
 
@@ -88,7 +90,7 @@ func (f *Follower) Await(ctx context.Context, last error) error {
 
 // askLeader returns the owner value of the holder, which a refusal does not tell; "" if it is not known.
 func (f *Follower) askLeader(ctx context.Context) (owner string) {
-	if f.s.listener.Refused() {
+	if !f.s.listener.Hears(f.channel) {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, deafLook)
@@ -115,10 +117,10 @@ func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Dur
 		left = unheardLook
 	}
 	end := clock.Now().Add(left + time.Millisecond)
-	for ; left > 0; left = max(end, clock.Instant(f.lasts.Load())).Sub(clock.Now()) {
+	for ; left > 0; left = cmp.Or(clock.Instant(f.lasts.Load()), end).Sub(clock.Now()) {
 		select {
 		case <-time.After(min(left, deafLook)):
-			if f.s.listener.Refused() {
+			if !f.s.listener.Hears(f.channel) {
 				return
 			}
 		case <-f.changed:
@@ -126,6 +128,11 @@ func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Dur
 		case <-ctx.Done():
 			return
 		}
+	}
+	// The subscription may be to an old primary. A holder that is no leader is silent too, so once is enough.
+	if leader != "" && (leader != f.silent || f.lasts.Load() != 0) {
+		f.silent = leader
+		f.s.listener.Doubt()
 	}
 }
 
