@@ -3,9 +3,13 @@ package main
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strconv"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/redlock"
 )
 
 // leaderJSON is what leader prints.
@@ -22,6 +26,9 @@ func leader(ctx context.Context, i *invocation) error {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
 		l, err := s.locker.Leader(limited, key)
+		if err == nil && l.Announcement == "" && len(i.targets) > 1 {
+			l.Announcement = s.announcementOnMajority(limited, i.prefix+key, l.Owner)
+		}
 		if i.json && (err == nil || errors.Is(err, holdfast.ErrNotHeld)) {
 			lock := newLockJSON(s.name, holdfast.LockInfo{Key: key, Holder: l.Holder, Owner: l.Owner, TTL: -1})
 			return errors.Join(err, i.printJSON(leaderJSON{lock, int64(l.Term), l.Announcement}))
@@ -38,4 +45,18 @@ func leader(ctx context.Context, i *invocation) error {
 		}
 		return table(i.stdout, rows)
 	})
+}
+
+// announcementOnMajority returns what owner has announced if the server is one of a majority, and else "".
+func (s *server) announcementOnMajority(ctx context.Context, key, owner string) string {
+	// Nothing is taken, so it does not matter since when the server is up.
+	alone, err := redlock.New([]redis.UniversalClient{s.client}, redlock.WithDurableInstances(), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+	if err != nil {
+		return ""
+	}
+	defer func() { _ = alone.Close() }() // it holds nothing
+	if l, err := alone.Leader(ctx, key); err == nil && l.Owner == owner {
+		return l.Announcement
+	}
+	return ""
 }
