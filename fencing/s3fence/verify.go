@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
@@ -21,21 +23,30 @@ const (
 
 	// verifyTime ends the rounds early: SeaweedFS makes writers that meet wait for a second or more.
 	verifyTime = 3 * time.Second
+
+	// No server answers a write within fakeTime. A fake in memory does, in one of fakeTries at least.
+	fakeTime  = 100 * time.Microsecond
+	fakeTries = 7
 )
 
 // Verify tests whether the store heeds conditions, also those of concurrent writes. It makes up to
-// 150 requests for an object of this name, which must be used for nothing else and stays. Call it
+// 160 requests for an object of this name, which must be used for nothing else and stays. Call it
 // when a service starts, or in a test, with any store but S3 itself. Its error matches
 // ErrUnconditional if the store fails; any other error says that it could not be tested.
 //
 // Verify can find a race, but cannot exclude one. It tests concurrent creation only if the object
-// does not exist yet.
+// does not exist yet and the API is an *s3.Client. Another API that answers within 0.1 ms is taken for a
+// fake in memory, which need not be safe for concurrent use, and gets one write at a time.
 func (b *Bucket) Verify(ctx context.Context, name string) error {
+	writers := verifyWriters
+	if b.isFake(ctx, name) {
+		writers = 1
+	}
 	var current, replaced string // versions
 	var raced bool
 	start := time.Now()
 	for range verifyRounds {
-		accepted, err := b.writeTogether(ctx, name, current)
+		accepted, err := b.writeTogether(ctx, name, current, writers)
 		if err != nil {
 			return err
 		}
@@ -68,9 +79,28 @@ func (b *Bucket) Verify(ctx context.Context, name string) error {
 	return nil
 }
 
+// isFake reports whether the API accepts a write faster than a server could. Its errors are left to Verify.
+func (b *Bucket) isFake(ctx context.Context, name string) bool {
+	if _, ok := b.api.(*s3.Client); ok {
+		return false
+	}
+	var o fencing.Object
+	for range fakeTries {
+		start := time.Now()
+		err := b.probe(ctx, name, o.Version)
+		if err == nil && time.Since(start) < fakeTime {
+			return true
+		}
+		if o, err = b.Read(ctx, name); err != nil {
+			break
+		}
+	}
+	return false
+}
+
 // writeTogether sends concurrent writes for one version, and returns how many were accepted.
-func (b *Bucket) writeTogether(ctx context.Context, name, version string) (accepted int, err error) {
-	var errs [verifyWriters]error
+func (b *Bucket) writeTogether(ctx context.Context, name, version string, writers int) (accepted int, err error) {
+	errs := make([]error, writers)
 	var wg sync.WaitGroup
 	for i := range errs {
 		wg.Go(func() { errs[i] = b.probe(ctx, name, version) }) // ends with ctx, at the latest

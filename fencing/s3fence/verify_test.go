@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -52,9 +53,12 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// racing is a store of one object that writes 1 ms after it has checked the condition. Requests take
-// up to 10 ms to reach it.
-type racing struct{ etag atomic.Pointer[string] } // which is the content, too
+// racing is a store of one object that writes a gap after it has checked the condition. Requests take
+// up to ten times that to reach it.
+type racing struct {
+	etag atomic.Pointer[string] // which is the content, too
+	gap  time.Duration
+}
 
 func (s *racing) GetObject(context.Context, *s3.GetObjectInput, ...func(*s3.Options)) (*s3.GetObjectOutput, error) {
 	etag := s.etag.Load()
@@ -62,18 +66,26 @@ func (s *racing) GetObject(context.Context, *s3.GetObjectInput, ...func(*s3.Opti
 }
 
 func (s *racing) PutObject(_ context.Context, in *s3.PutObjectInput, _ ...func(*s3.Options)) (*s3.PutObjectOutput, error) {
-	time.Sleep(rand.N(10 * time.Millisecond))
+	time.Sleep(rand.N(10*s.gap + 1))
 	if aws.ToString(in.IfMatch) != aws.ToString(s.etag.Load()) {
 		return nil, &smithy.GenericAPIError{Code: "PreconditionFailed"}
 	}
-	time.Sleep(time.Millisecond)
+	time.Sleep(s.gap)
+	runtime.Gosched()
 	body, err := io.ReadAll(in.Body)
 	s.etag.Store(aws.String(string(body)))
 	return &s3.PutObjectOutput{}, err
 }
 
 func TestVerifyFindsRace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { findsRace(t, &Bucket{&racing{}, bucket}) })
+	synctest.Test(t, func(t *testing.T) { findsRace(t, &Bucket{&racing{gap: time.Millisecond}, bucket}) })
+}
+
+// The fake in a user's test need not be safe for concurrent use.
+func TestVerifyCallsAFakeOneAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		require.NoError(t, (&Bucket{&racing{}, bucket}).Verify(t.Context(), "probe"))
+	})
 }
 
 func findsRace(t *testing.T, b *Bucket) {
