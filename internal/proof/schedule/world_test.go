@@ -193,6 +193,13 @@ func (w *world) try(s step) {
 
 // wait starts to wait in the queue, and returns when it has a place or the lock.
 func (w *world) wait(s step) {
+	spare := func() int { // places beyond those of the waiters
+		unserved := slices.DeleteFunc(slices.Clone(w.queue), func(x *wait) bool { return len(x.got) > 0 })
+		return w.length("{"+key+"}:queue") - len(unserved)
+	}
+	if !w.exact() { // a place is given up in the background, and must not be taken for the new one
+		w.settle(func() bool { return spare() <= 0 })
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	before, _ := w.look(key)
 	free := before == "" || before == thief && !w.exact() // whose lease may end just now
@@ -204,11 +211,7 @@ func (w *world) wait(s step) {
 		x.got <- k
 	}()
 	w.queue = append(w.queue, x)
-	placed := w.settle(func() bool {
-		unserved := slices.DeleteFunc(slices.Clone(w.queue), func(x *wait) bool { return len(x.got) > 0 })
-		return len(x.got) > 0 || w.length("{"+key+"}:queue") >= len(unserved)
-	})
-	if !placed {
+	if !w.settle(func() bool { return len(x.got) > 0 || spare() >= 0 }) {
 		w.fail("who waits has neither the lock nor a place")
 	}
 }
