@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -21,6 +24,26 @@ func report(ctx context.Context, planned time.Time) error {
 		return nil // another replica writes it, or has written it
 	}
 	return err
+}
+
+func reportHourly(ctx context.Context) {
+	for {
+		planned := time.Now().Truncate(time.Hour).Add(time.Hour)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Until(planned)):
+		}
+		if err := report(ctx, planned); err != nil {
+			log.Print("report: ", err)
+		}
+	}
+}
+
+func Example_schedule() {
+	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer cancel()
+	reportHourly(stop)
 }
 
 func ExampleEachTick() {

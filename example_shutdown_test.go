@@ -6,12 +6,30 @@ import (
 	"fmt"
 	"log"
 	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
 )
 
-// serve returns when stop has ended, as that of signal.NotifyContext does, and the handlers have finished.
+// runService is the whole of main, which only reports its error.
+func runService() (err error) {
+	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer cancel()
+	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
+	defer client.Close()
+	if locker, err = holdfast.New(client, holdfast.WithPrefix("lock:"), holdfast.WithTTL(10*time.Second)); err != nil {
+		return err
+	}
+	http.HandleFunc("POST /orders/{id}/ship", shipOrder)
+	return serve(stop, &http.Server{Addr: "localhost:8080", ReadHeaderTimeout: 5 * time.Second})
+}
+
+// serve returns when stop has ended and the handlers have finished.
 func serve(stop context.Context, server *http.Server) error {
 	failed := make(chan error, 1)
 	go func() { failed <- server.ListenAndServe() }()
@@ -56,9 +74,15 @@ func runLeader(stop context.Context, lead func(context.Context) error) error {
 	return err
 }
 
+func Example_service() {
+	if err := runService(); err != nil {
+		log.Fatal(err)
+	}
+}
+
 func Example_shutdown() {
-	stop, signal := context.WithCancel(ctx)
-	signal()
+	stop, cancel := context.WithCancel(ctx)
+	cancel()
 	orders := make(chan string)
 	close(orders)
 	fmt.Println(startService(), serve(stop, &http.Server{Addr: "127.0.0.1:0", ReadHeaderTimeout: time.Second}))
