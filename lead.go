@@ -154,12 +154,3 @@ func (l *Locker) proclaim(k *Lock) {
 		say(k.validUntil().Sub(clock.Now()) + ttl - k.config.validity(ttl))
 	}
 }
-
-// proclaimEnd tells the followers on one Redis that a leader's lock has been released.
-func (k *Lock) proclaimEnd(limit time.Duration) {
-	if k.l.redis != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), limit)
-		defer cancel()
-		k.l.redis.Proclaim(ctx, k.key, k.owner, 0)
-	}
-}

@@ -3,7 +3,6 @@ package holdfast
 import (
 	"context"
 	"reflect"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -81,9 +80,6 @@ func newLocker(resource any) *Locker {
 	_, _ = l.serving.Done(), l.open.Done() // made now, and not in whichever bubble of testing/synctest first waits
 	return l
 }
-
-// settleLimit bounds one release in the background.
-const settleLimit = 2 * time.Second
 
 // standOn completes a Locker with its store and its options.
 func (l *Locker) standOn(store Store, opts []Option) (_ *Locker, err error) {

@@ -194,6 +194,15 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 	return unavailable("release", k.Key(), failure)
 }
 
+// proclaimEnd tells the followers on one Redis that a leader's lock has been released.
+func (k *Lock) proclaimEnd(limit time.Duration) {
+	if k.l.redis != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		defer cancel()
+		k.l.redis.Proclaim(ctx, k.key, k.owner, 0)
+	}
+}
+
 // keepUntil is the moment until which the key is to stay, see WithMinHold.
 func (k *Lock) keepUntil() clock.Instant {
 	if k.config.minHold == 0 || k.unused {

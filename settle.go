@@ -1,11 +1,16 @@
 package holdfast
 
 import (
+	"time"
+
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // This file says what is given back in the background, and when; package settle does it.
+
+// settleLimit bounds one release in the background.
+const settleLimit = 2 * time.Second
 
 // settleUnknown gives back the key of an acquisition that has failed, one of whose attempts may have
 // taken it or may yet. deleted says that it has just been released.
