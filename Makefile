@@ -11,20 +11,21 @@ help:
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
 	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules"
 	@echo "make fmt                  format all Go files"
-	@echo "make bench                the benchmark beside other libraries, about 12 minutes; bench-quick: under a minute"
+	@echo "make bench                the benchmark beside other libraries, about 15 minutes; bench-quick: under a minute"
 	@echo "make dist                 the command for the usual systems, in dist/"
 	@echo "make check-install        install the modules and the command as users do"
 	@echo "make pin                  let the nested modules require the root module as it is at HEAD"
 
+# "make lint" runs go vet. Here it would first analyse every dependency.
 test: redis
-	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -short ./...
+	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -vet=off -short ./...
 
 test-all:
 	@bash .ci/run
 
 test-server:
 	@test -n "$(SERVER)" || { echo "say which: make test-server SERVER=/path/to/redis-server" >&2; exit 2; }
-	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -count=1 . ./internal/diagnosis ./redlock
+	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 . ./internal/diagnosis ./redlock
 
 lint:
 	@.ci/lint
@@ -35,6 +36,7 @@ fmt:
 # Side by side with other libraries; the table goes to standard output.
 bench: redis
 	cd internal/bench && go run .
+	cd store/etcd && go test -run - -bench NextLeader -benchtime 5x
 
 bench-quick: redis
 	cd internal/bench && go run . -quick
