@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261225054343-076c8aff02d8
+	github.com/holdfast-go/holdfast v0.0.0-20261225084035-e9f28add74bf
 	github.com/stretchr/testify v1.12.1
 )
 
