@@ -34,8 +34,8 @@ var ErrStepDown = errors.New("holdfast: step down")
 //   - if fn returned another error, that is logged, and Lead stands again after a pause that grows to 30 s;
 //   - if fn returned nil, so does Lead.
 //
-// Otherwise it returns when ctx ends, with its error and cause; with ErrClosed; with ErrInvalid; or with
-// an ErrUnavailable that waiting cannot heal, such as a missing right.
+// Otherwise it returns when ctx ends, with its error and cause; with ErrClosed; with ErrInvalid; with ErrDeadlock
+// inside its own fn; or with an ErrUnavailable that waiting cannot heal, such as a missing right.
 //
 // There is no cap on the hold unless this call has WithMaxHold. (A loop around Do is deposed after ten
 // minutes.) A dead leader is replaced after its TTL. WithWait and WithMaxWaiters do not count.
@@ -46,6 +46,11 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	}
 	if fn == nil {
 		return invalid("nil function")
+	}
+	for k := range flowOf(ctx) {
+		if k.l == l && k.config.leads && k.key == cfg.prefix+key && !outlives(ctx, k) {
+			return waitsForItself(key, k)
+		}
 	}
 	c := candidate{l: l, cfg: cfg, key: key, ctx: ctx}
 	waits, _, done := l.waitContext(ctx, 0)

@@ -132,3 +132,17 @@ func TestLeadersYieldsEachChange(t *testing.T) {
 		require.Equal(t, []string{"0s ", "1m0s 0", "2m0s ", "3m0s 1", "4m0s "}, seen)
 	})
 }
+
+func TestLeadInsideItself(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		require.NoError(t, l.Lead(t.Context(), "k", func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			nothing := func(context.Context) error { return nil }
+			assert.NoError(t, l.Lead(ctx, "other", nothing))
+			assert.ErrorIs(t, l.Lead(ctx, "k", nothing), ErrDeadlock)
+			return nil
+		}))
+	})
+}

@@ -38,14 +38,19 @@ func (a *acquisition) meetOwn(wait bool) (*Lock, error) {
 		}
 	}
 	key := a.k.Key()
-	err := error(&DeadlockError{Key: key, Cycle: []DeadlockWait{{
-		Holder: outer.config.holder, Owner: outer.owner, Key: key, WaitsFor: key, Since: outer.since.Wall(),
-	}}})
+	err := waitsForItself(key, outer)
 	if !wait || a.timeIsUp() { // it is also told that the lock is held
 		held := &HeldError{Key: key, Holder: outer.config.holder, TTL: outer.validUntil().Sub(clock.Now()), Self: true}
 		err = withContext(a.ctx, &chain{err.Error(), []error{err, held}})
 	}
 	return nil, err
+}
+
+// waitsForItself is the error of a flow that asks for key, which it holds as outer.
+func waitsForItself(key string, outer *Lock) error {
+	return &DeadlockError{Key: key, Cycle: []DeadlockWait{{
+		Holder: outer.config.holder, Owner: outer.owner, Key: key, WaitsFor: key, Since: outer.since.Wall(),
+	}}}
 }
 
 // awaitEnd lets a background task wait for the end of the lock under which it was started, and reports
