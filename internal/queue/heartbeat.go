@@ -42,11 +42,11 @@ type Kept struct {
 	Err     error
 }
 
-// beatBy makes the next heartbeat of a line due by at; mu is held.
-func (q *Queue) beatBy(ln *line, at clock.Instant, exact bool) {
-	if at < ln.due && ln.index > 0 {
-		ln.due, ln.exact = at, exact
-		q.beats.Moved(ln)
+// beatBy makes the next heartbeat of a keyQueue due by at; mu is held.
+func (q *Queue) beatBy(kq *keyQueue, at clock.Instant, exact bool) {
+	if at < kq.due && kq.index > 0 {
+		kq.due, kq.exact = at, exact
+		q.beats.Moved(kq)
 		q.arm()
 	}
 }
@@ -68,47 +68,47 @@ func (q *Queue) arm() {
 func (q *Queue) beat() {
 	q.group.Add()
 	defer q.group.Done()
-	byServer := make(map[any][]*line)
+	byServer := make(map[any][]*keyQueue)
 	locating, cancel := context.WithTimeout(q.ctx, schedule.FirstPause) // it should not ask anybody
 	defer cancel()
-	for _, ln := range q.takeDue() {
-		server := q.server.ServerOf(locating, ln.key)
-		byServer[server] = append(byServer[server], ln)
+	for _, kq := range q.takeDue() {
+		server := q.server.ServerOf(locating, kq.key)
+		byServer[server] = append(byServer[server], kq)
 	}
-	for _, lines := range byServer {
-		q.group.Start(func() { q.send(lines) }) // ends within heartbeatLimit
+	for _, keyQueues := range byServer {
+		q.group.Start(func() { q.send(keyQueues) }) // ends within heartbeatLimit
 	}
 }
 
-// takeDue returns the lines whose heartbeat is due, and those whose soon will be, so that they come
+// takeDue returns the keyQueues whose heartbeat is due, and those whose soon will be, so that they come
 // to share a call. The next one has jitter: processes that began together must not stay in step.
-func (q *Queue) takeDue() (due []*line) {
+func (q *Queue) takeDue() (due []*keyQueue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now, jitter := clock.Now(), 1-rand.Float64()/8
 	for q.timerAt = 0; q.beats.Len() > 0; {
-		ln := q.beats.All()[0]
-		if ln.due > now && (ln.exact || len(due) == 0 || ln.due > now.Add(ln.window/12)) {
+		kq := q.beats.All()[0]
+		if kq.due > now && (kq.exact || len(due) == 0 || kq.due > now.Add(kq.window/12)) {
 			break
 		}
-		ln.due, ln.exact = now.Add(time.Duration(jitter*float64(ln.window/3))), false
-		q.beats.Moved(ln)
-		if ln.flights < maxFlights {
-			ln.flights++
-			due = append(due, ln)
+		kq.due, kq.exact = now.Add(time.Duration(jitter*float64(kq.window/3))), false
+		q.beats.Moved(kq)
+		if kq.flights < maxFlights {
+			kq.flights++
+			due = append(due, kq)
 		}
 	}
 	q.arm()
 	return due
 }
 
-// send makes one heartbeat for some lines.
-func (q *Queue) send(lines []*line) {
+// send makes one heartbeat for some keyQueues.
+func (q *Queue) send(keyQueues []*keyQueue) {
 	var groups []Group
 	q.mu.Lock()
 	now := clock.Now()
-	for _, ln := range lines {
-		groups = append(groups, ln.groups(now)...)
+	for _, kq := range keyQueues {
+		groups = append(groups, kq.groups(now)...)
 	}
 	q.mu.Unlock()
 	ctx, cancel := context.WithTimeout(q.ctx, heartbeatLimit)
@@ -119,8 +119,8 @@ func (q *Queue) send(lines []*line) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, ln := range lines {
-		ln.flights--
+	for _, kq := range keyQueues {
+		kq.flights--
 	}
 	share := rand.Float64() // one for all, so that they go on sharing calls
 	for i, g := range groups {
@@ -129,20 +129,20 @@ func (q *Queue) send(lines []*line) {
 }
 
 // groups returns the waiters that have places, or may, and notes the heartbeat in each; mu is held.
-func (ln *line) groups(now clock.Instant) (groups []Group) {
-	ln.sent = now
+func (kq *keyQueue) groups(now clock.Instant) (groups []Group) {
+	kq.sent = now
 	open := make(map[Entry]int)
 	at := -1
-	for e := ln.places.Front(); e != nil; e = e.Next() {
+	for e := kq.places.Front(); e != nil; e = e.Next() {
 		p := e.Value.(*Place)
-		if !p.queued && (p.asked == 0 || now.Sub(p.asked) < ln.window/6) {
+		if !p.queued && (p.asked == 0 || now.Sub(p.asked) < kq.window/6) {
 			continue
 		}
 		if at < 0 || groups[at].Entry != p.Entry {
 			at = open[p.Entry] - 1
 		}
 		if at < 0 || len(groups[at].places) == maxGroup {
-			groups = append(groups, Group{Key: ln.key, Entry: p.Entry})
+			groups = append(groups, Group{Key: kq.key, Entry: p.Entry})
 			at, open[p.Entry] = len(groups)-1, len(groups)
 		}
 		g := &groups[at]
@@ -162,7 +162,7 @@ func (ln *line) groups(now clock.Instant) (groups []Group) {
 
 // answered takes in the answer for a group; mu is held. Whatever is amiss, a waiter then asks for itself.
 func (q *Queue) answered(g Group, k Kept, share float64) {
-	ln := g.places[0].line
+	kq := g.places[0].keyQueue
 	for _, i := range k.Missing {
 		g.places[i].wakeUp()
 	}
@@ -172,14 +172,14 @@ func (q *Queue) answered(g Group, k Kept, share float64) {
 			p.wakeUp()
 		}
 	case k.Err != nil:
-		ln.failures++
-		ln.news.Failure = contract.Telling(ln.news.Failure, k.Err)
-		q.failing(ln.key, ln.news.Since, ln.news.Failure)
-		q.beatBy(ln, clock.Now().Add(schedule.Jitter(ln.failures, schedule.FirstPause, schedule.MaxPause, share)), true)
+		kq.failures++
+		kq.news.Failure = contract.Telling(kq.news.Failure, k.Err)
+		q.failing(kq.key, kq.news.Since, kq.news.Failure)
+		q.beatBy(kq, clock.Now().Add(schedule.Jitter(kq.failures, schedule.FirstPause, schedule.MaxPause, share)), true)
 	case k.Held != nil && (!k.Group || g.Wants.Exclusive()):
-		q.learn(ln, k.Held, k.First)
+		q.learn(kq, k.Held, k.First)
 	default: // one call serves the queue; an expired lease in a group is found only by a call to enter it
-		for e := ln.places.Front(); e != nil; e = e.Next() {
+		for e := kq.places.Front(); e != nil; e = e.Next() {
 			if p := e.Value.(*Place); !k.Group || !p.Exclusive() {
 				p.wakeUp()
 				break
@@ -190,10 +190,10 @@ func (q *Queue) answered(g Group, k Kept, share float64) {
 
 // learn notes who holds the lock; mu is held. The process of the first waiter looks again when the
 // lease ends, and so finds that a holder is dead.
-func (q *Queue) learn(ln *line, held *contract.HeldError, first bool) {
+func (q *Queue) learn(kq *keyQueue, held *contract.HeldError, first bool) {
 	now := clock.Now()
-	ln.news, ln.failures = contract.News{Held: &contract.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
-	if q.contend(ln.key); first && held.TTL > 0 {
-		q.beatBy(ln, now.Add(max(held.TTL, minInterval)), true)
+	kq.news, kq.failures = contract.News{Held: &contract.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
+	if q.contend(kq.key); first && held.TTL > 0 {
+		q.beatBy(kq, now.Add(max(held.TTL, minInterval)), true)
 	}
 }

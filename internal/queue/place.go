@@ -26,7 +26,7 @@ type Waiter struct {
 type Place struct {
 	Waiter
 	q        *Queue
-	line     *line
+	keyQueue *keyQueue
 	element  *list.Element
 	ownerArg any           // the owner value, converted once for all heartbeats
 	wake     chan struct{} // one element
@@ -49,18 +49,18 @@ func (q *Queue) Join(w Waiter) *Place {
 	p.wakeUp()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	ln := q.lines[w.Key]
-	if ln == nil {
-		ln = &line{key: w.Key, channel: q.server.Subscribe(w.Key), window: math.MaxInt64, due: math.MaxInt64}
-		ln.news.Since = clock.Early()
-		q.lines[w.Key] = ln
-		q.beats.Add(ln)
+	kq := q.keyQueues[w.Key]
+	if kq == nil {
+		kq = &keyQueue{key: w.Key, channel: q.server.Subscribe(w.Key), window: math.MaxInt64, due: math.MaxInt64}
+		kq.news.Since = clock.Early()
+		q.keyQueues[w.Key] = kq
+		q.beats.Add(kq)
 	}
-	if w.Window() < ln.window {
-		ln.window = w.Window()
-		q.beatBy(ln, clock.Now().Add(ln.window/3), false)
+	if w.Window() < kq.window {
+		kq.window = w.Window()
+		q.beatBy(kq, clock.Now().Add(kq.window/3), false)
 	}
-	p.line, p.element, q.places[w.Owner] = ln, ln.places.PushBack(p), p
+	p.keyQueue, p.element, q.places[w.Owner] = kq, kq.places.PushBack(p), p
 	return p
 }
 
@@ -93,7 +93,7 @@ func (p *Place) Handed() (g contract.Grant, sent clock.Instant, ok bool) {
 // Call takes the lock if it is the waiter's turn, and else a place. Its results are those of a store's
 // Acquire; Grant.Repeated also comes with an error.
 func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
-	q, ln := p.q, p.line
+	q, kq := p.q, p.keyQueue
 	q.mu.Lock()
 	wasQueued := p.queued
 	p.calls.Add(clock.Early())
@@ -102,7 +102,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	if !p.admitted {
 		c.MaxWaiters = p.MaxWaiters
 	}
-	c.Follows = c.N == 1 && c.MaxWaiters == 0 && ln.queued > 0 && ln.news.Failure == nil
+	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.news.Failure == nil
 	q.mu.Unlock()
 	var a Answer
 	if err := refusal.Contain(func() error { a = q.server.Wait(ctx, c); return nil }); err != nil {
@@ -115,15 +115,15 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	case a.Err == nil && a.Grant.Left > 0 && wasQueued && p.handed == 0:
 		q.server.Missed()
 	case held != nil && held.TTL != 0:
-		q.learn(ln, held, a.First)
+		q.learn(kq, held, a.First)
 	}
 	if a.Err != nil && held == nil {
 		p.unqueued++ // heartbeats go on keeping a place that it may have
 		return a.Grant, a.Err
 	}
-	if p.setQueued(a.Queued); a.Queued && ln.recheck {
-		q.recheck(ln)
-		ln.recheck = false
+	if p.setQueued(a.Queued); a.Queued && kq.recheck {
+		q.recheck(kq)
+		kq.recheck = false
 	}
 	return a.Grant, a.Err
 }
@@ -131,19 +131,19 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 // Leave ends the wait, as far as this process goes, and returns what was last heard of the lock. The
 // place at the server stays until a release for its owner, or the end of its window.
 func (p *Place) Leave() contract.News {
-	q, ln := p.q, p.line
+	q, kq := p.q, p.keyQueue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.setQueued(false)
 	delete(q.places, p.Owner)
-	if ln.places.Remove(p.element); ln.places.Len() == 0 {
-		delete(q.lines, ln.key)
-		q.beats.Remove(ln)
-		q.server.Unsubscribe(ln.channel)
+	if kq.places.Remove(p.element); kq.places.Len() == 0 {
+		delete(q.keyQueues, kq.key)
+		q.beats.Remove(kq)
+		q.server.Unsubscribe(kq.channel)
 	}
-	news := ln.news
+	news := kq.news
 	news.Calls = p.heartbeats
-	news.Silent = ln.flights > 1 || ln.flights == 1 && clock.Now() > ln.sent.Add(schedule.MaxPause)
+	news.Silent = kq.flights > 1 || kq.flights == 1 && clock.Now() > kq.sent.Add(schedule.MaxPause)
 	return news
 }
 
@@ -152,12 +152,12 @@ func (p *Place) latestCall() Call { return Call{Lease: p.Lease, Entry: p.Entry, 
 // setQueued notes whether the waiter has a place at the server; Queue.mu is held.
 func (p *Place) setQueued(queued bool) {
 	if p.queued {
-		p.line.queued--
+		p.keyQueue.queued--
 	}
 	p.asked = 0
 	p.unqueued++
 	if p.queued = queued; queued {
-		p.line.queued++
+		p.keyQueue.queued++
 		p.admitted, p.unqueued = true, 0
 	}
 }

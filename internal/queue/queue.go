@@ -86,16 +86,16 @@ type Queue struct {
 	seed    maphash.Seed
 
 	mu        sync.Mutex
-	places    map[string]*Place // by owner
-	lines     map[string]*line  // by key
-	beats     schedule.Heap[*line]
+	places    map[string]*Place    // by owner
+	keyQueues map[string]*keyQueue // by key
+	beats     schedule.Heap[*keyQueue]
 	timer     *time.Timer
 	timerAt   clock.Instant // 0: it is not set
 	contended [32]contention
 }
 
-// line is the waiters of this process for one key. It is in Queue.beats as long as it has any.
-type line struct {
+// keyQueue is the waiters of this process for one key. It is in Queue.beats as long as it has any.
+type keyQueue struct {
 	key, channel string
 	places       list.List // of *Place, in the order in which they came
 	queued       int       // how many of them have a place at the server
@@ -122,8 +122,8 @@ type contention struct {
 func New(ctx context.Context, server Server, g *group.Group, failing func(key string, since clock.Instant, err error)) *Queue {
 	return &Queue{
 		server: server, ctx: ctx, group: g, failing: failing, seed: maphash.MakeSeed(),
-		places: make(map[string]*Place), lines: make(map[string]*line),
-		beats: schedule.New(func(ln *line) (clock.Instant, *schedule.Index) { return ln.due, &ln.index }),
+		places: make(map[string]*Place), keyQueues: make(map[string]*keyQueue),
+		beats: schedule.New(func(kq *keyQueue) (clock.Instant, *schedule.Index) { return kq.due, &kq.index }),
 	}
 }
 
@@ -132,7 +132,7 @@ func (q *Queue) Contended(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	c := q.contention(key)
-	return q.lines[key] != nil || c.key == key && clock.Early() < c.until
+	return q.keyQueues[key] != nil || c.key == key && clock.Early() < c.until
 }
 
 // Contend notes that several want key.
@@ -154,8 +154,8 @@ func (q *Queue) contention(key string) *contention {
 func (q *Queue) Next(key string) (c Call, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if ln := q.lines[key]; ln != nil {
-		return ln.places.Front().Value.(*Place).latestCall(), true
+	if kq := q.keyQueues[key]; kq != nil {
+		return kq.places.Front().Value.(*Place).latestCall(), true
 	}
 	return c, false
 }
@@ -174,7 +174,7 @@ func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
 		g.Left = p.Claim
 		p.handed, p.grant = sent, g
-		p.line.news = contract.News{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
+		p.keyQueue.news = contract.News{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
 	}
 	p.wakeUp()
 }
@@ -183,8 +183,8 @@ func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 func (q *Queue) Recheck(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if ln := q.lines[key]; ln != nil {
-		q.recheck(ln)
+	if kq := q.keyQueues[key]; kq != nil {
+		q.recheck(kq)
 	}
 }
 
@@ -192,14 +192,14 @@ func (q *Queue) Recheck(key string) {
 func (q *Queue) Subscribed(channel string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, ln := range q.lines {
-		if ln.channel == channel {
-			q.recheck(ln)
+	for _, kq := range q.keyQueues {
+		if kq.channel == channel {
+			q.recheck(kq)
 		}
 	}
 }
 
-func (q *Queue) recheck(ln *line) {
-	ln.recheck = ln.queued < ln.places.Len()
-	q.beatBy(ln, clock.Now(), true)
+func (q *Queue) recheck(kq *keyQueue) {
+	kq.recheck = kq.queued < kq.places.Len()
+	q.beatBy(kq, clock.Now(), true)
 }
