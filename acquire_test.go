@@ -283,7 +283,7 @@ func TestAcquireCutShort(t *testing.T) {
 // second command, which would have no bound.
 func TestAnswerAtTheLastMoment(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		mustAcquire(t, memLocker(t, m, WithTTL(time.Hour), WithMaxHold(Unlimited)), "k")
+		hold(t, memLocker(t, m, WithTTL(time.Hour), WithMaxHold(Unlimited)), "k")
 		var armed atomic.Bool
 		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 			if !armed.Load() {

@@ -280,7 +280,7 @@ func TestOneBadKeyOfABatch(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, aclUser(t, s, "~a:*", "~{a:*", "~b:*", "~{b:*", "+@all"), WithRenewEvery(50*time.Millisecond))
-	good, bad := mustAcquire(t, l, "a:1", WithTTL(time.Hour)), mustAcquire(t, l, "b:1", WithTTL(time.Second))
+	good, bad := hold(t, l, "a:1", WithTTL(time.Hour)), hold(t, l, "b:1", WithTTL(time.Second))
 	require.NoError(t, s.Admin().Do(t.Context(), "ACL", "SETUSER", "app", "resetkeys", "~a:*", "~{a:*").Err())
 	renewed(t, good)
 	<-bad.Context().Done()

@@ -135,7 +135,7 @@ func TestNoEvalsha(t *testing.T) {
 	forbidden := redistest.Start(t)
 	for _, c := range []redis.UniversalClient{renamed.Client(), aclUser(t, forbidden, "~*", "+@all", "-evalsha")} {
 		l := newTestLocker(t, c)
-		k := mustAcquire(t, l, "k")
+		k := hold(t, l, "k")
 		require.NoError(t, k.Extend(t.Context(), time.Minute))
 		require.NoError(t, k.Release())
 	}

@@ -326,7 +326,7 @@ func TestSleepsAreVirtual(t *testing.T) {
 }
 
 // On 32-bit systems only the types of sync/atomic are sure to be aligned, and not any integer of 64
-// bits. That the code compiles there is checked by make test.
+// bits. That the code compiles there is checked by .ci/run.
 func TestAtomicsAreTypes(t *testing.T) {
 	plain := regexp.MustCompile(`\batomic\.[A-Z][a-zA-Z]*64\(`)
 	for _, s := range sources(t, ".", isCode) {

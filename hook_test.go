@@ -38,8 +38,8 @@ func renaming(t *testing.T, m *miniredis.Miniredis, names ...string) *redis.Clie
 func TestHookThatRenames(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := newTestLocker(t, renaming(t, m, "set", "eval", "evalsha"))
-		plain := mustAcquire(t, memLocker(t, m), "k")
-		k := mustAcquire(t, l, "k")
+		plain := hold(t, memLocker(t, m), "k")
+		k := hold(t, l, "k")
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(100 * time.Millisecond)
 		require.ElementsMatch(t, []string{"k", "p:k", "p:{k}:queue", "p:{k}:waiters"}, m.Keys())

@@ -146,8 +146,6 @@ func hold(t *testing.T, l *Locker, key string, opts ...Option) *Lock {
 	return k
 }
 
-var mustAcquire = hold
-
 // ends waits for the end of a lock's context and returns when that was.
 func ends(k *Lock) time.Time {
 	<-k.Context().Done()

@@ -63,7 +63,7 @@ func TestQueueByMessageAlone(t *testing.T) {
 func TestQueuePublishForbidden(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	k := mustAcquire(t, newTestLocker(t, aclUser(t, s, "~*", "&*", "+@all", "-publish")), "k")
+	k := hold(t, newTestLocker(t, aclUser(t, s, "~*", "&*", "+@all", "-publish")), "k")
 	got := acquiring(t.Context(), newTestLocker(t, s.Client()), "k")
 	queued(t, s.Admin(), "k", 1)
 	require.NoError(t, k.Release())
@@ -76,7 +76,7 @@ func TestQueuePublishForbidden(t *testing.T) {
 func TestQueueSubscriberKilled(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	k := mustAcquire(t, newTestLocker(t, s.Client(), unsubscribed), "k")
+	k := hold(t, newTestLocker(t, s.Client(), unsubscribed), "k")
 	l := newTestLocker(t, s.Client())
 	var waiting []<-chan outcome
 	for i := range 10 {
@@ -223,7 +223,7 @@ func TestQueueHangingServer(t *testing.T) {
 func TestQueueServerRestarts(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	k := mustAcquire(t, newTestLocker(t, s.Client(), WithRenewEvery(100*time.Millisecond)), "k")
+	k := hold(t, newTestLocker(t, s.Client(), WithRenewEvery(100*time.Millisecond)), "k")
 	var waiting []<-chan outcome
 	for i := range 3 {
 		l := newTestLocker(t, s.Client())
@@ -283,7 +283,7 @@ func TestQueueCompanionsGone(t *testing.T) {
 	for i, companion := range companions {
 		name, _, _ := strings.Cut(companion[1:], "%")
 		key := fmt.Sprint(name, i)
-		locks = append(locks, mustAcquire(t, newTestLocker(t, s.Client(), WithFencing()), key))
+		locks = append(locks, hold(t, newTestLocker(t, s.Client(), WithFencing()), key))
 		waiting = append(waiting, acquiring(t.Context(), l, key))
 		queued(t, a, key, 1)
 	}

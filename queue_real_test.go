@@ -125,7 +125,7 @@ func TestQueueSubscriptionsEnd(t *testing.T) {
 	for range 2 {
 		var wg sync.WaitGroup
 		for i := range keys {
-			k := mustAcquire(t, l, fmt.Sprint("k", i))
+			k := hold(t, l, fmt.Sprint("k", i))
 			got := acquiring(t.Context(), l, k.Key())
 			wg.Go(func() {
 				if o := <-got; errors.Join(o.err, o.k.Release()) != nil {
@@ -229,7 +229,7 @@ func TestQueueOverProcesses(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client())
-	k := mustAcquire(t, l, "k")
+	k := hold(t, l, "k")
 	var children []*redistest.Process
 	say := func(p *redistest.Process) {
 		_, err := fmt.Fprintln(p.Stdin, "go")

@@ -27,7 +27,7 @@ func slotMoves(t *testing.T, set *redistest.ClusterSet) {
 	slot := keyspace.Slot("k")
 	home := set.SlotOwner(slot)
 	c := set.Client()
-	k := mustAcquire(t, a, "k")
+	k := hold(t, a, "k")
 	waiting := acquiringMany(t, c, 10, "k", a, b)
 	for i, got := range waiting {
 		if i == 4 {
@@ -77,7 +77,7 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 	var locks []*Lock
 	var waiting []<-chan outcome
 	for i := range 30 {
-		locks = append(locks, mustAcquire(t, holder, fmt.Sprint("k", i)))
+		locks = append(locks, hold(t, holder, fmt.Sprint("k", i)))
 		waiting = append(waiting, acquiring(t.Context(), l, locks[i].key))
 		queued(t, c, locks[i].key, 1)
 	}
@@ -144,7 +144,7 @@ func TestQueueWithoutShardedChannels(t *testing.T) {
 	}
 	a, b := newTestLocker(t, client(), unsubscribed), newTestLocker(t, client())
 	for round := range 2 {
-		k, other := mustAcquire(t, a, "k"), mustAcquire(t, a, "other")
+		k, other := hold(t, a, "k"), hold(t, a, "other")
 		waiting := acquiringMany(t, s.Admin(), 5, "k", b)
 		waiting = append(waiting, acquiringMany(t, s.Admin(), 1, "other", b)...)
 		subscribedTo(t, s.Admin(), 2)
@@ -169,7 +169,7 @@ func TestQueueFailover(t *testing.T) {
 	set := redistest.StartSentinel(t)
 	holder := newTestLocker(t, set.Client(), WithTTL(time.Hour), WithRenewEvery(200*time.Millisecond))
 	l := newTestLocker(t, set.Client(), WithFencing())
-	k := mustAcquire(t, holder, "k", WithReplicas(1, 10*time.Second))
+	k := hold(t, holder, "k", WithReplicas(1, 10*time.Second))
 	waiting := acquiringMany(t, set.Primary.Admin(), 5, "k", l)
 	set.Primary.Kill()
 	set.WaitFailover(patience)
@@ -204,7 +204,7 @@ func TestQueueRights(t *testing.T) {
 			s := redistest.Start(t)
 			c := aclUser(t, s, append(append([]string(nil), documentedRights...), without...)...)
 			a, b := newTestLocker(t, c, WithPrefix("locks:"), unsubscribed), newTestLocker(t, c, WithPrefix("locks:"))
-			k := mustAcquire(t, a, "k")
+			k := hold(t, a, "k")
 			var waiting []<-chan outcome
 			for i := range 3 {
 				waiting = append(waiting, acquiring(t.Context(), b, "k"))
@@ -235,7 +235,7 @@ func TestQueueReplicas(t *testing.T) {
 	acknowledged(t, primary)
 	a, b := newTestLocker(t, primary.Client()), newTestLocker(t, primary.Client())
 	for _, opts := range [][]Option{nil, {WithFencing()}} {
-		k := mustAcquire(t, a, "k")
+		k := hold(t, a, "k")
 		got := acquiring(t.Context(), b, "k", append(opts, WithReplicas(1, 10*time.Second))...)
 		queued(t, primary.Admin(), "k", 1)
 		require.NoError(t, k.Release())
@@ -264,7 +264,7 @@ func TestQueueNULChannel(t *testing.T) {
 	redistest.NeedVersion(t, 7, 0) // for sharded channels
 	cl := redistest.StartCluster(t, 1)
 	for _, key := range []string{"ab", "a\x00b", "a b\nc", "x{t\x00u}y"} {
-		k := mustAcquire(t, newTestLocker(t, cl.Client()), key)
+		k := hold(t, newTestLocker(t, cl.Client()), key)
 		l := newTestLocker(t, cl.Client())
 		got := acquiring(t.Context(), l, key)
 		c := cl.Nodes[0].Admin()

@@ -177,7 +177,7 @@ func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 	t.Run("redirect", func(t *testing.T) {
 		t.Parallel()
 		set := redistest.StartCluster(t, 2)
-		k := mustAcquire(t, newTestLocker(t, set.Client(), WithTTL(time.Hour)), "k")
+		k := hold(t, newTestLocker(t, set.Client(), WithTTL(time.Hour)), "k")
 		slot := keyspace.Slot("k")
 		home := set.SlotOwner(slot)
 		require.NoError(t, set.Nodes[home].Admin().Del(t.Context(), "k").Err())

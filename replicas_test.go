@@ -36,7 +36,7 @@ func TestReplicasAcknowledge(t *testing.T) {
 			opts = append(opts, WithFencing())
 		}
 		l := newTestLocker(t, primary.Client(), opts...)
-		k := mustAcquire(t, l, "k", enough)
+		k := hold(t, l, "k", enough)
 		require.Equal(t, k.Owner(), replica.Admin().Get(t.Context(), "k").Val())
 		require.NoError(t, k.Release())
 
@@ -48,7 +48,7 @@ func TestReplicasAcknowledge(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnavailable)
 		absent(t, primary, "k")
 		replica.Cont()
-		require.NoError(t, mustAcquire(t, l, "k", enough).Release())
+		require.NoError(t, hold(t, l, "k", enough).Release())
 	}
 	_, err := newTestLocker(t, primary.Client()).Acquire(t.Context(), "k", WithReplicas(2, time.Second))
 	require.ErrorContains(t, err, "1 of 2 replicas")

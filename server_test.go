@@ -81,7 +81,7 @@ func TestKeyTakenAway(t *testing.T) {
 		}, LostTaken},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := mustAcquire(t, l, "k")
+			k := hold(t, l, "k")
 			c.fault(t.Context())
 			before := a.Dump(t.Context(), "k").Val()
 			<-k.Context().Done()
@@ -111,13 +111,13 @@ func TestServerRestartsEmpty(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond))
-	k := mustAcquire(t, l, "k")
+	k := hold(t, l, "k")
 	s.Kill()
 	s.Restart()
 	<-k.Context().Done()
 	lostBecause(t, k, LostGone)
 	require.Zero(t, s.Admin().Exists(t.Context(), "k").Val())
-	k = mustAcquire(t, l, "k")
+	k = hold(t, l, "k")
 	renewedOnServer(t, s, k)
 	require.NoError(t, k.Release())
 }
@@ -127,7 +127,7 @@ func TestServerRestartsEmpty(t *testing.T) {
 func TestServerRestartsWithData(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t, redistest.Persistent())
-	k := mustAcquire(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond)), "k")
+	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond)), "k")
 	s.Kill()
 	s.Restart()
 	renewedOnServer(t, s, k)
@@ -149,7 +149,7 @@ func TestScriptFlush(t *testing.T) {
 		flush := func() { require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err()) }
 		for range 5 {
 			flush()
-			k := mustAcquire(t, l, "k")
+			k := hold(t, l, "k")
 			flush()
 			_, err := l.TryAcquire(t.Context(), "k")
 			require.ErrorIs(t, err, ErrNotAcquired)
@@ -198,7 +198,7 @@ func TestPoolOfOne(t *testing.T) {
 	t.Parallel() // on a real server: in a bubble nobody may wait for a connection
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(func(o *redis.Options) { o.PoolSize = 1 }), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
-	k := mustAcquire(t, l, "k")
+	k := hold(t, l, "k")
 	waiting := acquiringMany(t, s.Admin(), 10, "k", l)
 	renewed(t, k)
 	for _, got := range waiting {
@@ -212,7 +212,7 @@ func TestPoolOfOne(t *testing.T) {
 func TestConnectionsKilled(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	k := mustAcquire(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(20*time.Millisecond)), "k")
+	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(20*time.Millisecond)), "k")
 	got := acquiring(t.Context(), newTestLocker(t, s.Client()), "k")
 	for range 20 {
 		require.NoError(t, s.Admin().ClientKillByFilter(t.Context(), "TYPE", "normal", "SKIPME", "yes").Err())
@@ -280,7 +280,7 @@ func TestServerStopped(t *testing.T) {
 func TestServerBusy(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	k := mustAcquire(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond)), "k")
+	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond)), "k")
 	require.NoError(t, s.Admin().Do(t.Context(), "DEBUG", "SLEEP", "0.5").Err())
 	renewed(t, k)
 	require.NoError(t, k.Release())
@@ -304,7 +304,7 @@ func TestOutOfMemory(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
-	k := mustAcquire(t, l, "k")
+	k := hold(t, l, "k")
 	require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "1").Err())
 	_, err := l.TryAcquire(t.Context(), "other")
 	require.ErrorIs(t, err, ErrUnavailable)

@@ -104,7 +104,7 @@ func TestClockFloorInQueue(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(), WithFencing(fencing.ClockFloor))
-	k := mustAcquire(t, l, "k")
+	k := hold(t, l, "k")
 	last := k.Token()
 	require.Greater(t, last, fencing.Token(1e15))
 	for range 3 {

@@ -286,7 +286,7 @@ func TestPlainClientOnClusterServer(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 1)
 	l := newTestLocker(t, set.Nodes[0].Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
-	renewed(t, mustAcquire(t, l, "a"), mustAcquire(t, l, "b"), mustAcquire(t, l, "c"))
+	renewed(t, hold(t, l, "a"), hold(t, l, "b"), hold(t, l, "c"))
 }
 
 // hungShard runs fn with Lockers on clients of several servers, of which the first is to hang.

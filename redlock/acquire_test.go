@@ -64,7 +64,7 @@ func TestRefusedEarly(t *testing.T) {
 		x.warm(l)
 		hang := inject(x.proxies[3:], faultproxy.Rule{Match: taking("k"), Do: faultproxy.HoldRequest()})
 		for _, text := range []string{"NOAUTH Authentication required.", "NOPERM no permissions", "ERR unknown command"} {
-			refuse := inject(x.proxies[:3], faultproxy.Rule{Match: taking("k"), Do: faultproxy.Error(text)})
+			refuse := inject(x.proxies[:3], faultproxy.Rule{Match: taking("k"), Do: faultproxy.Refuse(text)})
 			for _, wait := range []time.Duration{0, patience} {
 				within(t, 4*time.Second, text, func() {
 					_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(wait))
@@ -95,7 +95,7 @@ func TestNoMajority(t *testing.T) {
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		l := x.locker(lasting(WithNodeTimeout(time.Second))...)
 		x.warm(l)
-		full := x.proxies[2].Inject(faultproxy.Rule{Match: taking("k"), Do: faultproxy.Error("OOM command not allowed")})
+		full := x.proxies[2].Inject(faultproxy.Rule{Match: taking("k"), Do: faultproxy.Refuse("OOM command not allowed")})
 		x.proxies[3].Down()
 		x.proxies[4].Hang()
 		_, err := l.TryAcquire(t.Context(), "k")

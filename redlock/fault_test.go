@@ -275,8 +275,8 @@ func TestStrangeAnswersToRenewals(t *testing.T) {
 		k := acquire(t, l, "k")
 		x.everywhere(k)
 		for _, do := range []faultproxy.Action{
-			faultproxy.Error("BUSY Redis is busy running a script"), faultproxy.Error("LOADING Redis is loading"),
-			faultproxy.Error("OOM command not allowed"), faultproxy.Error("ERR what is this"),
+			faultproxy.Refuse("BUSY Redis is busy running a script"), faultproxy.Refuse("LOADING Redis is loading"),
+			faultproxy.Refuse("OOM command not allowed"), faultproxy.Refuse("ERR what is this"),
 			faultproxy.Raw([]byte("rubbish\r\n")), faultproxy.Raw([]byte("*3\r\n:1\r\n")), faultproxy.Raw(faultproxy.ArrayReply()),
 			faultproxy.Raw(faultproxy.ArrayReply(faultproxy.ErrorReply("BUSY inside"))), faultproxy.Raw(faultproxy.NilReply()),
 			faultproxy.Raw(faultproxy.ArrayReply(faultproxy.IntReply(7))), faultproxy.Raw(faultproxy.BulkReply("1")), faultproxy.Cut(),
@@ -305,7 +305,7 @@ func (x *fleet) storm() (end func()) {
 			{Match: sometimes(1), Do: faultproxy.Cut()}, {Match: sometimes(4), Do: faultproxy.Duplicate()},
 			{Match: sometimes(3), Do: faultproxy.DelayRequest(150 * time.Millisecond)},
 			{Match: sometimes(3), Do: faultproxy.Delay(150 * time.Millisecond)},
-			{Match: sometimes(1), Do: faultproxy.Error("BUSY Redis is busy")},
+			{Match: sometimes(1), Do: faultproxy.Refuse("BUSY Redis is busy")},
 		} {
 			handles = append(handles, p.Inject(r))
 		}

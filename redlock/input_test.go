@@ -95,7 +95,7 @@ func TestMinorityBrokenFromTheStart(t *testing.T) {
 	t.Parallel()
 	broken := map[string]func(p *faultproxy.Proxy){"refused": (*faultproxy.Proxy).Down, "hanging": (*faultproxy.Proxy).Hang}
 	for _, text := range []string{"OOM full", "LOADING Redis is loading", "NOPERM no permissions", "ERR unknown command"} {
-		broken[text] = func(p *faultproxy.Proxy) { p.Inject(faultproxy.Rule{Do: faultproxy.Error(text)}) }
+		broken[text] = func(p *faultproxy.Proxy) { p.Inject(faultproxy.Rule{Do: faultproxy.Refuse(text)}) }
 	}
 	for _, fault := range broken {
 		for i := range 3 {

@@ -113,9 +113,9 @@ func TestLateRenewalShortensNothing(t *testing.T) {
 // proxy's error may stand for a command that has run.
 func TestRefusalsThatHeal(t *testing.T) {
 	for text, do := range map[string]func(string) faultproxy.Action{
-		"READONLY You can't write against a read only replica.": faultproxy.Error,
-		"MISCONF Errors writing to the AOF file":                faultproxy.Error,
-		"WRONGPASS invalid username-password pair":              faultproxy.Error,
+		"READONLY You can't write against a read only replica.": faultproxy.Refuse,
+		"MISCONF Errors writing to the AOF file":                faultproxy.Refuse,
+		"WRONGPASS invalid username-password pair":              faultproxy.Refuse,
 		"upstream failure": faultproxy.ReplyError,
 	} {
 		virtual(t, 3, func(t *testing.T, x *fleet) {
@@ -147,7 +147,7 @@ func TestTextOfServers(t *testing.T) {
 	} {
 		virtual(t, 3, func(t *testing.T, x *fleet) {
 			for _, name := range []string{"HELLO", "AUTH"} {
-				inject(x.proxies, faultproxy.Rule{Match: faultproxy.Command(name), Do: faultproxy.Error(text)})
+				inject(x.proxies, faultproxy.Rule{Match: faultproxy.Command(name), Do: faultproxy.Refuse(text)})
 			}
 			log, read := logged()
 			l, start := lockerOn(t, x.clients(func(o *redis.Options) { o.Password = "open-sesame" }), log), time.Now()
@@ -171,7 +171,7 @@ func TestLossNamesItsCause(t *testing.T) {
 		k := acquire(t, x.locker(), "k")
 		x.everywhere(k)
 		x.proxies[0].Hang()
-		for _, do := range []faultproxy.Action{faultproxy.Hang(), faultproxy.Error("LOADING the data set")} {
+		for _, do := range []faultproxy.Action{faultproxy.Hang(), faultproxy.Refuse("LOADING the data set")} {
 			rules := inject(x.proxies[1:], faultproxy.Rule{Match: faultproxy.Script(), Do: do})
 			time.Sleep(11 * time.Second)
 			lift(rules)

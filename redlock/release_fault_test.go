@@ -106,7 +106,7 @@ func TestReleaseWithoutMajority(t *testing.T) {
 	for name, fault := range map[string]func(x *fleet, i int) (heal func()){
 		"hanging": troubles["hanging"], "cut": troubles["cut"],
 		"refusing": func(x *fleet, i int) func() {
-			return x.proxies[i].Inject(faultproxy.Rule{Match: faultproxy.Script(), Do: faultproxy.Error("MISCONF no disk")}).Remove
+			return x.proxies[i].Inject(faultproxy.Rule{Match: faultproxy.Script(), Do: faultproxy.Refuse("MISCONF no disk")}).Remove
 		},
 	} {
 		virtual(t, 5, func(t *testing.T, x *fleet) {

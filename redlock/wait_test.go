@@ -85,7 +85,7 @@ func TestReleaseWakes(t *testing.T) {
 func TestWaitingWithoutMessages(t *testing.T) {
 	t.Parallel()
 	for _, do := range []faultproxy.Action{
-		faultproxy.Error("NOPERM this user has no permissions to run the 'subscribe' command"), faultproxy.Cut(), faultproxy.Hang(),
+		faultproxy.Refuse("NOPERM this user has no permissions to run the 'subscribe' command"), faultproxy.Cut(), faultproxy.Hang(),
 	} {
 		virtual(t, 3, func(t *testing.T, x *fleet) {
 			tried := inject(x.proxies, faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Do: do})

@@ -245,14 +245,14 @@ func TestDiagnoseOtherServers(t *testing.T) {
 		requireFinding(t, d, "clock", holdfast.DiagnosisWarning, map[bool]string{true: "ahead of", false: "behind"}[far > 0], "ClockFloor", "after a failover, leases end early")
 		require.NoError(t, d.Err())
 	}
-	d = answering("INFO", faultproxy.Error("ERR unknown command 'INFO' of hunter2"))
+	d = answering("INFO", faultproxy.Refuse("ERR unknown command 'INFO' of hunter2"))
 	requireFinding(t, d, "version", soundVersion(t), "Version") // by HELLO, as a list
 	requireFinding(t, d, "uptime", holdfast.DiagnosisWarning, "Not known: INFO is refused", "***")
-	requireFinding(t, answering("SET", faultproxy.Error("MISCONF no snapshots")), "writes", holdfast.DiagnosisBad, "MISCONF")
-	requireFinding(t, answering("EVALSHA", faultproxy.Error("ERR unknown command 'evalsha'")), "scripts", holdfast.DiagnosisWarning, "not by their digests")
+	requireFinding(t, answering("SET", faultproxy.Refuse("MISCONF no snapshots")), "writes", holdfast.DiagnosisBad, "MISCONF")
+	requireFinding(t, answering("EVALSHA", faultproxy.Refuse("ERR unknown command 'evalsha'")), "scripts", holdfast.DiagnosisWarning, "not by their digests")
 	for _, text := range []string{"WRONGPASS invalid username-password pair or user is disabled.", "NOAUTH Authentication required.",
 		"ERR invalid password hunter2", "ERR max number of clients reached"} {
-		d = answering("INFO", faultproxy.Error(text))
+		d = answering("INFO", faultproxy.Refuse(text))
 		require.Len(t, d.Findings, 1)
 		requireFinding(t, d, "login", holdfast.DiagnosisBad, "It refuses the connection")
 		require.NotContains(t, d.Err().Error(), "hunter2")

@@ -48,9 +48,6 @@ func DropReplyAndClose() Action { return Action{kind: actDropReplyAndClose} }
 // "MISCONF Redis is configured to ...", without the leading dash.
 func Refuse(text string) Action { return Action{kind: actRefuse, reply: ErrorReply(text)} }
 
-// Error is [Refuse] under the name that reads better with an error code.
-func Error(text string) Action { return Refuse(text) }
-
 // ReplyError lets the server execute the request and gives the client the error
 // text instead of the reply.
 func ReplyError(text string) Action { return Action{kind: actReplace, reply: ErrorReply(text)} }

@@ -91,7 +91,7 @@ func TestRefuse(t *testing.T) {
 	p, m := setup(t)
 	c := newClient(t, p.Addr())
 	h := p.Inject(Rule{Match: Command("SET"), Times: 1, Do: Refuse("MISCONF not\r\nnow")})
-	p.Inject(Rule{Match: Command("DEL"), Times: 1, Do: Error("READONLY no")})
+	p.Inject(Rule{Match: Command("DEL"), Times: 1, Do: Refuse("READONLY no")})
 	require.EqualError(t, c.Set(bg, "k", "v", 0).Err(), "MISCONF not  now")
 	require.Equal(t, 1, h.Fired())
 	require.False(t, m.Exists("k"))

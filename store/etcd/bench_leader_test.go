@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 const leaderTTL = 3 * time.Second
@@ -22,6 +23,7 @@ type election func(c *clientv3.Client, key string, work func()) error
 // BenchmarkNextLeader measures the time from a leader's end to the next one's first line of work, beside the
 // election of the client's package concurrency.
 func BenchmarkNextLeader(b *testing.B) {
+	redistest.Long(b)
 	x := start(b, 1)
 	for _, end := range []string{"ends", "dies"} {
 		b.Run(end+"/holdfast", func(b *testing.B) { benchNextLeader(b, x, leadByLock, end == "dies") })

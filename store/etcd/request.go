@@ -74,8 +74,7 @@ func retry[T any](ctx context.Context, s *store, send func(context.Context) (T, 
 			}
 		case <-next.C:
 			wait := min(s.resendAfter()<<(n-1), most) // others may have learned meanwhile how long answers take
-			left := wait - clock.Now().Sub(asked)
-			switch {
+			switch left := wait - clock.Now().Sub(asked); {
 			case open > 0 && left > 0:
 				next.Reset(left)
 			case open > 0 && s.overloaded():
