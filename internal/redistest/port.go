@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"strconv"
-	"sync"
 	"testing"
 )
 
@@ -13,19 +12,11 @@ import (
 // now and then.
 const firstPort, portCount = 20000, 12000
 
-var reserved = struct {
-	mu    sync.Mutex
-	ports map[int]bool
-}{ports: map[int]bool{}}
-
-// FreePort returns a port that no server of this process has, and nobody used a
-// moment ago. It is given back at the end of t.
+// FreePort returns a port that no test has, and nobody used a moment ago. It is given back at the end of t.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	for range 1000 {
-		port := firstPort + rand.IntN(portCount)
-		if reserve(port) {
-			t.Cleanup(func() { giveBack(port) })
+		if port := firstPort + rand.IntN(portCount); reserve(t, port) {
 			return port
 		}
 	}
@@ -33,23 +24,15 @@ func FreePort(t testing.TB) int {
 	return 0
 }
 
-func reserve(port int) bool {
-	reserved.mu.Lock()
-	defer reserved.mu.Unlock()
-	if reserved.ports[port] {
-		return false
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
+// reserve holds the UDP port of the same number. That keeps the tests of other processes away too, also
+// while the server is down.
+func reserve(t testing.TB, port int) bool {
+	addr := "127.0.0.1:" + strconv.Itoa(port)
+	claim, err := net.ListenPacket("udp", addr)
 	if err != nil {
 		return false
 	}
-	_ = l.Close()
-	reserved.ports[port] = true
-	return true
-}
-
-func giveBack(port int) {
-	reserved.mu.Lock()
-	defer reserved.mu.Unlock()
-	delete(reserved.ports, port)
+	t.Cleanup(func() { _ = claim.Close() })
+	l, err := net.Listen("tcp", addr)
+	return err == nil && l.Close() == nil
 }
