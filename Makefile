@@ -18,14 +18,14 @@ help:
 
 # "make lint" runs go vet. Here it would first analyse every dependency.
 test: redis
-	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -vet=off -short ./...
+	. .ci/buildflags && GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -vet=off -short ./...
 
 test-all:
 	@bash .ci/run
 
 test-server:
 	@test -n "$(SERVER)" || { echo "say which: make test-server SERVER=/path/to/redis-server" >&2; exit 2; }
-	GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 . ./internal/diagnosis ./redlock
+	. .ci/buildflags && GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 . ./internal/diagnosis ./redlock
 
 lint:
 	@.ci/lint
