@@ -28,7 +28,7 @@ func TestFake(t *testing.T) {
 		}
 		return nil
 	})
-	c := newClient(t, fake.Addr()) // asks for RESP3 and falls back
+	c := newClient(t, fake) // asks for RESP3 and falls back
 	v, err := c.Get(bg, "k").Result()
 	require.NoError(t, err)
 	require.Equal(t, "value of k", v)
@@ -36,11 +36,11 @@ func TestFake(t *testing.T) {
 	require.EqualValues(t, -7, c.Incr(bg, "n").Val())
 	require.Equal(t, []string{"a", "", "c"}, c.LRange(bg, "l", 0, -1).Val())
 	require.EqualError(t, c.Del(bg, "k").Err(), "LOADING not  yet")
-	requireTimeout(t, c.Set(short(t), "k", "v", 0).Err())
+	dialRaw(t, fake).send("SET k v", "PING").gets("+PONG") // SET is never answered
 	require.Equal(t, 1, fake.Count("SET"))
 	require.Equal(t, 1, fake.Count("HELLO"))
 	all := fake.Commands()
-	require.Equal(t, []string{"set", "k", "v"}, all[len(all)-1].Args)
+	require.Equal(t, []string{"SET", "k", "v"}, all[len(all)-2].Args)
 
 	fake.Close()
 	require.Error(t, c.Get(bg, "k").Err())
@@ -54,7 +54,7 @@ func TestFakeHandlerComesFirst(t *testing.T) {
 		}
 		return SimpleReply("PONG")
 	})
-	c := newClient(t, fake.Addr())
+	c := newClient(t, fake)
 	require.NoError(t, c.Ping(bg).Err())
 	require.Equal(t, 1, fake.Count("HELLO"))
 }

@@ -1,14 +1,14 @@
 package faultproxy
 
 import (
+	"bufio"
 	"context"
-	"errors"
-	"flag"
 	"io"
 	"net"
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -18,38 +18,38 @@ import (
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 )
 
-const (
-	// patience limits what must happen; a good run never waits that long.
-	patience = time.Minute
-	// silence is how long a test listens before it believes that nothing comes.
-	silence = 60 * time.Millisecond
-)
+// patience is how long a client waits. Only on virtual time does a test let it run out.
+const patience = time.Minute
 
 var bg = context.Background()
 
-func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "32") // the flag exists; these tests wait and do not work
-	leaktest.Main(m)
-}
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// setup returns a proxy and its server, for a test that runs beside the others.
-func setup(t *testing.T) (*Proxy, *miniredis.Miniredis) {
-	t.Helper()
+// onSockets returns a proxy and its server, for what a network in memory does not have: ports, and HELLO.
+func onSockets(t *testing.T) (*Proxy, *miniredis.Miniredis) {
 	t.Parallel()
 	m := miniredis.RunT(t)
 	return New(t, m.Addr()), m
 }
 
-// newClient returns a client that does not retry, keeps one connection and has
-// already opened it.
-func newClient(t *testing.T, addr string, change ...func(*redis.Options)) *redis.Client {
+// inBubble runs fn on virtual time, with a proxy in memory and its server.
+func inBubble(t *testing.T, fn func(t *testing.T, p *Proxy, m *miniredis.Miniredis)) {
+	synctest.Test(t, func(t *testing.T) {
+		m := miniredis.NewMiniRedis()
+		unused, err := m.Dial() // which starts it
+		require.NoError(t, err)
+		require.NoError(t, unused.Close())
+		t.Cleanup(m.Close)
+		network := NewMemory()
+		network.Host("127.0.0.1:1", m.Server().ServeConn)
+		fn(t, network.NewProxy(t, "127.0.0.1:1"), m)
+	})
+}
+
+// newClient returns a client that does not retry, and has already opened a connection.
+func newClient(t *testing.T, p *Proxy, change ...func(*redis.Options)) *redis.Client {
 	t.Helper()
-	opt := &redis.Options{
-		Addr: addr, MaxRetries: -1, DialerRetries: 1,
-		PoolSize: 1, PipelinePoolSize: -1,
-		ReadTimeout: patience, WriteTimeout: patience, DialTimeout: patience,
-		ContextTimeoutEnabled: true,
-	}
+	opt := &redis.Options{Addr: p.Addr(), Dialer: p.network.Dial, MaxRetries: -1, DialerRetries: 1, ReadTimeout: patience}
 	for _, f := range change {
 		f(opt)
 	}
@@ -59,51 +59,25 @@ func newClient(t *testing.T, addr string, change ...func(*redis.Options)) *redis
 	return c
 }
 
-// short is a context for calls that are not going to be answered.
-func short(t *testing.T) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(bg, silence)
-	t.Cleanup(cancel)
-	return ctx
-}
-
-func requireTimeout(t *testing.T, err error) {
-	t.Helper()
-	var ne net.Error
-	require.Error(t, err)
-	require.Truef(t, errors.Is(err, context.DeadlineExceeded) || errors.As(err, &ne) && ne.Timeout(),
-		"want a timeout, got %v", err)
-}
-
-func requireFired(t *testing.T, h *Handle, n int) {
-	t.Helper()
-	require.NoError(t, h.WaitTimeout(patience))
-	eventually(t, func() bool { return h.Fired() == n })
-}
-
-func eventually(t *testing.T, cond func() bool) {
-	t.Helper()
-	require.Eventually(t, cond, patience, time.Millisecond)
-}
-
 // rawConn is a client without any cleverness.
 type rawConn struct {
 	t *testing.T
 	net.Conn
-	r *respReader
+	in *bufio.Reader
 }
 
-func dialRaw(t *testing.T, addr string) *rawConn {
+func dialRaw(t *testing.T, p *Proxy) *rawConn { return dialOn(t, p.network, p.Addr()) }
+
+func dialOn(t *testing.T, n network, addr string) *rawConn {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", addr, patience)
+	conn, err := n.Dial(bg, "tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	return &rawConn{t: t, Conn: conn, r: newRespReader(conn)}
+	return &rawConn{t, conn, bufio.NewReader(conn)}
 }
 
 // send sends the commands, each a line of words, in one piece.
-func (c *rawConn) send(commands ...string) {
-	c.t.Helper()
+func (c *rawConn) send(commands ...string) *rawConn {
 	var out []byte
 	for _, cmd := range commands {
 		var words [][]byte
@@ -112,37 +86,33 @@ func (c *rawConn) send(commands ...string) {
 		}
 		out = append(out, ArrayReply(words...)...)
 	}
-	c.sendRaw(string(out))
+	return c.sendRaw(string(out))
 }
 
-func (c *rawConn) sendRaw(s string) {
-	c.t.Helper()
+func (c *rawConn) sendRaw(s string) *rawConn {
 	_, err := io.WriteString(c.Conn, s)
 	require.NoError(c.t, err)
+	return c
 }
 
-// receive returns the next message.
-func (c *rawConn) receive() string {
-	c.t.Helper()
-	require.NoError(c.t, c.SetReadDeadline(time.Now().Add(patience)))
-	f, err := c.r.readFrame()
-	require.NoError(c.t, err)
-	return string(f.raw)
-}
+// What a client may see in place of a line.
+const (
+	silence = "(silence)"
+	closed  = "(closed)"
+)
 
-// requireSilence fails if anything comes, the end of the connection included.
-func (c *rawConn) requireSilence() {
+// gets fails the test unless these lines come next.
+func (c *rawConn) gets(lines ...string) *rawConn {
 	c.t.Helper()
-	require.NoError(c.t, c.SetReadDeadline(time.Now().Add(silence)))
-	b, err := c.r.br.ReadByte()
-	require.ErrorIsf(c.t, err, os.ErrDeadlineExceeded, "byte %q", b)
-}
-
-// requireClosed fails unless the connection ends before anything else comes.
-func (c *rawConn) requireClosed() {
-	c.t.Helper()
-	require.NoError(c.t, c.SetReadDeadline(time.Now().Add(patience)))
-	b, err := c.r.br.ReadByte()
-	require.Errorf(c.t, err, "byte %q", b)
-	require.NotErrorIs(c.t, err, os.ErrDeadlineExceeded)
+	for _, want := range lines {
+		require.NoError(c.t, c.SetReadDeadline(time.Now().Add(patience)))
+		got, err := c.in.ReadString('\n')
+		if os.IsTimeout(err) {
+			got += silence
+		} else if err != nil {
+			got += closed
+		}
+		require.Equal(c.t, want, strings.TrimSuffix(got, "\r\n"))
+	}
+	return c
 }

@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
 )
 
 const (
@@ -28,7 +30,6 @@ const (
 // deliver. kill ends them all at once.
 type link struct {
 	p           *Proxy
-	id          int
 	client      net.Conn
 	backendAddr string
 
@@ -38,8 +39,8 @@ type link struct {
 	fwd *queue[*exchange]
 	out *queue[delivery]
 
-	goneOnce sync.Once
-	gone     chan struct{} // closed when the client side is closed
+	connected  context.Context // ends when the client side is closed
+	disconnect context.CancelFunc
 
 	// producers are the goroutines that put something into out.
 	producers sync.WaitGroup
@@ -54,13 +55,14 @@ type link struct {
 	deaf    bool // deliver only: nothing is delivered any more
 }
 
-func newLink(p *Proxy, id int, client net.Conn, backendAddr string) *link {
+func newLink(p *Proxy, client net.Conn, backendAddr string) *link {
 	ctx, cancel := context.WithCancel(context.Background())
+	connected, disconnect := context.WithCancel(ctx)
 	return &link{
-		p: p, id: id, client: client, backendAddr: backendAddr,
+		p: p, client: client, backendAddr: backendAddr,
 		ctx: ctx, cancel: cancel,
 		fwd: newQueue[*exchange](), out: newQueue[delivery](),
-		gone: make(chan struct{}),
+		connected: connected, disconnect: disconnect,
 	}
 }
 
@@ -78,10 +80,8 @@ func (l *link) run() {
 
 // closeClient closes the client side. Requests already read still go on.
 func (l *link) closeClient() {
-	l.goneOnce.Do(func() {
-		close(l.gone)
-		_ = l.client.Close()
-	})
+	l.disconnect()
+	_ = l.client.Close()
 }
 
 // kill ends the link at once, throwing away what is held or delayed.
@@ -96,29 +96,16 @@ func (l *link) kill() {
 	}
 }
 
-// await waits for the gate to open and the time to come. It reports false if
-// the link was killed or giveUp was closed before that. A nil channel never
-// comes into it.
-func (l *link) await(gate <-chan struct{}, due time.Time, giveUp <-chan struct{}) bool {
+// await waits for the gate to open, if there is one, and for the time to come. It reports false if ctx ends first.
+func await(ctx context.Context, gate <-chan struct{}, due time.Time) bool {
 	if gate != nil {
 		select {
 		case <-gate:
-		case <-giveUp:
-			return false
-		case <-l.ctx.Done():
-			return false
+		case <-ctx.Done():
 		}
 	}
 	if wait := time.Until(due); wait > 0 {
-		timer := time.NewTimer(wait)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-giveUp:
-			return false
-		case <-l.ctx.Done():
-			return false
-		}
+		bound.Sleep(ctx, wait)
 	}
-	return l.ctx.Err() == nil
+	return ctx.Err() == nil
 }

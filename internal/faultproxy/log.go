@@ -3,64 +3,44 @@ package faultproxy
 import (
 	"slices"
 	"strings"
-	"sync"
-	"time"
 )
 
 // Cmd is one command as a client sent it.
 type Cmd struct {
-	// Time is when the command had been read completely.
-	Time time.Time
-	// Conn numbers the connection it came on, from 1 in the order of accepting.
-	Conn int
-	// Args are the words of the command, its name first.
-	Args []string
+	Args []string // its words, the name first
 }
 
 // Name returns the name of the command in upper case.
-func (c Cmd) Name() string {
-	if len(c.Args) == 0 {
-		return ""
+func (c Cmd) Name() string { return strings.ToUpper(c.Args[0]) }
+
+func (p *Proxy) record(args []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.log = append(p.log, Cmd{slices.Clone(args)}) // matchers get args too
+}
+
+// Commands returns a copy of all commands read since the last ResetLog, in the order they
+// were read, also those that a fault kept from the server.
+func (p *Proxy) Commands() (all []Cmd) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.log {
+		all = append(all, Cmd{slices.Clone(c.Args)})
 	}
-	return strings.ToUpper(c.Args[0])
+	return all
 }
 
-// commandLog keeps every command since the last reset. Safe for concurrent use.
-type commandLog struct {
-	mu   sync.Mutex
-	cmds []Cmd
+// Count returns how many of these commands have the name, as in [Command].
+func (p *Proxy) Count(name string) int { return p.CountMatch(Command(name)) }
+
+// CountMatch returns how many of these commands match. match may use the proxy.
+func (p *Proxy) CountMatch(match func(cmd []string) bool) int {
+	return len(slices.DeleteFunc(p.Commands(), func(c Cmd) bool { return !match(c.Args) }))
 }
 
-func (l *commandLog) add(conn int, args []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	// Matchers get args too, and are not trusted to leave them alone.
-	l.cmds = append(l.cmds, Cmd{Time: time.Now(), Conn: conn, Args: slices.Clone(args)})
-}
-
-func (l *commandLog) all() []Cmd {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	out := slices.Clone(l.cmds)
-	for i := range out {
-		out[i].Args = slices.Clone(out[i].Args)
-	}
-	return out
-}
-
-// count calls match without the lock, so that match may use the proxy.
-func (l *commandLog) count(match func(cmd []string) bool) int {
-	n := 0
-	for _, c := range l.all() {
-		if match(c.Args) {
-			n++
-		}
-	}
-	return n
-}
-
-func (l *commandLog) reset() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.cmds = nil
+// ResetLog forgets the commands seen so far. The log grows until it is called.
+func (p *Proxy) ResetLog() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.log = nil
 }

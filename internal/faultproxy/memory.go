@@ -5,27 +5,29 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // network is how a proxy is reached, and reaches its server.
 type network interface {
-	listen(addr string) (net.Listener, error) // "" is any free address
-	dial(ctx context.Context, addr string) (net.Conn, error)
+	freeAddr(t testing.TB) string
+	listen(addr string) (net.Listener, error)
+	Dial(ctx context.Context, _, addr string) (net.Conn, error)
 }
 
 // loopback is the network of this machine.
 type loopback struct{}
 
-func (loopback) listen(addr string) (net.Listener, error) {
-	if addr == "" {
-		addr = "127.0.0.1:0"
-	}
-	return net.Listen("tcp", addr)
-}
+// freeAddr returns a port that no other test takes while the proxy is down.
+func (loopback) freeAddr(t testing.TB) string { return fmt.Sprint("127.0.0.1:", redistest.FreePort(t)) }
 
-func (loopback) dial(ctx context.Context, addr string) (net.Conn, error) {
+func (loopback) listen(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+
+func (loopback) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
 	return dialer.DialContext(ctx, "tcp", addr)
 }
@@ -38,14 +40,14 @@ func (loopback) dial(ctx context.Context, addr string) (net.Conn, error) {
 type Memory struct {
 	mu    sync.Mutex
 	hosts map[string]func(net.Conn) // by address
-	ports int
+	ports atomic.Int32
 }
 
 // firstPort is where the addresses of proxies begin. Those of servers are below.
 const firstPort = 10000
 
 // NewMemory returns a network on which nobody is.
-func NewMemory() *Memory { return &Memory{hosts: make(map[string]func(net.Conn)), ports: firstPort} }
+func NewMemory() *Memory { return &Memory{hosts: make(map[string]func(net.Conn))} }
 
 // Host gives the far ends of connections to addr to accept, which must not wait. Nil ends it: connections are
 // refused. An address is one of 127.0.0.1, because go-redis looks up names.
@@ -55,18 +57,14 @@ func (m *Memory) Host(addr string, accept func(net.Conn)) {
 	m.hosts[addr] = accept
 }
 
-// Dial connects to an address; it is for the Dialer of redis.Options.
-func (m *Memory) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
-	return m.dial(ctx, addr)
-}
-
 // NewProxy is New for a server of this network.
 func (m *Memory) NewProxy(t testing.TB, backend string) *Proxy {
 	t.Helper()
 	return startOn(t, m, backend)
 }
 
-func (m *Memory) dial(ctx context.Context, addr string) (net.Conn, error) {
+// Dial connects to an address; it is for the Dialer of redis.Options.
+func (m *Memory) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -81,15 +79,13 @@ func (m *Memory) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return near, nil
 }
 
+func (m *Memory) freeAddr(testing.TB) string {
+	return fmt.Sprint("127.0.0.1:", firstPort+m.ports.Add(1))
+}
+
 func (m *Memory) listen(addr string) (net.Listener, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if addr == "" {
-		m.ports++
-		addr = fmt.Sprint("127.0.0.1:", m.ports)
-	}
 	l := &memoryListener{addr: memoryAddr(addr), network: m, conns: newQueue[net.Conn]()}
-	m.hosts[addr] = l.conns.push
+	m.Host(addr, l.conns.push)
 	return l, nil
 }
 

@@ -29,7 +29,6 @@ var errClosed = errors.New("faultproxy: proxy is closed")
 type Proxy struct {
 	network network
 	addr    string
-	log     commandLog
 
 	state  atomic.Int32
 	slow   atomic.Int64 // what Slow was given, in nanoseconds
@@ -42,7 +41,7 @@ type Proxy struct {
 	backend string
 	ln      net.Listener // nil while down or closed
 	links   map[*link]struct{}
-	lastID  int
+	log     []Cmd
 	closed  bool
 
 	wg sync.WaitGroup // accept loops and links
@@ -57,17 +56,10 @@ func New(t testing.TB, backend string) *Proxy {
 
 func startOn(t testing.TB, n network, backend string) *Proxy {
 	t.Helper()
-	ln, err := n.listen("")
-	if err != nil {
-		t.Fatalf("starting the proxy: %v", err)
+	p := &Proxy{network: n, addr: n.freeAddr(t), backend: backend, links: make(map[*link]struct{})}
+	if err := p.Up(); err != nil {
+		t.Fatal(err)
 	}
-	p := &Proxy{
-		network: n,
-		addr:    ln.Addr().String(),
-		backend: backend,
-		links:   make(map[*link]struct{}),
-	}
-	p.serve(ln)
 	t.Cleanup(p.Close)
 	return p
 }
@@ -136,14 +128,14 @@ func (p *Proxy) Down() {
 // has taken the port meanwhile or the proxy is closed.
 func (p *Proxy) Up() error {
 	for deadline := time.Now().Add(rebindTimeout); ; time.Sleep(5 * time.Millisecond) {
-		err := p.listenAgain()
+		err := p.listen()
 		if err == nil || errors.Is(err, errClosed) || time.Now().After(deadline) {
 			return err
 		}
 	}
 }
 
-func (p *Proxy) listenAgain() error {
+func (p *Proxy) listen() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -154,9 +146,10 @@ func (p *Proxy) listenAgain() error {
 	}
 	ln, err := p.network.listen(p.addr)
 	if err != nil {
-		return fmt.Errorf("faultproxy: listening again: %w", err)
+		return fmt.Errorf("faultproxy: %w", err)
 	}
-	p.serve(ln)
+	p.ln = ln
+	p.wg.Go(func() { p.accept(ln) }) // ended by closing ln: Down or Close
 	return nil
 }
 
@@ -201,32 +194,12 @@ func (p *Proxy) slowness() time.Duration {
 	return time.Duration(d)
 }
 
-// Commands returns all commands read since the last ResetLog, in the order they
-// were read, also those that a fault kept from the server. The log grows until
-// ResetLog is called.
-func (p *Proxy) Commands() []Cmd { return p.log.all() }
-
-// Count returns how many of these commands have the name, as in [Command].
-func (p *Proxy) Count(name string) int { return p.log.count(Command(name)) }
-
-// CountMatch returns how many of these commands match.
-func (p *Proxy) CountMatch(match func(cmd []string) bool) int { return p.log.count(match) }
-
-// ResetLog forgets the commands seen so far.
-func (p *Proxy) ResetLog() { p.log.reset() }
-
 // stopListening must be called with the lock held.
 func (p *Proxy) stopListening() {
 	if p.ln != nil {
 		_ = p.ln.Close()
 		p.ln = nil
 	}
-}
-
-// serve must be called with the lock held, or before p is shared.
-func (p *Proxy) serve(ln net.Listener) {
-	p.ln = ln
-	p.wg.Go(func() { acceptLoop(ln, p.adopt) }) // ended by closing ln: Down or Close
 }
 
 // adopt starts moving data for an accepted connection.
@@ -237,8 +210,7 @@ func (p *Proxy) adopt(ln net.Listener, client net.Conn) {
 		_ = client.Close()
 		return
 	}
-	p.lastID++
-	l := newLink(p, p.lastID, client, p.backend)
+	l := newLink(p, client, p.backend)
 	p.links[l] = struct{}{}
 	p.wg.Go(func() { // ended by either side closing its connection, or by Close
 		l.run()
@@ -248,13 +220,13 @@ func (p *Proxy) adopt(ln net.Listener, client net.Conn) {
 	})
 }
 
-// acceptLoop gives connections to adopt until ln is closed.
-func acceptLoop(ln net.Listener, adopt func(net.Listener, net.Conn)) {
+// accept gives connections to adopt until ln is closed.
+func (p *Proxy) accept(ln net.Listener) {
 	for {
 		conn, err := ln.Accept()
 		switch {
 		case err == nil:
-			adopt(ln, conn)
+			p.adopt(ln, conn)
 		case errors.Is(err, net.ErrClosed):
 			return
 		default:

@@ -69,7 +69,7 @@ func (s *subscriptions) sent(args []string) int {
 func (s *subscriptions) answers(f frame, ex *exchange) bool {
 	outOfBand := f.typ == '>'
 	if f.typ == '*' && s.used {
-		switch f.kind {
+		switch f.kind() {
 		case "message", "pmessage", "smessage",
 			"subscribe", "psubscribe", "ssubscribe",
 			"unsubscribe", "punsubscribe", "sunsubscribe":
@@ -80,5 +80,5 @@ func (s *subscriptions) answers(f frame, ex *exchange) bool {
 		return true
 	}
 	// Confirmations look like messages but answer the command of their name.
-	return f.kind != "" && f.kind == pubsubName(ex.args)
+	return f.kind() != "" && f.kind() == pubsubName(ex.args)
 }

@@ -2,6 +2,7 @@ package faultproxy
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
@@ -11,8 +12,8 @@ import (
 func TestPubSub(t *testing.T) {
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprint(protocol), func(t *testing.T) {
-			p, m := setup(t)
-			c := newClient(t, p.Addr(), func(o *redis.Options) { o.Protocol = protocol; o.PoolSize = 2 })
+			p, m := onSockets(t)
+			c := newClient(t, p, func(o *redis.Options) { o.Protocol = protocol; o.PoolSize = 2 })
 			s := c.Subscribe(bg, "a", "b")
 			for range 2 {
 				_, err := s.Receive(bg)
@@ -30,7 +31,7 @@ func TestPubSub(t *testing.T) {
 			// in between are not taken for it.
 			h := p.Inject(Rule{Match: Command("PING"), Times: 1, Do: DropReply()})
 			require.NoError(t, s.Ping(bg))
-			requireFired(t, h, 1)
+			require.NoError(t, h.WaitTimeout(patience))
 			require.Equal(t, 1, m.Publish("x1", "two"))
 			msg, err = s.ReceiveMessage(bg)
 			require.NoError(t, err)
@@ -60,25 +61,19 @@ func TestPushIsNoReply(t *testing.T) {
 	})
 	p := New(t, fake.Addr())
 	h := p.Inject(Rule{Match: Command("GET"), Skip: 1, Times: 1, Do: DropReply()})
-	r := dialRaw(t, p.Addr())
-	r.send("GET 1", "GET 2", "GET 3")
-	for _, want := range []string{
-		push, "%1\r\n+cmd\r\n$1\r\n1\r\n", push, push, "%1\r\n+cmd\r\n$1\r\n3\r\n",
-	} {
-		require.Equal(t, want, r.receive())
-	}
+	dialRaw(t, p).send("GET 1", "GET 2", "GET 3").gets(strings.Fields(push + "%1 +cmd $1 1 " + push + push + "%1 +cmd $1 3")...)
 	require.Equal(t, 1, h.Fired())
 }
 
 func TestDropSubscribeConfirmations(t *testing.T) {
-	p, m := setup(t)
+	p, m := onSockets(t)
 	h := p.Inject(Rule{Match: Command("SUBSCRIBE"), Times: 1, Do: DropReply()})
-	r := dialRaw(t, p.Addr())
+	r := dialRaw(t, p)
 	r.send("SUBSCRIBE a b", "PING")
-	require.Equal(t, "*2\r\n$4\r\npong\r\n$0\r\n\r\n", r.receive(), "both confirmations are dropped")
+	r.gets("*2", "$4", "pong", "$0", "") // both confirmations are dropped
 	require.Equal(t, 1, h.Fired())
 	require.Equal(t, 1, m.Publish("b", "x"))
-	require.Equal(t, "*3\r\n$7\r\nmessage\r\n$1\r\nb\r\n$1\r\nx\r\n", r.receive())
+	r.gets("*3", "$7", "message", "$1", "b", "$1", "x")
 }
 
 func TestSubscriptionsCount(t *testing.T) {

@@ -2,16 +2,14 @@ package faultproxy
 
 import (
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 )
 
 func TestCommands(t *testing.T) {
-	p, _ := setup(t)
-	start := time.Now()
-	a, b := newClient(t, p.Addr()), newClient(t, p.Addr())
+	p, _ := onSockets(t)
+	a, b := newClient(t, p), newClient(t, p)
 	p.ResetLog()
 	require.Empty(t, p.Commands())
 	p.Inject(Rule{Match: Command("DEL"), Do: Refuse("ERR no")})
@@ -23,11 +21,6 @@ func TestCommands(t *testing.T) {
 	require.Len(t, got, 3)
 	require.Equal(t, []string{"set", "k", "v"}, got[0].Args)
 	require.Equal(t, "SET", got[0].Name())
-	require.Equal(t, 1, got[0].Conn)
-	require.Equal(t, 2, got[1].Conn)
-	require.False(t, got[0].Time.Before(start))
-	require.False(t, got[2].Time.Before(got[0].Time))
-	require.Empty(t, Cmd{}.Name())
 
 	got[0].Args[1] = "changed"
 	require.Equal(t, "k", p.Commands()[0].Args[1], "the caller gets a copy")
@@ -67,9 +60,9 @@ func TestMatchers(t *testing.T) {
 }
 
 func TestHandshakeIsMatchedOnRequestOnly(t *testing.T) {
-	p, _ := setup(t)
+	p, _ := onSockets(t)
 	anything := p.Inject(Rule{Times: 1, Do: Refuse("ERR any")})
-	c := newClient(t, p.Addr()) // HELLO, CLIENT and PING pass
+	c := newClient(t, p) // HELLO, CLIENT and PING pass
 	require.Zero(t, anything.Fired())
 	require.EqualError(t, c.Get(bg, "k").Err(), "ERR any")
 
@@ -77,12 +70,12 @@ func TestHandshakeIsMatchedOnRequestOnly(t *testing.T) {
 	other := redis.NewClient(&redis.Options{Addr: p.Addr(), MaxRetries: -1})
 	defer func() { require.NoError(t, other.Close()) }()
 	_ = other.Ping(bg)
-	requireFired(t, hello, 1)
+	require.NoError(t, hello.WaitTimeout(patience))
 }
 
 func TestRuleOrder(t *testing.T) {
-	p, _ := setup(t)
-	c := newClient(t, p.Addr())
+	p, _ := onSockets(t)
+	c := newClient(t, p)
 	first := p.Inject(Rule{Match: Command("GET"), Skip: 1, Times: 1, Do: Refuse("ERR first")})
 	second := p.Inject(Rule{Match: Command("GET"), Do: Refuse("ERR second")})
 	for _, want := range []string{"ERR second", "ERR first", "ERR second"} {
@@ -96,8 +89,8 @@ func TestRuleOrder(t *testing.T) {
 }
 
 func TestMatchMayUseTheProxy(t *testing.T) {
-	p, _ := setup(t)
-	c := newClient(t, p.Addr())
+	p, _ := onSockets(t)
+	c := newClient(t, p)
 	p.Inject(Rule{
 		Match: func(cmd []string) bool { return p.Count("SET") == 2 && Command("SET")(cmd) },
 		Do:    Refuse("ERR second"),

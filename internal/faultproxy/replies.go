@@ -1,6 +1,9 @@
 package faultproxy
 
-import "time"
+import (
+	"bufio"
+	"time"
+)
 
 // expect puts a request in line for its reply. It must come before the write,
 // or the reply could be faster.
@@ -26,27 +29,27 @@ func (l *link) answerLocals() {
 // readReplies takes messages from the server and gives each to the request it
 // answers.
 func (l *link) readReplies() {
-	r := newRespReader(l.backend)
+	in := bufio.NewReader(l.backend)
 	for {
-		f, err := r.readFrame()
+		f, raw, err := readFrame(in)
 		if err != nil {
-			l.endReplies(f)
+			l.endReplies(raw)
 			return
 		}
-		l.handleFrame(f)
+		l.handleFrame(f, raw)
 	}
 }
 
-func (l *link) handleFrame(f frame) {
+func (l *link) handleFrame(f frame, raw []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	slow := l.p.slowness()
 	if len(l.pending) == 0 || !l.subs.answers(f, l.pending[0]) {
-		l.out.push(delivery{raw: f.raw, push: true, due: time.Now().Add(slow)})
+		l.out.push(delivery{raw: raw, push: true, due: time.Now().Add(slow)})
 		return
 	}
 	ex := l.pending[0]
-	l.out.push(ex.replyDelivery(f.raw, slow))
+	l.out.push(ex.replyDelivery(raw, slow))
 	if ex.answers--; ex.answers <= 0 || f.typ == '-' {
 		l.pending = l.pending[1:]
 	}
@@ -55,13 +58,13 @@ func (l *link) handleFrame(f frame) {
 
 // endReplies passes on that the server has ended the connection, with what it
 // has sent of a last message, so that the client sees the same broken end.
-func (l *link) endReplies(rest frame) {
+func (l *link) endReplies(rest []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lost = true
 	_ = l.backend.Close()
-	if len(rest.raw) > 0 && (len(l.pending) == 0 || l.pending[0].handle == nil) {
-		l.out.push(delivery{raw: rest.raw})
+	if len(rest) > 0 && (len(l.pending) == 0 || l.pending[0].handle == nil) {
+		l.out.push(delivery{raw: rest})
 	}
 	l.out.push(delivery{serverGone: true})
 }
@@ -74,7 +77,7 @@ func (l *link) deliver() {
 		if !ok {
 			return
 		}
-		if l.await(d.gate, d.due, l.gone) {
+		if await(l.connected, d.gate, d.due) {
 			l.write(d)
 		}
 	}

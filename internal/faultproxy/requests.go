@@ -1,6 +1,7 @@
 package faultproxy
 
 import (
+	"bufio"
 	"net"
 	"time"
 )
@@ -10,16 +11,16 @@ import (
 func (l *link) readRequests() {
 	defer l.fwd.close()
 	defer l.closeClient()
-	r := newRespReader(l.client)
+	in := bufio.NewReader(l.client)
 	for {
-		args, raw, err := r.readRequest()
+		args, raw, err := readRequest(in)
 		if err != nil {
 			return
 		}
 		if len(args) == 0 {
 			continue
 		}
-		l.p.log.add(l.id, args)
+		l.p.record(args)
 		if _, ok := l.p.network.(*Memory); ok && Command("HELLO")(args) {
 			_, _ = l.client.Write(ErrorReply("ERR unknown command 'HELLO'")) // nothing else is under way yet
 			continue
@@ -68,7 +69,7 @@ func (l *link) forwardRequests() {
 		if ex.act.kind == actHoldRequest {
 			gate = ex.gate
 		}
-		if !l.await(gate, ex.due, nil) {
+		if !await(l.ctx, gate, ex.due) {
 			return
 		}
 		l.forward(ex)
@@ -111,7 +112,7 @@ func (l *link) dial() net.Conn {
 	if backend != nil {
 		return backend
 	}
-	backend, err := l.p.network.dial(l.ctx, l.backendAddr)
+	backend, err := l.p.network.Dial(l.ctx, "tcp", l.backendAddr)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil {

@@ -2,6 +2,7 @@ package faultproxy
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -12,213 +13,128 @@ import (
 // Limits of the parser. They are those of Redis or larger; they only keep a
 // broken peer from making the proxy allocate without end.
 const (
-	maxLine     = 1 << 20
-	maxBulk     = 512 << 20
-	maxElements = 1 << 20
-	maxDepth    = 64
+	maxLine   = 1 << 20
+	maxLength = 512 << 20
+	maxDepth  = 64
 )
 
 // errProtocol is wrapped by every error that says the bytes are not RESP, as
 // opposed to errors of the connection.
 var errProtocol = errors.New("faultproxy: not valid RESP")
 
-// respReader takes RESP messages off a stream and keeps their exact bytes, so
-// that they can be passed on unchanged. Not safe for concurrent use.
-type respReader struct {
-	br  *bufio.Reader
-	raw []byte
-}
-
-func newRespReader(r io.Reader) *respReader {
-	return &respReader{br: bufio.NewReader(r)}
-}
-
-// frame is one complete message of a server.
+// frame is one value of RESP, without its attributes.
 type frame struct {
-	raw []byte
-	// typ is the type byte of the message, with attributes skipped.
-	typ byte
-	// kind is the text of the first element of an array or a push, which tells
-	// the messages of pub/sub apart. Empty where there is none.
-	kind string
+	typ      byte
+	text     string  // of a string or a number
+	elements []frame // of an aggregate
+}
+
+// kind is the first element of an array or a push, which tells the messages of pub/sub apart.
+func (f frame) kind() string {
+	if len(f.elements) == 0 || f.typ != '*' && f.typ != '>' {
+		return ""
+	}
+	return strings.ToLower(f.elements[0].text)
+}
+
+// readFrame reads one message. It returns the exact bytes that it has read, also with
+// an error, so that they can be passed on unchanged.
+func readFrame(in *bufio.Reader) (f frame, raw []byte, err error) {
+	p := parser{in: in}
+	if f, err = p.value(0); errors.Is(err, io.EOF) && p.raw.Len() > 0 {
+		err = io.ErrUnexpectedEOF
+	}
+	return f, p.raw.Bytes(), err
 }
 
 // readRequest reads one command. Empty commands (a blank line, "*0"), to which
 // no server replies, come back with no args.
-func (r *respReader) readRequest() (args []string, raw []byte, err error) {
-	r.raw = nil
-	line, err := r.line()
-	if err != nil {
-		return nil, nil, err
+func readRequest(in *bufio.Reader) (args []string, raw []byte, err error) {
+	if first, err := in.Peek(1); err == nil && first[0] != '*' {
+		// An inline command. Quoting is not undone: the words are only looked at.
+		p := parser{in: in}
+		line, err := p.line()
+		return strings.Fields(line), p.raw.Bytes(), err
 	}
-	if len(line) == 0 || line[0] != '*' {
-		// An inline command. Quoting is not undone: the bytes go on as they are,
-		// the words are only looked at.
-		return strings.Fields(string(line)), r.raw, nil
+	f, raw, err := readFrame(in)
+	for _, word := range f.elements {
+		if word.typ != '$' {
+			return nil, raw, fmt.Errorf("%w: request element %q is no bulk string", errProtocol, word.text)
+		}
+		args = append(args, word.text)
 	}
-	n, err := length(line[1:], maxElements)
-	if err != nil {
-		return nil, nil, err
-	}
-	for range n {
-		line, err := r.line()
-		if err != nil {
-			return nil, nil, unexpectedEOF(err)
-		}
-		if len(line) == 0 || line[0] != '$' {
-			return nil, nil, fmt.Errorf("%w: request element %q is no bulk string", errProtocol, line)
-		}
-		size, err := length(line[1:], maxBulk)
-		if err != nil {
-			return nil, nil, err
-		}
-		body, err := r.body(max(size, 0))
-		if err != nil {
-			return nil, nil, unexpectedEOF(err)
-		}
-		args = append(args, string(body))
-	}
-	return args, r.raw, nil
+	return args, raw, err
 }
 
-// readFrame reads one message of a server. With an error it returns the bytes
-// read up to it, so that the client can be shown the same broken message.
-func (r *respReader) readFrame() (frame, error) {
-	r.raw = nil
-	typ, text, err := r.value(0)
-	f := frame{raw: r.raw, typ: typ}
+// parser reads one message and keeps its bytes.
+type parser struct {
+	in  *bufio.Reader
+	raw bytes.Buffer
+}
+
+// value reads one value with everything nested in it.
+func (p *parser) value(depth int) (f frame, err error) {
+	line, err := p.line()
 	if err != nil {
 		return f, err
 	}
-	if typ == '*' || typ == '>' {
-		f.kind = strings.ToLower(string(text))
+	if line == "" || depth > maxDepth {
+		return f, fmt.Errorf("%w: empty line, or nested too deep", errProtocol)
 	}
-	return f, nil
+	f.typ = line[0]
+	n, notNumber := strconv.Atoi(line[1:])
+	is := func(types string) bool { return strings.IndexByte(types, f.typ) >= 0 }
+	switch {
+	case is("+-:_#,("):
+		f.text = line[1:]
+	case !is("$!=*~>%|") || notNumber != nil || n < -1 || n > maxLength:
+		err = fmt.Errorf("%w: unknown type or bad length in %q", errProtocol, line)
+	case n == -1: // null
+	case is("$!="):
+		f.text, err = p.bulk(n)
+	case is("%|"): // pairs
+		f.elements, err = p.values(2*n, depth+1)
+	default:
+		f.elements, err = p.values(n, depth+1)
+	}
+	if err == nil && is("|") { // attributes stand before the value they belong to
+		return p.value(depth + 1)
+	}
+	return f, err
 }
 
-// value reads one value with everything nested in it. The text is that of the
-// value itself or, if it is an aggregate, that of a string that comes first.
-func (r *respReader) value(depth int) (typ byte, text []byte, err error) {
-	if depth > maxDepth {
-		return 0, nil, fmt.Errorf("%w: nested too deep", errProtocol)
-	}
-	for {
-		line, err := r.line()
-		if err != nil {
-			return 0, nil, err
-		}
-		if len(line) == 0 {
-			return 0, nil, fmt.Errorf("%w: empty line", errProtocol)
-		}
-		typ, rest := line[0], line[1:]
-		switch typ {
-		case '+', '-', ':', '_', '#', ',', '(':
-			return typ, rest, nil
-		case '$', '!', '=':
-			text, err = r.bulk(rest)
-			return typ, text, err
-		case '*', '~', '>':
-			text, err = r.aggregate(rest, 1, depth)
-			return typ, text, err
-		case '%':
-			text, err = r.aggregate(rest, 2, depth)
-			return typ, text, err
-		case '|':
-			// Attributes stand before the value they belong to.
-			if _, err = r.aggregate(rest, 2, depth); err != nil {
-				return typ, nil, err
-			}
-		default:
-			return typ, nil, fmt.Errorf("%w: unknown type %q", errProtocol, typ)
-		}
-	}
-}
-
-// bulk reads what follows the length of a bulk string.
-func (r *respReader) bulk(size []byte) ([]byte, error) {
-	n, err := length(size, maxBulk)
-	if err != nil || n < 0 {
-		return nil, err
-	}
-	return r.body(n)
-}
-
-// aggregate reads the elements of an array, set, push or map; per is the number
-// of values to one element. It returns the first value if it is a string.
-func (r *respReader) aggregate(size []byte, per, depth int) (first []byte, err error) {
-	n, err := length(size, maxElements)
-	if err != nil {
-		return nil, err
-	}
-	for i := range n * per {
-		typ, text, err := r.value(depth + 1)
+func (p *parser) values(n, depth int) (all []frame, err error) {
+	for range n {
+		f, err := p.value(depth)
 		if err != nil {
 			return nil, err
 		}
-		if i == 0 && (typ == '$' || typ == '+') {
-			first = text
-		}
+		all = append(all, f)
 	}
-	return first, nil
+	return all, nil
 }
 
 // line reads to the end of a line and returns it without the line break.
-func (r *respReader) line() ([]byte, error) {
-	start := len(r.raw)
-	for {
-		part, err := r.br.ReadSlice('\n')
-		r.raw = append(r.raw, part...)
-		if err == nil {
-			break
-		}
+func (p *parser) line() (string, error) {
+	for start := p.raw.Len(); p.raw.Len()-start <= maxLine; {
+		part, err := p.in.ReadSlice('\n')
+		p.raw.Write(part)
 		if !errors.Is(err, bufio.ErrBufferFull) {
-			return nil, err
-		}
-		if len(r.raw)-start > maxLine {
-			return nil, fmt.Errorf("%w: line too long", errProtocol)
+			return string(bytes.TrimRight(p.raw.Bytes()[start:], "\r\n")), err
 		}
 	}
-	line := r.raw[start : len(r.raw)-1]
-	if n := len(line); n > 0 && line[n-1] == '\r' {
-		line = line[:n-1]
-	}
-	return line, nil
+	return "", fmt.Errorf("%w: line too long", errProtocol)
 }
 
-// body reads n bytes and the line break after them. It reads in pieces, so that
-// a length that is a lie does not cost its memory.
-func (r *respReader) body(n int) ([]byte, error) {
-	const piece = 64 << 10
-	start := len(r.raw)
-	for left := n + 2; left > 0; {
-		at, want := len(r.raw), min(left, piece)
-		r.raw = append(r.raw, make([]byte, want)...)
-		got, err := io.ReadFull(r.br, r.raw[at:])
-		r.raw = r.raw[:at+got]
-		if err != nil {
-			return nil, err
-		}
-		left -= want
+// bulk reads n bytes and the line break after them. A length that is a lie does not cost its memory.
+func (p *parser) bulk(n int) (string, error) {
+	start := p.raw.Len()
+	if _, err := io.CopyN(&p.raw, p.in, int64(n)+2); err != nil {
+		return "", err
 	}
-	if tail := r.raw[start+n:]; tail[0] != '\r' || tail[1] != '\n' {
-		return nil, fmt.Errorf("%w: string of %d bytes does not end there", errProtocol, n)
+	text, ok := bytes.CutSuffix(p.raw.Bytes()[start:], []byte("\r\n"))
+	if !ok {
+		return "", fmt.Errorf("%w: string of %d bytes does not end there", errProtocol, n)
 	}
-	return r.raw[start : start+n], nil
-}
-
-func length(digits []byte, limit int) (int, error) {
-	n, err := strconv.Atoi(string(digits))
-	if err != nil || n < -1 || n > limit {
-		return 0, fmt.Errorf("%w: bad length %q", errProtocol, digits)
-	}
-	return n, nil
-}
-
-// unexpectedEOF keeps an end in the middle of a message from looking like an
-// end between two of them.
-func unexpectedEOF(err error) error {
-	if errors.Is(err, io.EOF) {
-		return io.ErrUnexpectedEOF
-	}
-	return err
+	return string(text), nil
 }

@@ -1,6 +1,7 @@
 package faultproxy
 
 import (
+	"bufio"
 	"errors"
 	"io"
 	"strings"
@@ -42,20 +43,20 @@ func TestReadFrame(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			// One byte at a time, and something behind it that must not be eaten.
-			r := newRespReader(iotest.OneByteReader(strings.NewReader(tt.in + "+next\r\n")))
-			f, err := r.readFrame()
+			r := bufio.NewReader(iotest.OneByteReader(strings.NewReader(tt.in + "+next\r\n")))
+			f, raw, err := readFrame(r)
 			require.NoError(t, err)
-			require.Equal(t, tt.in, string(f.raw))
+			require.Equal(t, tt.in, string(raw))
 			require.Equal(t, string(tt.typ), string(f.typ))
-			require.Equal(t, tt.kind, f.kind)
-			f, err = r.readFrame()
+			require.Equal(t, tt.kind, f.kind())
+			_, raw, err = readFrame(r)
 			require.NoError(t, err)
-			require.Equal(t, "+next\r\n", string(f.raw))
+			require.Equal(t, "+next\r\n", string(raw))
 			// Every beginning of it is an error and none of it is lost.
 			cut := tt.in[:len(tt.in)-1]
-			f, err = newRespReader(strings.NewReader(cut)).readFrame()
+			_, raw, err = readFrame(bufio.NewReader(strings.NewReader(cut)))
 			require.Error(t, err)
-			require.Equal(t, cut, string(f.raw))
+			require.Equal(t, cut, string(raw))
 		})
 	}
 }
@@ -66,18 +67,18 @@ func TestReadFrameRejects(t *testing.T) {
 		"*1\r\n.\r\n", "$?\r\n+a\r\n", strings.Repeat("*1\r\n", maxDepth+2),
 		"+" + strings.Repeat("x", maxLine+10000),
 	} {
-		_, err := newRespReader(strings.NewReader(in)).readFrame()
+		_, _, err := readFrame(bufio.NewReader(strings.NewReader(in)))
 		require.ErrorIsf(t, err, errProtocol, "%.20q", in)
 	}
 }
 
 func TestReadRequest(t *testing.T) {
 	in := "*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\n" + "PING  hello\r\n" + "\r\n" + "*0\r\n" + "*1\r\n$4\r\nQUIT\r\n"
-	r := newRespReader(iotest.OneByteReader(strings.NewReader(in)))
+	r := bufio.NewReader(iotest.OneByteReader(strings.NewReader(in)))
 	var got [][]string
 	var raws string
 	for {
-		args, raw, err := r.readRequest()
+		args, raw, err := readRequest(r)
 		if errors.Is(err, io.EOF) {
 			break
 		}
@@ -94,11 +95,11 @@ func TestReadRequest(t *testing.T) {
 	require.Equal(t, []string{"QUIT"}, got[4])
 
 	for _, bad := range []string{"*1\r\n:1\r\n", "*x\r\n", "*1\r\n$x\r\n"} {
-		_, _, err := newRespReader(strings.NewReader(bad)).readRequest()
+		_, _, err := readRequest(bufio.NewReader(strings.NewReader(bad)))
 		require.ErrorIs(t, err, errProtocol, bad)
 	}
 	for _, cut := range []string{"*1\r\n", "*1\r\n$3\r\n", "*1\r\n$3\r\nGE"} {
-		_, _, err := newRespReader(strings.NewReader(cut)).readRequest()
+		_, _, err := readRequest(bufio.NewReader(strings.NewReader(cut)))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, cut)
 	}
 }

@@ -3,6 +3,7 @@ package faultproxy
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,15 +31,7 @@ type Rule struct {
 func Command(name string) func(cmd []string) bool {
 	words := strings.Fields(name)
 	return func(cmd []string) bool {
-		if len(words) == 0 || len(cmd) < len(words) {
-			return false
-		}
-		for i, w := range words {
-			if !strings.EqualFold(w, cmd[i]) {
-				return false
-			}
-		}
-		return true
+		return len(words) > 0 && len(cmd) >= len(words) && slices.EqualFunc(words, cmd[:len(words)], strings.EqualFold)
 	}
 }
 
@@ -49,12 +42,7 @@ func AnyOf(names ...string) func(cmd []string) bool {
 		matchers[i] = Command(name)
 	}
 	return func(cmd []string) bool {
-		for _, m := range matchers {
-			if m(cmd) {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(matchers, func(match func([]string) bool) bool { return match(cmd) })
 	}
 }
 
@@ -137,22 +125,14 @@ func (h *Handle) Fired() int {
 	return h.fired
 }
 
-// Wait blocks until the fault has happened at least once, in the sense of Fired,
-// or until ctx is done.
-func (h *Handle) Wait(ctx context.Context) error {
+// WaitTimeout waits at most d until the fault has happened once, in the sense of Fired.
+func (h *Handle) WaitTimeout(d time.Duration) error {
 	select {
 	case <-h.firstFired:
 		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("faultproxy: waiting for the fault to happen: %w", ctx.Err())
+	case <-time.After(d):
+		return fmt.Errorf("faultproxy: waiting for the fault to happen: %w", context.DeadlineExceeded)
 	}
-}
-
-// WaitTimeout is Wait with a limit of d.
-func (h *Handle) WaitTimeout(d time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	defer cancel()
-	return h.Wait(ctx)
 }
 
 // take decides whether the rule acts on cmd and returns the gate that a held

@@ -15,6 +15,7 @@ import (
 // network that loses packets for a while, or is lost together with its connection. All its methods are
 // safe for concurrent use.
 type Stream struct {
+	network  network
 	listener net.Listener
 	backend  string
 	wg       sync.WaitGroup // the accept loop, and all that serves connections
@@ -33,9 +34,6 @@ const (
 	replies
 	directions
 )
-
-// dialLimit is for a server that does not accept connections: others wait meanwhile.
-const dialLimit = 5 * time.Second
 
 // piece is some bytes, as they were read.
 type piece struct {
@@ -56,7 +54,11 @@ func NewStream(t testing.TB, backend string) *Stream {
 
 // NewStreamAt is NewStream with a listener, which the proxy closes.
 func NewStreamAt(t testing.TB, listener net.Listener, backend string) *Stream {
-	s := &Stream{listener: listener, backend: backend}
+	return streamOn(t, loopback{}, listener, backend)
+}
+
+func streamOn(t testing.TB, n network, listener net.Listener, backend string) *Stream {
+	s := &Stream{network: n, listener: listener, backend: backend}
 	for i := range s.gates {
 		s.gates[i] = make(chan struct{})
 		close(s.gates[i])
@@ -137,7 +139,7 @@ func (s *Stream) accept() {
 		s.mu.Lock()
 		ctx, kill := context.WithCancel(s.alive)
 		s.mu.Unlock()
-		server, err := (&net.Dialer{Timeout: dialLimit}).DialContext(ctx, "tcp", s.backend)
+		server, err := s.network.Dial(ctx, "tcp", s.backend)
 		if err != nil {
 			kill()
 			_ = client.Close()
@@ -210,27 +212,14 @@ func (s *Stream) fateOf(direction int, b []byte) (delay time.Duration, broken bo
 
 // pass waits until a piece is due and may go on. It reports false when its connection ends before.
 func (s *Stream) pass(ctx context.Context, direction int, due time.Time) bool {
-	timer := time.NewTimer(time.Until(due))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-		return false
-	}
-	for {
+	for passed := (chan struct{})(nil); await(ctx, passed, due); {
 		s.mu.Lock()
 		gate := s.gates[direction]
 		s.mu.Unlock()
-		select {
-		case <-gate:
-			s.mu.Lock()
-			still := gate == s.gates[direction]
-			s.mu.Unlock()
-			if still {
-				return ctx.Err() == nil // both may have come at once
-			}
-		case <-ctx.Done():
-			return false
+		if gate == passed { // else it has been shut again
+			return true
 		}
+		passed = gate
 	}
+	return false
 }

@@ -14,20 +14,20 @@ import (
 )
 
 func TestDownUp(t *testing.T) {
-	p, _ := setup(t)
+	p, _ := onSockets(t)
 	addr := p.Addr()
 	for range 3 {
-		c, r := newClient(t, addr), dialRaw(t, addr)
+		c, r := newClient(t, p), dialRaw(t, p)
 		p.Down()
 		p.Down()
-		r.requireClosed()
+		r.gets(closed)
 		_, err := net.Dial("tcp", addr)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 		require.ErrorIs(t, c.Set(bg, "k", "v", 0).Err(), syscall.ECONNREFUSED)
 		require.NoError(t, p.Up())
 		require.NoError(t, p.Up())
 		require.Equal(t, addr, p.Addr())
-		require.NoError(t, newClient(t, addr).Set(bg, "k", "v", 0).Err())
+		require.NoError(t, newClient(t, p).Set(bg, "k", "v", 0).Err())
 	}
 	p.Down()
 	blocker, err := net.Listen("tcp", addr)
@@ -37,133 +37,103 @@ func TestDownUp(t *testing.T) {
 }
 
 func TestHangSwitch(t *testing.T) {
-	p, m := setup(t)
-	idle, used := newClient(t, p.Addr()), dialRaw(t, p.Addr())
-	hold := p.Inject(Rule{Match: Command("INCR"), Times: 1, Do: HoldReply()})
-	used.send("INCR n")
-	requireFired(t, hold, 1)
+	inBubble(t, func(t *testing.T, p *Proxy, m *miniredis.Miniredis) {
+		hold := p.Inject(Rule{Match: Command("INCR"), Times: 1, Do: HoldReply()})
+		idle, used := dialRaw(t, p).send("PING").gets("+PONG"), dialRaw(t, p).send("INCR n").gets(silence)
+		p.Hang()
+		hold.Release()
+		used.gets(silence)
+		fresh := dialRaw(t, p).send("SET k v").gets(silence)
+		require.False(t, m.Exists("k"))
+		require.Equal(t, 1, p.Count("SET"), "read all the same")
 
-	p.Hang()
-	hold.Release()
-	used.requireSilence()
-	fresh := dialRaw(t, p.Addr())
-	fresh.send("SET k v")
-	fresh.requireSilence()
-	require.False(t, m.Exists("k"))
-	require.Equal(t, 1, p.Count("SET"), "read all the same")
-
-	p.Heal()
-	require.NoError(t, idle.Set(bg, "idle", "v", 0).Err(), "a connection that lost nothing works again")
-	for _, r := range []*rawConn{used, fresh} {
-		r.send("PING")
-		r.requireSilence() // would be taken for the missing reply
-	}
-	newClient(t, p.Addr())
+		p.Heal()
+		idle.send("SET idle v").gets("+OK") // it has lost nothing
+		used.send("PING").gets(silence)     // the reply would be taken for the missing one
+		fresh.send("PING").gets(silence)
+		newClient(t, p)
+	})
 }
 
 func TestHangHidesTheEndOfTheServer(t *testing.T) {
-	p, m := setup(t)
-	r := dialRaw(t, p.Addr())
-	r.send("PING")
-	require.Equal(t, "+PONG\r\n", r.receive())
-	p.Hang()
-	m.Close()
-	r.requireSilence()
-	p.Heal()
-	r.send("PING")
-	r.requireClosed()
+	inBubble(t, func(t *testing.T, p *Proxy, m *miniredis.Miniredis) {
+		r := dialRaw(t, p).send("PING").gets("+PONG")
+		p.Hang()
+		m.Close()
+		r.gets(silence)
+		p.Heal()
+		r.send("PING").gets(closed)
+	})
 }
 
 func TestDropReplies(t *testing.T) {
-	p, m := setup(t)
-	c, idle := newClient(t, p.Addr()), newClient(t, p.Addr())
-	r := dialRaw(t, p.Addr())
-	p.Inject(Rule{Match: Command("DEL"), Do: Refuse("ERR no")})
-	p.DropReplies()
-	requireTimeout(t, c.Set(short(t), "k", "v", 0).Err())
-	eventually(t, func() bool { return m.Exists("k") })
-	r.send("DEL k")
-	r.requireSilence()
-	p.Heal()
-	r.send("PING")
-	r.requireSilence()
-	require.NoError(t, idle.Get(bg, "k").Err())
-	require.NoError(t, c.Get(bg, "k").Err(), "on a new connection")
+	inBubble(t, func(t *testing.T, p *Proxy, m *miniredis.Miniredis) {
+		idle := dialRaw(t, p).send("PING").gets("+PONG")
+		p.Inject(Rule{Match: Command("DEL"), Do: Refuse("ERR no")})
+		p.DropReplies()
+		dialRaw(t, p).send("SET k v").gets(silence)
+		require.True(t, m.Exists("k"))
+		r := dialRaw(t, p).send("DEL k").gets(silence)
+		p.Heal()
+		r.send("PING").gets(silence)
+		idle.send("EXISTS k").gets(":1")
+		newClient(t, p)
+	})
 }
 
-func TestSlow(t *testing.T) {
-	const d = 100 * time.Millisecond
-	p, _ := setup(t)
-	c := newClient(t, p.Addr())
-	p.Slow(d)
-	start := time.Now()
-	pipe := c.Pipeline()
-	pipe.Set(bg, "k", "v", 0)
-	pipe.Get(bg, "k")
-	_, err := pipe.Exec(bg)
-	require.NoError(t, err)
-	require.GreaterOrEqual(t, time.Since(start), d)
-	p.Slow(time.Hour)
-	requireTimeout(t, c.Get(short(t), "k").Err())
-	p.Slow(0)
-	require.NoError(t, c.Get(bg, "k").Err())
-}
-
-func TestJitter(t *testing.T) {
-	const most, n = 20 * time.Millisecond, 30
-	p, _ := setup(t)
-	c := newClient(t, p.Addr())
-	p.Jitter(most)
-	start := time.Now()
-	for range n {
-		require.NoError(t, c.Set(bg, "k", "v", 0).Err())
-	}
-	require.Greater(t, time.Since(start), n*most/8) // half on average
-	p.Jitter(1000 * time.Hour)
-	requireTimeout(t, c.Get(short(t), "k").Err())
-	p.Jitter(0)
-	require.NoError(t, c.Set(bg, "k", "v", 0).Err())
+func TestSlowAndJitter(t *testing.T) {
+	inBubble(t, func(t *testing.T, p *Proxy, _ *miniredis.Miniredis) {
+		r := dialRaw(t, p)
+		roundTrips := func(n int) time.Duration {
+			start := time.Now()
+			for range n {
+				r.send("PING", "PING").gets("+PONG", "+PONG")
+			}
+			return time.Since(start)
+		}
+		p.Slow(time.Second)
+		require.Equal(t, time.Second, roundTrips(1))
+		p.Slow(0)
+		p.Jitter(time.Second)
+		require.InDelta(t, 67, roundTrips(100).Seconds(), 25, "the later of two replies takes two thirds on average")
+		p.Jitter(0)
+		require.Zero(t, roundTrips(1))
+	})
 }
 
 func TestCutAllAndSetBackend(t *testing.T) {
-	p, m := setup(t)
+	p, m := onSockets(t)
 	m2 := miniredis.RunT(t)
-	c, r := newClient(t, p.Addr()), dialRaw(t, p.Addr())
-	r.send("PING")
-	require.Equal(t, "+PONG\r\n", r.receive())
+	c, r := newClient(t, p), dialRaw(t, p)
+	r.send("PING").gets("+PONG")
 
 	p.SetBackend(m2.Addr())
 	require.NoError(t, c.Set(bg, "old", "v", 0).Err())
 	p.CutAll()
-	r.requireClosed()
-	eventually(t, func() bool { return m.CurrentConnectionCount() == 0 })
+	r.gets(closed)
+	require.Eventually(t, func() bool { return m.CurrentConnectionCount() == 0 }, patience, time.Millisecond)
 	// The pool may notice the loss only when it uses the connection.
-	eventually(t, func() bool { return c.Set(bg, "new", "v", 0).Err() == nil })
+	require.Eventually(t, func() bool { return c.Set(bg, "new", "v", 0).Err() == nil }, patience, time.Millisecond)
 	require.True(t, m.Exists("old"))
 	require.False(t, m.Exists("new"))
 	require.True(t, m2.Exists("new"))
 }
 
 func TestServerEnds(t *testing.T) {
-	p, m := setup(t)
-	r, waiting := dialRaw(t, p.Addr()), dialRaw(t, p.Addr())
-	r.send("PING")
-	require.Equal(t, "+PONG\r\n", r.receive())
+	p, m := onSockets(t)
+	r, waiting := dialRaw(t, p), dialRaw(t, p)
+	r.send("PING").gets("+PONG")
 	hold := p.Inject(Rule{Match: Command("INCR"), Do: HoldReply()})
 	waiting.send("INCR n")
-	requireFired(t, hold, 1)
+	require.NoError(t, hold.WaitTimeout(patience))
 	m.Close()
-	r.requireClosed()
+	r.gets(closed)
 	hold.Release()
-	require.Equal(t, ":1\r\n", waiting.receive(), "what the server has sent is delivered")
-	waiting.requireClosed()
+	waiting.gets(":1", closed) // what the server has sent is delivered
 
 	// Nobody is there, but what the proxy answers itself is answered.
 	p.Inject(Rule{Match: Command("SET"), Do: Refuse("ERR no")})
-	alone := dialRaw(t, p.Addr())
-	alone.send("SET k v", "GET k")
-	require.Equal(t, "-ERR no\r\n", alone.receive())
-	alone.requireClosed()
+	dialRaw(t, p).send("SET k v", "GET k").gets("-ERR no", closed)
 }
 
 func TestServerSendsGarbage(t *testing.T) {
@@ -174,20 +144,13 @@ func TestServerSendsGarbage(t *testing.T) {
 		}
 		return SimpleReply("OK")
 	})
-	p := New(t, fake.Addr())
-	r := dialRaw(t, p.Addr())
-	r.send("SET k v", "GET k")
-	require.Equal(t, "+OK\r\n", r.receive())
-	line, err := r.r.br.ReadString('\n')
-	require.NoError(t, err)
-	require.Equal(t, "garbage\r\n", line)
-	r.requireClosed()
+	dialRaw(t, New(t, fake.Addr())).send("SET k v", "GET k").gets("+OK", "garbage", closed)
 }
 
 // TestUnrest lets everything happen at once; it is for the race detector and
 // the check for goroutines that are left.
 func TestUnrest(t *testing.T) {
-	p, _ := setup(t)
+	p, _ := onSockets(t)
 	held := p.Inject(Rule{Match: Command("SET"), Skip: 5, Do: HoldRequest()})
 	for _, act := range []Action{
 		DropReply(), DropReplyAndClose(), Refuse("ERR x"), RawInstead([]byte("?\r\n")), Hang(),
