@@ -5,6 +5,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // testClock returns a Clock, or skips t where there can be none.
@@ -15,9 +17,7 @@ func testClock(t *testing.T) *Clock {
 	if errors.Is(err, ErrNoClock) && os.Getenv("HOLDFAST_REQUIRE_REDIS") != "1" {
 		t.Skip(err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return c
 }
 
@@ -31,19 +31,13 @@ func TestClock(t *testing.T) {
 		t.Fatalf("it begins %v ahead", d)
 	}
 	value(t, s.Admin().Set(t.Context(), "k", 1, time.Hour))
-	if err := c.Step(59 * time.Minute); err != nil {
-		t.Fatal(err)
-	}
-	equal(t, ahead().Round(time.Minute), 59*time.Minute)
-	equal(t, value(t, s.Admin().Exists(t.Context(), "k")), 1)
-	if err := c.Step(time.Minute + time.Second); err != nil {
-		t.Fatal(err)
-	}
-	equal(t, value(t, s.Admin().Exists(t.Context(), "k")), 0)
+	require.NoError(t, c.Step(59*time.Minute))
+	require.EqualValues(t, 59*time.Minute, ahead().Round(time.Minute))
+	require.EqualValues(t, 1, value(t, s.Admin().Exists(t.Context(), "k")))
+	require.NoError(t, c.Step(time.Minute+time.Second))
+	require.EqualValues(t, 0, value(t, s.Admin().Exists(t.Context(), "k")))
 
-	if err := errors.Join(c.Step(-time.Hour), c.Rate(1000)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(c.Step(-time.Hour), c.Rate(1000)))
 	value(t, s.Admin().Set(t.Context(), "k", 1, time.Minute))
 	start := time.Now()
 	Eventually(t, patience, "the key has ended", func() bool {

@@ -2,13 +2,14 @@ package redistest
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
 )
 
 const (
@@ -37,16 +38,9 @@ func StartCluster(t testing.TB, masters int) *ClusterSet {
 	}
 	Long(t)
 	c := &ClusterSet{t: t}
-	for range masters {
-		node := startNode(t)
-		c.Nodes = append(c.Nodes, node)
-		id, err := node.Admin().ClusterMyID(context.Background()).Result()
-		if err != nil {
-			t.Fatalf("redistest: CLUSTER MYID: %v", err)
-		}
-		c.ids = append(c.ids, id)
-	}
 	for i := range masters {
+		c.Nodes = append(c.Nodes, startNode(t))
+		c.ids = append(c.ids, c.do(i, "CLUSTER", "MYID").(string))
 		// Without epochs of their own the nodes would have to settle who gets which.
 		c.do(i, "CLUSTER", "SET-CONFIG-EPOCH", i+1)
 		slots := []any{"CLUSTER", "ADDSLOTS"} // ADDSLOTSRANGE came with Redis 7.0
@@ -112,43 +106,21 @@ func (c *ClusterSet) Client(opts ...func(*redis.ClusterOptions)) *redis.ClusterC
 // node that runs. While a slot is being moved that is the node that it leaves.
 func (c *ClusterSet) SlotOwner(slot int) int {
 	c.t.Helper()
-	owner, err := c.slotOwner(slot)
-	if err != nil {
-		c.t.Fatalf("redistest: the owner of slot %d: %v", slot, err)
-	}
+	first := slices.IndexFunc(c.Nodes, (*Server).answering)
+	require.NotEqual(c.t, -1, first, "no node runs")
+	owner := c.slotOwnerBy(c.Nodes[first], slot)
+	require.NotEqual(c.t, -1, owner, "node %d names no owner of slot %d", first, slot)
 	return owner
 }
 
-func (c *ClusterSet) slotOwner(slot int) (int, error) {
-	for i, node := range c.Nodes {
-		if node.answering() {
-			return c.slotOwnerBy(i, slot)
-		}
-	}
-	return 0, errors.New("no node runs")
-}
-
-// slotOwnerBy returns the owner of a slot as one node sees it.
-func (c *ClusterSet) slotOwnerBy(node, slot int) (int, error) {
-	ranges, err := c.Nodes[node].Admin().ClusterSlots(context.Background()).Result() //nolint:staticcheck // ClusterShards needs Redis 7
-	if err != nil {
-		return 0, err
-	}
-	for _, r := range ranges {
+// slotOwnerBy returns the owner of a slot as one node sees it, or -1.
+func (c *ClusterSet) slotOwnerBy(node *Server, slot int) int {
+	for _, r := range node.Admin().ClusterSlots(context.Background()).Val() { //nolint:staticcheck // ClusterShards needs Redis 7
 		if r.Start <= slot && slot <= r.End && len(r.Nodes) > 0 {
-			return c.index(r.Nodes[0].ID)
+			return slices.Index(c.ids, r.Nodes[0].ID)
 		}
 	}
-	return 0, errors.New("nobody has it")
-}
-
-func (c *ClusterSet) index(id string) (int, error) {
-	for i := range c.ids {
-		if c.ids[i] == id {
-			return i, nil
-		}
-	}
-	return 0, fmt.Errorf("a node %q that is not of the set", id)
+	return -1
 }
 
 // MoveSlot moves a slot with its keys to the node of index to, as resharding does
@@ -218,11 +190,11 @@ func (c *ClusterSet) FinishMove(slot, to int) {
 	// move could take the same one, and both owners would claim the slot.
 	Eventually(c.t, clusterLimit, fmt.Sprintf("all nodes know that node %d has slot %d", to, slot), func() bool {
 		epochs := map[string]bool{}
-		for i, node := range c.Nodes {
+		for _, node := range c.Nodes {
 			if !node.answering() {
 				continue
 			}
-			if owner, err := c.slotOwnerBy(i, slot); err != nil || owner != to {
+			if c.slotOwnerBy(node, slot) != to {
 				return false
 			}
 			_, epoch, _ := strings.Cut(node.Admin().ClusterInfo(context.Background()).Val(), "cluster_current_epoch:")

@@ -18,9 +18,7 @@ func Eventually(t testing.TB, within time.Duration, what string, cond func() boo
 // poll reports whether cond became true in time. The last look is after the time is
 // over, so that a slow machine does not miss what did happen.
 func poll(within time.Duration, cond func() bool) bool {
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(within); ; <-ticker.C {
+	for deadline := time.Now().Add(within); ; time.Sleep(5 * time.Millisecond) {
 		over := time.Now().After(deadline)
 		if cond() {
 			return true

@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"sync"
 	"time"
 )
 
@@ -19,37 +18,20 @@ type process struct {
 	done chan struct{} // closed when it has ended, and cmd.ProcessState is there
 }
 
-// launcher starts processes on one OS thread. On Linux a child is told to die with
-// the thread that started it, not with the process, so that thread must live as
-// long as any child: one goroutine holds it, which ends with the last child.
-var launcher struct {
-	mu       sync.Mutex
-	children int
-	requests chan func() // that goroutine's, while there are children
-}
-
 // startProcess starts cmd. The caller must kill the process in the end.
 func startProcess(cmd *exec.Cmd) (*process, error) {
 	DieWithParent(cmd)
 	cmd.WaitDelay = pipeLimit
-	launcher.mu.Lock()
-	if launcher.children == 0 {
-		launcher.requests = make(chan func())
-		go launch(launcher.requests) // ended by childEnded of the last child
-	}
-	launcher.children++ // before it starts, so that the goroutine stays
-	requests := launcher.requests
-	launcher.mu.Unlock()
-
-	started := make(chan error)
-	requests <- func() { started <- cmd.Start() }
-	if err := <-started; err != nil {
-		childEnded()
-		return nil, err
-	}
-	p := &process{cmd: cmd, done: make(chan struct{})}
-	go p.wait() // ended by the child's end, in the last resort by kill
-	return p, nil
+	p, started := &process{cmd: cmd, done: make(chan struct{})}, make(chan error)
+	go func() { // ended by the child's end, in the last resort by kill
+		// On Linux a child dies with the thread that has started it, so that thread must stay.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer close(p.done)
+		started <- cmd.Start()
+		_ = cmd.Wait() // how it ended is in cmd.ProcessState
+	}()
+	return p, <-started
 }
 
 // StartProcess starts a command that is killed with this process, where the system can do that. The
@@ -60,29 +42,6 @@ func StartProcess(cmd *exec.Cmd) (kill func(), err error) {
 		return nil, err
 	}
 	return p.kill, nil
-}
-
-func launch(requests <-chan func()) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	for f := range requests {
-		f()
-	}
-}
-
-func childEnded() {
-	launcher.mu.Lock()
-	defer launcher.mu.Unlock()
-	launcher.children--
-	if launcher.children == 0 {
-		close(launcher.requests)
-	}
-}
-
-func (p *process) wait() {
-	_ = p.cmd.Wait() // how it ended is in cmd.ProcessState
-	childEnded()
-	close(p.done)
 }
 
 func (p *process) pid() int { return p.cmd.Process.Pid }

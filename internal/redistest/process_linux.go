@@ -20,17 +20,8 @@ func DieWithParent(cmd *exec.Cmd) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }
 
-// awaitStopped waits, for a second at most, until all threads of the process are
-// stopped or gone.
-func awaitStopped(pid int) {
-	ticker := time.NewTicker(time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); <-ticker.C {
-		if stopped(pid) {
-			return
-		}
-	}
-}
+// awaitStopped waits until all threads of the process are stopped or gone.
+func awaitStopped(pid int) { poll(5*time.Second, func() bool { return stopped(pid) }) }
 
 func stopped(pid int) bool {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // the pattern is valid

@@ -1,6 +1,10 @@
 package redistest
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 func TestParseVersion(t *testing.T) {
 	for text, want := range map[string]version{
@@ -8,12 +12,12 @@ func TestParseVersion(t *testing.T) {
 		"Valkey server v=9.1.0 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64":                       {9, 1},
 	} {
 		got, err := parseVersion(text)
-		equal(t, err, nil)
-		equal(t, got, want)
+		require.NoError(t, err)
+		require.EqualValues(t, want, got)
 	}
 	_, err := parseVersion("sh: not found")
-	equal(t, err != nil, true)
-	equal(t, version{6, 2}.less(version{7, 0}), true)
-	equal(t, version{7, 0}.less(version{7, 0}), false)
-	equal(t, version{8, 0}.less(version{7, 2}), false)
+	require.Error(t, err)
+	require.True(t, version{6, 2}.less(version{7, 0}))
+	require.False(t, version{7, 0}.less(version{7, 0}))
+	require.False(t, version{8, 0}.less(version{7, 2}))
 }

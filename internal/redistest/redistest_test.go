@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 )
@@ -105,17 +106,8 @@ func impatient(o *redis.Options) {
 func value[T any](t *testing.T, cmd interface{ Result() (T, error) }) T {
 	t.Helper()
 	v, err := cmd.Result()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return v
-}
-
-func equal[T comparable](t *testing.T, got, want T) {
-	t.Helper()
-	if got != want {
-		t.Fatalf("%v, want %v", got, want)
-	}
 }
 
 func TestNeed(t *testing.T) {
@@ -123,12 +115,12 @@ func TestNeed(t *testing.T) {
 	t.Setenv("PATH", "")
 	t.Setenv("HOLDFAST_REQUIRE_REDIS", "")
 	f := fake(Need)
-	equal(t, f.fatal, "")
-	equal(t, strings.Contains(f.skipped, "redis-server"), true)
+	require.EqualValues(t, "", f.fatal)
+	require.Contains(t, f.skipped, "redis-server")
 	t.Setenv("HOLDFAST_REQUIRE_REDIS", "1")
 	f = fake(Need)
-	equal(t, strings.Contains(f.fatal, "redis-server"), true)
-	equal(t, f.skipped, "")
+	require.Contains(t, f.fatal, "redis-server")
+	require.EqualValues(t, "", f.skipped)
 }
 
 func TestStartN(t *testing.T) {
@@ -137,19 +129,19 @@ func TestStartN(t *testing.T) {
 	for i, s := range servers {
 		c := s.Client()
 		value(t, c.Set(t.Context(), "k", i, 0))
-		equal(t, c.ConfigGet(t.Context(), "maxmemory").Val()["maxmemory"], "4194304")
+		require.EqualValues(t, "4194304", c.ConfigGet(t.Context(), "maxmemory").Val()["maxmemory"])
 		value[any](t, c.Do(t.Context(), "DEBUG", "SLEEP", "0"))
 	}
 	for i, s := range servers {
-		equal(t, value(t, s.Client().Get(t.Context(), "k")), strconv.Itoa(i))
-		equal(t, strings.HasSuffix(s.Addr(), ":"+strconv.Itoa(s.Port())), true)
+		require.EqualValues(t, strconv.Itoa(i), value(t, s.Client().Get(t.Context(), "k")))
+		require.True(t, strings.HasSuffix(s.Addr(), ":"+strconv.Itoa(s.Port())))
 	}
 }
 
 func TestPassword(t *testing.T) {
 	t.Parallel()
 	s := Start(t, WithConfig("requirepass", "sesame"))
-	equal(t, s.Admin().Ping(t.Context()).Val(), "PONG")
+	require.EqualValues(t, "PONG", s.Admin().Ping(t.Context()).Val())
 	if err := s.Client().Ping(t.Context()).Err(); err == nil {
 		t.Fatal("no password is asked for")
 	}
@@ -159,8 +151,8 @@ func TestDoesNotStart(t *testing.T) {
 	t.Parallel()
 	Need(t)
 	f := fake(func(t testing.TB) { Start(t, WithConfig("maxmemory", "no number")) })
-	equal(t, strings.Contains(f.fatal, "does not start"), true)
-	equal(t, strings.Contains(f.log, "no number"), true)
+	require.Contains(t, f.fatal, "does not start")
+	require.Contains(t, f.log, "no number")
 }
 
 func TestStopAndCont(t *testing.T) {
@@ -172,14 +164,14 @@ func TestStopAndCont(t *testing.T) {
 		if err := c.Ping(t.Context()).Err(); !os.IsTimeout(err) {
 			t.Fatalf("want a timeout: %v", err)
 		}
-		equal(t, s.Alive(), true)
+		require.True(t, s.Alive())
 		s.Cont()
-		equal(t, s.Admin().Ping(t.Context()).Val(), "PONG")
+		require.EqualValues(t, "PONG", s.Admin().Ping(t.Context()).Val())
 	}
 	s.Stop()
 	s.Kill()
-	equal(t, s.Alive(), false)
-	equal(t, s.PID(), 0)
+	require.False(t, s.Alive())
+	require.EqualValues(t, 0, s.PID())
 }
 
 func TestRestart(t *testing.T) {
@@ -196,11 +188,11 @@ func TestRestart(t *testing.T) {
 			s.Kill()
 			s.Kill()
 			s.Restart()
-			equal(t, value(t, s.Client().Exists(t.Context(), "k")), c.keys)
+			require.EqualValues(t, c.keys, value(t, s.Client().Exists(t.Context(), "k")))
 			s.Restart() // of a running one
-			equal(t, value(t, s.Client().Exists(t.Context(), "k")), c.keys)
-			equal(t, s.Addr(), addr)
-			equal(t, s.PID() != pid, true)
+			require.EqualValues(t, c.keys, value(t, s.Client().Exists(t.Context(), "k")))
+			require.EqualValues(t, addr, s.Addr())
+			require.True(t, s.PID() != pid)
 		})
 	}
 }
@@ -222,9 +214,9 @@ func TestOutlivesThread(t *testing.T) {
 		}()
 	}
 	done.Wait()
-	equal(t, poll(200*time.Millisecond, func() bool {
+	require.False(t, poll(200*time.Millisecond, func() bool {
 		return slices.ContainsFunc(servers[:], func(s *Server) bool { return !s.Alive() })
-	}), false)
+	}))
 }
 
 func TestEndsByItself(t *testing.T) {
@@ -233,7 +225,7 @@ func TestEndsByItself(t *testing.T) {
 	s.Admin().ShutdownNoSave(t.Context())
 	Eventually(t, patience, "the server ended", func() bool { return !s.Alive() })
 	s.Restart()
-	equal(t, s.Alive(), true)
+	require.True(t, s.Alive())
 }
 
 func TestCommandStats(t *testing.T) {
@@ -246,8 +238,8 @@ func TestCommandStats(t *testing.T) {
 		value(t, c.Get(t.Context(), "k"))
 	}
 	stats := s.CommandStats()
-	equal(t, stats["get"], 3)
-	equal(t, stats["set"], 0)
+	require.EqualValues(t, 3, stats["get"])
+	require.EqualValues(t, 0, stats["set"])
 }
 
 func TestReplica(t *testing.T) {
@@ -263,7 +255,7 @@ func TestReplica(t *testing.T) {
 func TestEventuallyFails(t *testing.T) {
 	t.Parallel()
 	f := fake(func(t testing.TB) { Eventually(t, 20*time.Millisecond, "pigs fly", func() bool { return false }) })
-	equal(t, strings.Contains(f.fatal, "pigs fly"), true)
+	require.Contains(t, f.fatal, "pigs fly")
 }
 
 func TestFailover(t *testing.T) {
@@ -276,7 +268,7 @@ func TestFailover(t *testing.T) {
 	Eventually(t, patience, "the client follows", func() bool {
 		return c.Set(t.Context(), "k", "after", 0).Err() == nil
 	})
-	equal(t, s.Replica.Admin().Get(t.Context(), "k").Val(), "after")
+	require.EqualValues(t, "after", s.Replica.Admin().Get(t.Context(), "k").Val())
 	s.Primary.Cont()
 	Eventually(t, patience, "the old primary follows", func() bool {
 		return s.Primary.Admin().Get(t.Context(), "k").Val() == "after"
@@ -291,29 +283,29 @@ func TestClusterMove(t *testing.T) {
 		value(t, client.Set(t.Context(), key, "v", 0))
 	}
 	slot := int(value(t, client.ClusterKeySlot(t.Context(), "a")))
-	equal(t, slot > 0, true)
+	require.True(t, slot > 0)
 	from := c.SlotOwner(slot)
 	to := (from + 1) % 3
 
 	c.BeginMove(slot, to)
 	readable := func(key string) {
 		t.Helper()
-		equal(t, value(t, client.Get(t.Context(), key)), "v")
+		require.EqualValues(t, "v", value(t, client.Get(t.Context(), key)))
 	}
 	readable("a") // at the old owner
 	value(t, client.Set(t.Context(), "{a}3", "v", 0))
-	equal(t, keysIn(t, c.Nodes[to], slot), 1) // by ASK
-	equal(t, c.SlotOwner(slot), from)
+	require.EqualValues(t, 1, keysIn(t, c.Nodes[to], slot)) // by ASK
+	require.EqualValues(t, from, c.SlotOwner(slot))
 	c.MoveKeys(slot, to)
-	equal(t, keysIn(t, c.Nodes[from], slot), 0)
+	require.EqualValues(t, 0, keysIn(t, c.Nodes[from], slot))
 	readable("a") // by ASK
 	c.FinishMove(slot, to)
-	equal(t, c.SlotOwner(slot), to)
+	require.EqualValues(t, to, c.SlotOwner(slot))
 	for _, key := range []string{"a", "b", "c", "d", "{a}2", "{a}3"} {
 		readable(key)
 	}
 	c.MoveSlot(slot, from)
-	equal(t, c.SlotOwner(slot), from)
+	require.EqualValues(t, from, c.SlotOwner(slot))
 	readable("a")
 }
 
@@ -325,8 +317,8 @@ func keysIn(t *testing.T, s *Server, slot int) int64 {
 func TestClusterOfOne(t *testing.T) {
 	t.Parallel()
 	c := StartCluster(t, 1)
-	equal(t, c.Client().Set(t.Context(), "k", "v", 0).Err(), nil)
-	equal(t, c.SlotOwner(slotCount-1), 0)
+	require.NoError(t, c.Client().Set(t.Context(), "k", "v", 0).Err())
+	require.EqualValues(t, 0, c.SlotOwner(slotCount-1))
 	c.Nodes[0].Restart()
 	Eventually(t, patience, "the node serves again", func() bool { return c.serves(0) })
 }
@@ -334,8 +326,8 @@ func TestClusterOfOne(t *testing.T) {
 func TestChild(t *testing.T) {
 	t.Parallel()
 	p := Child(t, "echo", "GREETING=hello")
-	equal(t, p.ReadLine(patience), "ready hello")
-	equal(t, p.PID() != os.Getpid(), true)
+	require.EqualValues(t, "ready hello", p.ReadLine(patience))
+	require.True(t, p.PID() != os.Getpid())
 	p.Stop()
 	fmt.Fprintln(p.Stdin, "one")
 	select {
@@ -344,16 +336,16 @@ func TestChild(t *testing.T) {
 	case <-time.After(50 * time.Millisecond):
 	}
 	p.Cont()
-	equal(t, p.ReadLine(patience), "echo one")
+	require.EqualValues(t, "echo one", p.ReadLine(patience))
 	fmt.Fprintln(p.Stdin, "7")
-	equal(t, p.Wait(), 7)
-	equal(t, p.ReadLine(patience), "last words") // also after the end
+	require.EqualValues(t, 7, p.Wait())
+	require.EqualValues(t, "last words", p.ReadLine(patience)) // also after the end
 
 	p = Child(t, "echo")
 	p.Kill()
 	p.Kill()
-	equal(t, p.Wait(), -1)
-	equal(t, Child(t, "nobody").Wait(), 2)
+	require.EqualValues(t, -1, p.Wait())
+	require.EqualValues(t, 2, Child(t, "nobody").Wait())
 }
 
 func TestServerDiesWithKilledChild(t *testing.T) {
@@ -363,7 +355,7 @@ func TestServerDiesWithKilledChild(t *testing.T) {
 	addr := p.ReadLine(patience)
 	c := redis.NewClient(&redis.Options{Addr: addr})
 	t.Cleanup(func() { _ = c.Close() })
-	equal(t, c.Ping(t.Context()).Val(), "PONG")
+	require.EqualValues(t, "PONG", c.Ping(t.Context()).Val())
 	dir := c.ConfigGet(t.Context(), "dir").Val()["dir"]
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // which the killed child cannot
 	p.Kill()

@@ -3,7 +3,6 @@ package redistest
 import (
 	"context"
 	"fmt"
-	"net"
 	"strconv"
 	"strings"
 	"testing"
@@ -134,7 +133,7 @@ func (s *SentinelSet) WaitFailover(within time.Duration) {
 				continue
 			}
 			asked++
-			if s.masterOf(c) != s.Replica {
+			if s.masterOf(c) != s.Replica.Addr() {
 				return false
 			}
 		}
@@ -142,20 +141,11 @@ func (s *SentinelSet) WaitFailover(within time.Duration) {
 	})
 }
 
-// masterOf returns the server that the Sentinel of c names, nil if it is none.
-func (s *SentinelSet) masterOf(c *redis.SentinelClient) *Server {
+// masterOf returns the address of the server that the Sentinel of c names, or "".
+func (s *SentinelSet) masterOf(c *redis.SentinelClient) string {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	addr := c.GetMasterAddrByName(ctx, s.MasterName).Val()
-	if len(addr) != 2 {
-		return nil
-	}
-	for _, server := range []*Server{s.Primary, s.Replica} {
-		if net.JoinHostPort(addr[0], addr[1]) == server.Addr() {
-			return server
-		}
-	}
-	return nil
+	return strings.Join(c.GetMasterAddrByName(ctx, s.MasterName).Val(), ":")
 }
 
 func (s *SentinelSet) leads(server *Server) bool {
