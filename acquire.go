@@ -9,7 +9,7 @@ import (
 
 // Acquire takes the lock of key. If somebody has it, it waits, first come first
 // served among all processes, until ctx or WithWait ends. (After a holder has died, a
-// call that finds the key free may come before those who wait. A store without queues,
+// call that finds the key free may come before the waiters. A store without queues,
 // or a key whose braces leave no room for one, is polled, first come first served
 // among the goroutines of this Locker.) ctx bounds the wait and the hold: when it ends,
 // the context of the lock has ended with it and nothing is renewed any more; the key
@@ -107,7 +107,7 @@ func (a *acquisition) enter() error {
 
 // takeLock returns the lock, which is a nested one if the flow holds it already.
 func (a *acquisition) takeLock(wait bool) (*Lock, error) {
-	if nested, err := a.meetOwn(wait); nested != nil || err != nil {
+	if nested, err := a.acquireNested(wait); nested != nil || err != nil {
 		return nested, err
 	}
 	err := a.admit(wait)

@@ -25,15 +25,15 @@ func (l *Locker) listenForBreaks(now clock.Instant) {
 	}
 	d.searchAt = now.Add(subscribeAfter / 4) // there may be many to look through
 	for _, k := range d.expiries.All() {
-		if k.hearsLate() && now >= k.since.Add(subscribeAfter) {
+		if k.needsSubscription() && now >= k.since.Add(subscribeAfter) {
 			d.listensFor, d.channel = k, l.redis.Subscribe(k.key)
 			return
 		}
 	}
 }
 
-// hearsLate reports whether a lock is held and would hear late, from its renewals alone, that it was broken.
-func (k *Lock) hearsLate() bool {
+// needsSubscription reports whether a lock is held and would hear late, from its renewals alone, that it was broken.
+func (k *Lock) needsSubscription() bool {
 	return k.held() && (k.config.noRenewal || k.renewEvery() > subscribeAfter)
 }
 
@@ -43,7 +43,7 @@ func (l *Locker) subscribed(channel string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if channel == l.watch.channel {
-		l.verify(slices.DeleteFunc(slices.Clone(l.watch.expiries.All()), func(k *Lock) bool { return !k.hearsLate() }))
+		l.verify(slices.DeleteFunc(slices.Clone(l.watch.expiries.All()), func(k *Lock) bool { return !k.needsSubscription() }))
 	}
 }
 

@@ -60,7 +60,7 @@ func (l *Locker) run(c *call) (g Grant, err error) {
 	if l.heedsContext {
 		g, err = l.ask(ctx, c)
 	} else {
-		g, err = l.askAside(ctx, *c)
+		g, err = l.askInGoroutine(ctx, *c)
 	}
 	switch {
 	case err == nil || ctx.Err() == nil || !contract.IsContextEnd(err):
@@ -124,9 +124,9 @@ func (l *Locker) askRenew(ctx context.Context, leases []Lease) (results []error,
 	return results, overlong
 }
 
-// askAside calls a store that may ignore its context. The answer is taken exactly once: by the
+// askInGoroutine calls a store that may ignore its context. The answer is taken exactly once: by the
 // caller, or by settleLate.
-func (l *Locker) askAside(ctx context.Context, c call) (Grant, error) {
+func (l *Locker) askInGoroutine(ctx context.Context, c call) (Grant, error) {
 	var (
 		g        Grant
 		err      error

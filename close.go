@@ -79,12 +79,12 @@ func (l *Locker) Close() error {
 			byMargin[margin] = append(byMargin[margin], k)
 		}
 	}
-	l.rouse() // the watchdog has nothing left, and ends
+	l.wakeWatchdog() // the watchdog has nothing left, and ends
 	l.mu.Unlock()
 	for _, k := range locks {
 		k.cancel(ErrClosed)
 	}
-	l.coverNames(names, locks)
+	l.renewNames(names, locks)
 	var wg sync.WaitGroup
 	for margin, locks := range byMargin {
 		wg.Go(func() { l.releaseAfter(margin, locks, start) }) // ends within closeLimit
@@ -105,7 +105,7 @@ func (l *Locker) Close() error {
 func (l *Locker) releaseAfter(margin time.Duration, locks []*Lock, start clock.Instant) {
 	ctx, cancel := context.WithTimeout(context.Background(), min(margin, maxGrace))
 	defer cancel()
-	l.coverMargin(ctx, locks, start.Add(margin))
+	l.renewForMargin(ctx, locks, start.Add(margin))
 	if l.waitFor(ctx, func() bool {
 		for len(locks) > 0 && locks[0].givenUp() {
 			locks = locks[1:]
@@ -130,8 +130,8 @@ func (l *Locker) releaseAfter(margin time.Duration, locks []*Lock, start clock.I
 	wg.Wait()
 }
 
-// coverMargin renews the locks that still have the short lease of a hand-over, if that ends before end.
-func (l *Locker) coverMargin(ctx context.Context, locks []*Lock, end clock.Instant) {
+// renewForMargin renews the locks that still have the short lease of a hand-over, if that ends before end.
+func (l *Locker) renewForMargin(ctx context.Context, locks []*Lock, end clock.Instant) {
 	var short []Lease
 	l.mu.Lock()
 	for _, k := range locks {
@@ -145,9 +145,9 @@ func (l *Locker) coverMargin(ctx context.Context, locks []*Lock, end clock.Insta
 	}
 }
 
-// coverNames keeps the names of ReleaseHolder in use for the margins of the locks, because whoever takes
+// renewNames keeps the names of ReleaseHolder in use for the margins of the locks, because whoever takes
 // a name frees all its locks.
-func (l *Locker) coverNames(names, locks []*Lock) {
+func (l *Locker) renewNames(names, locks []*Lock) {
 	for _, name := range names {
 		lease := Lease{Key: name.key, Owner: name.owner, TTL: closeLimit}
 		for _, k := range locks {

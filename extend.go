@@ -134,7 +134,7 @@ func (l *Locker) tryExtend(ctx context.Context, k *Lock, ttl time.Duration) erro
 		until := k.config.validUntil(sent, ttl, k.limit)
 		l.setValidity(k, min(k.validUntil(), until))
 		l.renewBy(k, sent.Add(k.renewEvery()))
-		l.rouse()
+		l.wakeWatchdog()
 	}
 	l.mu.Unlock()
 
@@ -188,6 +188,6 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 	l.setLease(k, ttl)
 	k.limit = max(k.limit, capAt(k.since, k.config.maxHoldOf(k.ttl)))
 	l.confirm(k, sent, k.ttl)
-	l.rouse()
+	l.wakeWatchdog()
 	return nil
 }

@@ -10,7 +10,7 @@ type Guarantees struct {
 	Tokens   TokenOrder // how far fencing tokens can be relied on to grow
 	Failover Failover   // whether a lock outlives the server that has granted it
 
-	// Fair says that those who wait are served in the order in which they came, over all
+	// Fair says that waiters are served in the order in which they came, over all
 	// processes. TryAcquire does not wait, and may be luckier when a holder has died. Without it
 	// there is an order within one Locker only; so there is for a key that has no room for a queue,
 	// see Locker.Acquire.

@@ -41,7 +41,7 @@ type LockInfo struct {
 	// first comes first, and the fields above tell of it.
 	Holders []HolderInfo `json:",omitempty"`
 
-	// Waiters are those who wait, the next first. Not in List.
+	// Waiters is the queue, the next waiter first. Not in List.
 	Waiters []WaiterInfo
 }
 
@@ -61,7 +61,7 @@ type HolderInfo struct {
 	Labels map[string]string
 }
 
-// WaiterInfo tells of one who waits for a lock.
+// WaiterInfo describes one waiter for a lock.
 type WaiterInfo struct {
 	Owner  string        // what the value of the key will be
 	Holder string        // the name in that
@@ -160,7 +160,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 }
 
 // Break takes the lock of key away from owner, the whole value that Inspect shows, and gives it
-// to the first who waits. It is for an operator who knows that the holder does not need it any
+// to the first waiter. It is for an operator who knows that the holder does not need it any
 // more, or must not have it. The holder's context ends with ErrLost, Reason LostBroken: at once, or
 // half a second after the grant if that is later (then the Reason may be another); or at its next
 // renewal, where it may not subscribe. What it still writes until then only a fencing token can stop.
@@ -173,7 +173,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 		return invalid("Break: empty owner")
 	}
 	end := time.Now().Add(inspectLimit)
-	// One who only waits would lose the place by a release. That comes all the same if nobody
+	// A waiter would lose its place by a release. That comes all the same if nobody
 	// holds the lock: a call before this one may have broken it, without an answer.
 	now, err := l.inspect(ctx, "Break", key)
 	if err != nil {

@@ -120,22 +120,22 @@ type Lock struct {
 	member atomic.Pointer[membership] // nil: an exclusive lock, or none yet
 
 	// What follows is guarded by l.mu.
-	limit        clock.Instant // the cap on the hold
-	ttl          time.Duration
-	renewAt      clock.Instant
-	flights      [3]*flight     // renewals under way; a server that hangs must not collect more
-	tries        int32          // renewals since the last confirmed one
-	index        schedule.Index // in Locker.acquiring, then in watchdog.expiries
-	renewalIndex schedule.Index
-	stage        stage
-	suspect      bool // an abandoned try of this owner may still run at the server
-	awaiting     bool // the store's Await is under way
-	broken       bool // it was told that somebody has broken it
-	warned       bool // of the cap on the hold
-	unused       bool // it is released without having been given to the caller: WithMinHold does not count
-	parted       bool // Release was called, on this one of several Locks of a grant
-	release      releaseState
-	extra        *rareState
+	limit         clock.Instant // the cap on the hold
+	ttl           time.Duration
+	renewAt       clock.Instant
+	flights       [3]*flight     // renewals under way; a server that hangs must not collect more
+	tries         int32          // renewals since the last confirmed one
+	index         schedule.Index // in Locker.acquiring, then in watchdog.expiries
+	renewalIndex  schedule.Index
+	stage         stage
+	suspect       bool // an abandoned try of this owner may still run at the server
+	awaiting      bool // the store's Await is under way
+	broken        bool // it was told that somebody has broken it
+	warned        bool // of the cap on the hold
+	unused        bool // it is released without having been given to the caller: WithMinHold does not count
+	releaseCalled bool // Release was called, on this one of several Locks of a grant
+	release       releaseState
+	extra         *rareState
 }
 
 // membership is what a lock has that is not exclusive. It is not changed, but replaced.
@@ -174,8 +174,8 @@ type releaseState struct {
 	unsure   bool // a try went out whose answer never came
 	told     bool // Observer.Released has been called
 	settling bool // the background goes on with it
-	behind   bool // the background has deleted the key, which was still ours
-	before   bool // it has done so, after a loss, before any Release
+	deleted  bool // the background has deleted the key, which was still ours
+	cleaned  bool // it has done so, after a loss, before any Release
 	taken    bool // the background has found the key somebody else's
 }
 

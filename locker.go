@@ -45,7 +45,7 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		Subscribed: l.subscribed,
 		Failing:    func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
 	})
-	return l.standOn(redisStore{l.redis}, opts)
+	return l.useStore(redisStore{l.redis}, opts)
 }
 
 // NewWithStore returns a Locker on any other foundation.
@@ -56,7 +56,7 @@ func NewWithStore(store Store, opts ...Option) (*Locker, error) {
 	case redisStore: // of another Locker, with which it ends
 		return New(s.Client.UniversalClient, opts...)
 	}
-	return newLocker(store).standOn(store, opts)
+	return newLocker(store).useStore(store, opts)
 }
 
 func newLocker(resource any) *Locker {
@@ -81,8 +81,8 @@ func newLocker(resource any) *Locker {
 	return l
 }
 
-// standOn completes a Locker with its store and its options.
-func (l *Locker) standOn(store Store, opts []Option) (_ *Locker, err error) {
+// useStore completes a Locker with its store and its options.
+func (l *Locker) useStore(store Store, opts []Option) (_ *Locker, err error) {
 	l.store = store
 	_, l.heedsContext = store.(contextHeeder)
 	if w, ok := store.(watcher); ok {

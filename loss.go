@@ -28,7 +28,7 @@ func (k *Lock) Err() error {
 	return err
 }
 
-// drop takes a lock out of the watchdog's care, for to be over or gone, and reports whether it was live.
+// drop takes a lock out of the watchdog's care, moves it to the next stage, and reports whether it was live.
 // From then on nothing renews it. l.mu is held.
 func (l *Locker) drop(k *Lock, next stage) bool {
 	was := k.stage

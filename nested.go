@@ -9,9 +9,9 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// meetOwn deals with a lock that the flow holds already. It returns a nested Lock, an error, or neither
+// acquireNested deals with a lock that the flow holds already. It returns a nested Lock, an error, or neither
 // if the lock is to be acquired as usual.
-func (a *acquisition) meetOwn(wait bool) (*Lock, error) {
+func (a *acquisition) acquireNested(wait bool) (*Lock, error) {
 	var outer *Lock
 	want, places := a.k.config.kind, 0
 	for k := range flowOf(a.ctx) {
@@ -79,7 +79,7 @@ func nest(ctx context.Context, root *Lock, cfg *config) (*Lock, error) {
 	}
 	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since}
 	root.l.mu.Lock()
-	live := root.stage == live && (!root.parted || root.peek().nested > 0)
+	live := root.stage == live && (!root.releaseCalled || root.peek().nested > 0)
 	if live {
 		root.rare().nested++
 	}

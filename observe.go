@@ -107,8 +107,8 @@ func (c *config) lost(key string, err error) {
 	}
 }
 
-// maxUntold is how many renewals may wait to be told; losses always may.
-const maxUntold = 1024
+// maxPendingEvents is how many renewals may wait to be told; losses always may.
+const maxPendingEvents = 1024
 
 // notifier tells events of the watchdog on a goroutine of its own, which lives
 // while there is something to tell. So no observer and no log handler can delay
@@ -123,7 +123,7 @@ type notifier struct {
 func (n *notifier) tell(g *group.Group, droppable bool, fn func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if droppable && len(n.queue) >= maxUntold {
+	if droppable && len(n.queue) >= maxPendingEvents {
 		return
 	}
 	n.queue = append(n.queue, fn)

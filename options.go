@@ -134,7 +134,7 @@ func WithMaxWaiters(n int) Option {
 // WithMinHold keeps the key for at least d from the grant, even after Release, at most
 // 10 years: for a cool-down, or with WithLimit for "n a minute". (For scheduled jobs see
 // ForTick.) Release returns at once all the same, and the lock is over for its holder;
-// whoever waits gets it when d has passed. A holder that dies keeps the key for its
+// the next waiter gets it when d has passed. A holder that dies keeps the key for its
 // TTL only.
 func WithMinHold(d time.Duration) Option {
 	return optionFunc(func(c *config) error {
@@ -286,7 +286,7 @@ func WithDeadlockAfter(d time.Duration) Option {
 }
 
 // WithDeadlockBreak ends a deadlock in another way: of the locks in the cycle the one that was
-// taken first is taken away from its holder and given to who waits for it, and no Acquire
+// taken first is taken away from its holder and given to its waiter, and no Acquire
 // fails. The holder's context ends with ErrLost, Reason LostBroken, as soon as it hears; what it
 // still writes until then only a fencing token can stop. The youngest flow does it, if this
 // is set for it.

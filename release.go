@@ -103,7 +103,7 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 	wasLive := l.drop(k, over)
 	c := call{op: op, request: Request{Lease: k.lease()}, lock: k, caller: k.ctx}
 	lost := k.knownLost()
-	if lost == nil && k.release.before {
+	if lost == nil && k.release.cleaned {
 		lost = &LostError{Key: k.Key(), Reason: LostGone}
 	}
 	l.group.Add() // Close waits for it
@@ -123,13 +123,13 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 
 // leaveToNested is giveUp while nested Locks stand on the grant; l.mu is held, and is unlocked.
 func (k *Lock) leaveToNested(op operation) error {
-	parted := k.parted
-	k.parted = parted || op == opRelease
+	releaseCalled := k.releaseCalled
+	k.releaseCalled = releaseCalled || op == opRelease
 	k.l.mu.Unlock()
 	switch {
 	case op == opDetach:
 		return errSharedGrant("Detach", k)
-	case parted:
+	case releaseCalled:
 		return ErrNotHeld
 	}
 	return k.ownLoss()
@@ -149,7 +149,7 @@ func (k *Lock) awaitRelease() (proceed bool, err error) {
 	switch {
 	case k.release.done:
 		return false, ErrNotHeld
-	case k.release.behind:
+	case k.release.deleted:
 		k.release.done = true
 		return false, nil
 	}
@@ -220,17 +220,17 @@ func (k *Lock) interpret(err error) error {
 		k.release.unsure = k.release.unsure || refusal.MayHaveRun(err)
 		return err
 	}
-	if k.forgives(lost) {
+	if k.releasedByEarlierTry(lost) {
 		return nil
 	}
 	return k.notOurs(lost)
 }
 
-// forgives reports whether an answer "not yours" to a release is what an earlier try
+// releasedByEarlierTry reports whether an answer "not yours" to a release is what an earlier try
 // of it has done, whose answer never came: nobody else can have ended a lease that is
 // still valid. That try may have handed the lock on, or left it under another value.
 // l.mu is held.
-func (k *Lock) forgives(lost *LostError) bool {
+func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
 	if !k.release.unsure || k.release.taken || clock.Now() >= k.validUntil() {
 		return false
 	}
@@ -244,7 +244,7 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	l.mu.Lock()
 	k.release.busy = false
 	l.changed.Broadcast()
-	if k.release.behind { // the background came first, and has deleted what was ours
+	if k.release.deleted { // the background came first, and has deleted what was ours
 		err = nil
 	}
 	definite, tell, unsure := err == nil || errors.Is(err, ErrLost), !k.release.told, k.release.unsure
@@ -306,11 +306,11 @@ func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
 	defer l.mu.Unlock()
 	delete(l.unreleased, k)
 	k.release.unsure = k.release.unsure || unsure
-	if lost, ok := errors.AsType[*LostError](err); ok && !k.forgives(lost) {
+	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) {
 		k.release.taken = lost.Reason == LostTaken
 		return
 	}
-	k.release.behind, k.stage = true, gone
+	k.release.deleted, k.stage = true, gone
 	if !k.release.told {
 		k.release.told = true
 		l.notify.tell(&l.group, false, func() { k.config.released(k.Key(), k.since) })
@@ -323,20 +323,20 @@ func (k *Lock) releaseNested() error {
 	root := k.root
 	lost := root.ownLoss() // before the last one gives it up
 	root.l.mu.Lock()
-	parted := k.parted
-	k.parted = true
-	if !parted {
+	releaseCalled := k.releaseCalled
+	k.releaseCalled = true
+	if !releaseCalled {
 		root.extra.nested--
 	}
-	last := root.parted && root.extra.nested == 0
-	closed := root.release.done        // by Close, which does not wait for us
-	again := parted && k.release.asked // its first Release was the last, and may have got no answer
-	k.release.asked = k.release.asked || last && !parted
+	last := root.releaseCalled && root.extra.nested == 0
+	closed := root.release.done               // by Close, which does not wait for us
+	again := releaseCalled && k.release.asked // its first Release was the last, and may have got no answer
+	k.release.asked = k.release.asked || last && !releaseCalled
 	root.l.mu.Unlock()
 	if again {
 		return root.Release()
 	}
-	if parted {
+	if releaseCalled {
 		return ErrNotHeld
 	}
 	k.extra.unhook()

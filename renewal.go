@@ -170,7 +170,7 @@ func (l *Locker) freeCall() {
 	if l.watch.calls--; l.watch.calls == 0 {
 		l.watch.overloaded.Store(false)
 	}
-	l.rouse()
+	l.wakeWatchdog()
 }
 
 // renewed takes in the result of one renewal, unless that is a loss; l.mu is held.

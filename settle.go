@@ -43,5 +43,5 @@ func (l *Locker) settlePlace(k *Lock) {
 func (k *Lock) cleaned(err error, _, _ bool) {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
-	k.release.before = k.release.before || err == nil && !k.release.asked
+	k.release.cleaned = k.release.cleaned || err == nil && !k.release.asked
 }

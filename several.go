@@ -115,7 +115,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 	}
 	a.completeCall(&c, a.start)
 	if _, err := l.run(&c); err != nil {
-		if l.settleTaken(taken); !wait || cfg.wait == 0 || !a.goesOn(err) {
+		if l.settleTaken(taken); !wait || cfg.wait == 0 || !a.keepsWaiting(err) {
 			return nil, err
 		}
 		return nil, nil

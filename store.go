@@ -36,7 +36,7 @@ import (
 //   - Guarantees(CallSettings) Guarantees: what it promises with these settings. Without it the
 //     store promises nothing.
 //   - Await(ctx context.Context, r Request) error: its presence says that the store itself keeps
-//     those who wait in order. See below.
+//     the waiters in order. See below.
 //   - Watch(key string, wake func()) (stop func()): wake, called at any time from any
 //     goroutine, says that key may have become free; not before Watch has returned.
 //     A key may be watched anew before the last watch of it is stopped.
@@ -75,7 +75,7 @@ import (
 //
 // The Locker calls Await after an Acquire that was refused, and again after each further one. It
 // ends ctx about once in the lease of the holder, to ask by an Acquire who has the lock by then,
-// and comes back. So an Acquire of one who waits, and whose turn has not come, is to be refused
+// and comes back. So an Acquire of a waiter whose turn has not come is to be refused
 // with a *HeldError that names the holder, and to keep the place.
 //
 // Package holdfasttest has TestStore, which tests all this.

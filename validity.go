@@ -34,8 +34,8 @@ func (l *Locker) setValidity(k *Lock, until clock.Instant) {
 	l.watch.expiries.Moved(k)
 }
 
-// rouse makes the watchdog look again.
-func (l *Locker) rouse() {
+// wakeWatchdog makes the watchdog look again.
+func (l *Locker) wakeWatchdog() {
 	select {
 	case l.watch.wake <- struct{}{}:
 	default:

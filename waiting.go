@@ -31,7 +31,7 @@ func (a *acquisition) waitForLock() (err error) {
 	atServer := l.redis != nil && a.follower == nil && keyspace.HasCompanions(key)
 	brief := a.isBrief(clock.Early()) // there may be time for one attempt only
 	if contended := atServer && !brief && l.redis.Queue.Contended(key) || !atServer && l.turns.Contended(key); !contended || a.nested {
-		if err = a.makeAttempt(call{hints: redisstore.Hints{Queues: atServer && !brief}}); !a.goesOn(err) {
+		if err = a.makeAttempt(call{hints: redisstore.Hints{Queues: atServer && !brief}}); !a.keepsWaiting(err) {
 			return err
 		}
 	}
@@ -54,7 +54,7 @@ func (a *acquisition) waitForLock() (err error) {
 			a.learn(p.Leave(), err)
 			break
 		}
-		if err = a.tryFrom(p); !a.goesOn(err) {
+		if err = a.tryFrom(p); !a.keepsWaiting(err) {
 			a.learn(p.Leave(), err)
 			break
 		}
@@ -104,8 +104,8 @@ func (a *acquisition) tryFrom(p waitingPlace) error {
 	return a.makeAttempt(call{place: atServer, request: Request{Contended: true}})
 }
 
-// goesOn reports whether the wait goes on after an attempt.
-func (a *acquisition) goesOn(err error) bool {
+// keepsWaiting reports whether the wait goes on after an attempt.
+func (a *acquisition) keepsWaiting(err error) bool {
 	if held, ok := errors.AsType[*HeldError](err); err == nil || ok && held.Full {
 		return false
 	}

@@ -33,7 +33,7 @@ func (l *Locker) arm(k *Lock, renewAt clock.Instant) {
 		d.running, d.wallSkew = true, readWallSkew()
 		l.group.Start(l.watchLoop) // ends when no lock is live
 	} else if due < d.next {
-		l.rouse()
+		l.wakeWatchdog()
 	}
 }
 
@@ -61,11 +61,11 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	d := &l.watch
 	l.mu.Lock()
 	now := clock.Now()
-	d.lookAtWall(now)
+	d.checkWallClock(now)
 	lost, why := l.takeExpired(now)
 	batches := l.takeDue(now)
 	l.listenForBreaks(now)
-	if d.next = d.expiries.Next(now.Add(maxSleep)); d.calls < l.callLimit() { // else an answer rouses it
+	if d.next = d.expiries.Next(now.Add(maxSleep)); d.calls < l.callLimit() { // else an answer wakes it
 		d.next = d.renewals.Next(d.next)
 	}
 	// It stays for one more sleep: a service that takes one short lock after the other need not start it each time.
@@ -96,10 +96,10 @@ func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock, why []*LostError)
 	return lost, why
 }
 
-// lookAtWall makes everything due when the wall clock has moved by itself: the
+// checkWallClock makes everything due when the wall clock has moved by itself: the
 // machine may have been suspended without our knowing, or the server's clock may
 // have been set as well. Nothing is declared lost for it. l.mu is held.
-func (d *watchdog) lookAtWall(now clock.Instant) {
+func (d *watchdog) checkWallClock(now clock.Instant) {
 	skew := readWallSkew()
 	if diff := skew - d.wallSkew; diff < wallJump && diff > -wallJump {
 		return

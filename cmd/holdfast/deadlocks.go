@@ -14,7 +14,7 @@ type cycleJSON struct {
 	Cycle  []edgeJSON `json:"cycle"`
 }
 
-// edgeJSON is one who holds a lock and waits for another.
+// edgeJSON is a holder of one lock that waits for another.
 type edgeJSON struct {
 	Holder     string    `json:"holder"`
 	Owner      string    `json:"owner"`

@@ -76,7 +76,7 @@ type group struct {
 	guard   *guard                    // nil: there is none
 	guarded *guarded                  // nil: this is no guard, but the parent of the command
 	id      int                       // its process group
-	start   uint64                    // see remember
+	start   uint64                    // see recordStart
 	stops   chan os.Signal            // by which the terminal asks
 	asked   atomic.Pointer[time.Time] // when the terminal has asked all in our group to stop; nil: dealt with
 }

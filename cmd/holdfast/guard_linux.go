@@ -16,7 +16,7 @@ const (
 	// guardEnv is the variable in its environment that makes this program a guard.
 	guardEnv = "HOLDFAST_GUARD"
 
-	// guardArg is its argument, for who lists processes.
+	// guardArg is its argument, which ps shows.
 	guardArg = "guard"
 )
 

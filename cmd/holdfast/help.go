@@ -8,12 +8,12 @@ import (
 const helpGeneral = `holdfast looks at locks of package holdfast on Redis, and runs commands under them.
 
   holdfast ls [PATTERN]               locks that are held
-  holdfast inspect KEY                one lock, and who waits for it
+  holdfast inspect KEY                one lock, with its holder and waiters
   holdfast break KEY --owner VALUE    takes a lock away from its holder
   holdfast run KEY -- COMMAND ...     runs a command while it holds the lock
   holdfast lead KEY -- COMMAND ...    runs a command whenever this host is the leader
   holdfast leader KEY                 who leads
-  holdfast deadlocks                  who waits for each other, and will for ever
+  holdfast deadlocks                  holders that wait for each other
   holdfast doctor                     is this server fit for locks?
   holdfast watch KEY|PATTERN          shows locks as they change
   holdfast help [COMMAND]             more about each
@@ -77,7 +77,7 @@ holder, owner, waits_ms, holds (a list of keys), shared, limit, places
 
 const helpBreak = `holdfast break KEY --owner VALUE
 
-Takes a lock away from its holder and gives it to the first who waits. VALUE is the OWNER that
+Takes a lock away from its holder and gives it to the first waiter. VALUE is the OWNER that
 inspect shows, all of it, so that it cannot hit somebody else who has got the lock meanwhile (then:
 exit code 1). The holder hears of it at once; of a majority, or if it may not subscribe, with its next renewal.
 What it writes until then only a fencing token can stop. Other readers, or holders of other places, stay.
@@ -188,7 +188,7 @@ const helpWatch = `holdfast watch KEY|PATTERN
 
 Shows, until Ctrl-C, who holds the locks, what is left of their leases (the bar: of the most that
 was seen), and how many wait. On a terminal it draws a table; else it writes one line for each
-change: of the holders, or of the number of those who wait. What begins and ends between two looks
+change: of the holders, or of the number of waiters. What begins and ends between two looks
 is not seen. It asks for each lock each time: do not watch thousands.
 
   --every D        time between looks, default 1s
