@@ -45,6 +45,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	if err != nil {
 		return err
 	}
+	j.locked = true
 	return runUnder(k, func(ctx context.Context) error {
 		if err := j.checkDue(ctx); err != nil {
 			return err
@@ -64,6 +65,7 @@ type job struct {
 	key, full string
 	start     clock.Instant
 	tick      time.Time // zero until the server has told the time
+	locked    bool      // other replicas now leave the tick to this one, so no read is cut short
 }
 
 // checkDue returns nil if neither the tick nor a later one has succeeded. It waits for a server that
@@ -95,8 +97,11 @@ func (j *job) checkDue(ctx context.Context) error {
 // the one that was nearest when Do was called.
 func (j *job) readLast(ctx context.Context) (time.Time, error) {
 	var last, now time.Time
-	waited := clock.Early().Sub(j.start)
-	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) (err error) {
+	waited, limit := clock.Early().Sub(j.start), attemptLimit
+	if j.cfg.wait > 0 && !j.locked {
+		limit = min(limit, max(j.cfg.wait-waited, briefAttempt))
+	}
+	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
 		last, now, err = j.store.LastTick(ctx, j.full)
 		return err
 	}}); err != nil {

@@ -68,3 +68,18 @@ func TestTickIsNotReentrant(t *testing.T) {
 		}), ErrNotAcquired)
 	})
 }
+
+func TestWaitBoundsATickOnASilentServer(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		n, job := newNetwork(t, m), func(context.Context) error { return nil }
+		l := newTestLocker(t, n.client(t), EachTick(time.Minute))
+		n.Hang()
+		for wait, want := range map[time.Duration]time.Duration{
+			time.Millisecond: briefAttempt, time.Second: time.Second, 7 * time.Second: 7 * time.Second,
+		} {
+			start := time.Now()
+			require.ErrorIs(t, l.Do(t.Context(), "job", job, WithWait(wait)), ErrUnavailable)
+			require.InDelta(t, want, time.Since(start), float64(50*time.Millisecond), wait)
+		}
+	})
+}
