@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/holdfast-go/holdfast"
@@ -91,5 +92,18 @@ func message(err error) string {
 	if err == nil {
 		return ""
 	}
-	return strings.ReplaceAll(strings.TrimPrefix(err.Error(), "holdfast: "), "\nholdfast: ", "; ") // as errors.Join has them
+	text := strings.ReplaceAll(strings.TrimPrefix(err.Error(), "holdfast: "), "\nholdfast: ", "; ") // as errors.Join has them
+	if m := refusedOption.FindStringSubmatch(text); m != nil && flagOf[m[1]] != "" {
+		return strings.TrimSpace(flagOf[m[1]]+" "+m[2]) + ": " + text[len(m[0]):]
+	}
+	return text
 }
+
+// The library begins a refusal with the option and its value, where the user has typed a flag.
+var (
+	refusedOption = regexp.MustCompile(`^(\w+)(?:\((.*?)\))?: `)
+	flagOf        = map[string]string{
+		"WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold", "WithHolder": "--holder",
+		"WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
+	}
+)

@@ -181,6 +181,7 @@ func (i *invocation) parse(args []string) error {
 	if i.command.flags != nil {
 		i.command.flags(i, f)
 	}
+	var stray error
 	for {
 		if err := parseFlags(f, rest); err != nil {
 			return err
@@ -188,7 +189,13 @@ func (i *invocation) parse(args []string) error {
 		if f.NArg() == 0 {
 			break
 		}
+		if at := len(rest) - f.NArg(); at > 0 && isBoolValue(f, rest[at-1], rest[at]) {
+			stray = usage("%[1]s %[2]s: write %[1]s=%[2]s, or %[2]q would be one more KEY", rest[at-1], rest[at])
+		}
 		i.operands, rest = append(i.operands, f.Arg(0)), f.Args()[1:]
+	}
+	if stray != nil && len(i.operands) > 1 {
+		return stray
 	}
 	if i.command.runs {
 		i.argv = behind
@@ -196,6 +203,16 @@ func (i *invocation) parse(args []string) error {
 		i.operands = append(i.operands, behind...)
 	}
 	return i.check(n >= 0)
+}
+
+// isBoolValue reports whether an operand looks like the value of the boolean flag before it.
+func isBoolValue(f *flag.FlagSet, before, operand string) bool {
+	known := f.Lookup(strings.TrimLeft(before, "-"))
+	if known == nil || !strings.HasPrefix(before, "-") {
+		return false
+	}
+	_, isBool := known.Value.(interface{ IsBoolFlag() bool })
+	return isBool && slices.Contains([]string{"true", "false"}, strings.ToLower(operand))
 }
 
 func parseFlags(f *flag.FlagSet, args []string) error {
