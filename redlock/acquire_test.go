@@ -18,7 +18,6 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
-	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // Acquire returns with the majority, whatever becomes of its requests at the other two: held
@@ -29,27 +28,20 @@ func TestRequestOutlivesLock(t *testing.T) {
 		"held": faultproxy.HoldRequest(), "unanswered": faultproxy.HoldReply(),
 		"lost": faultproxy.DropReplyAndClose(), "repeated": faultproxy.Duplicate(),
 	} {
-		for _, opts := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
-			t.Run(fmt.Sprint(name, len(opts)), func(t *testing.T) {
-				t.Parallel()
-				virtual(t, 5, func(t *testing.T, x *fleet) {
-					l := x.locker(lasting(opts...)...)
-					x.warm(l)
-					faults := inject(x.proxies[3:], faultproxy.Rule{Match: taking("k"), Times: 1, Do: do})
-					given := inject(x.proxies[3:], faultproxy.Rule{Match: giving("k"), Times: 1, Do: faultproxy.Delay(0)})
-					k := acquire(t, l, "k")
-					await(t, faults)
-					require.NoError(t, k.Release())
-					await(t, given) // it has run there
-					sets := x.servers[4].CommandStats()["set"]
-					lift(faults)
-					if name == "held" && len(opts) == 0 {
-						redistest.Eventually(t, patience, "the late request has run", func() bool {
-							return x.servers[4].CommandStats()["set"] > sets
-						})
-					}
-					x.clean(patience)
-				})
+		for _, opts := range plainAndFenced {
+			virtualCase(t, fmt.Sprint(name, len(opts)), 5, func(t *testing.T, x *fleet) {
+				l := x.warm(x.locker(lasting(opts...)...))
+				faults := x.proxies[3:].once(taking("k"), do)
+				given := x.proxies[3:].once(releasing("k"), faultproxy.Delay(0))
+				k := acquire(t, l, "k")
+				faults.await(t)
+				require.NoError(t, k.Release())
+				given.await(t) // it has run there
+				if name == "held" && len(opts) == 0 {
+					x.awaitCall(4, "set", faults.lift)
+				}
+				faults.lift()
+				x.clean(patience)
 			})
 		}
 	}
@@ -58,32 +50,30 @@ func TestRequestOutlivesLock(t *testing.T) {
 // A majority that refuses decides at once, although the limit for one instance is long and
 // two of them hang: with errors or because others have the lock; and so does one that agrees.
 func TestRefusedEarly(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.locker(lasting(WithNodeTimeout(20 * time.Second))...)
-		x.warm(l)
-		hang := inject(x.proxies[3:], faultproxy.Rule{Match: taking("k"), Do: faultproxy.HoldRequest()})
+		l := x.warm(x.locker(lasting(WithNodeTimeout(20 * time.Second))...))
+		hang := x.proxies[3:].always(taking("k"), faultproxy.HoldRequest())
 		for _, text := range []string{"NOAUTH Authentication required.", "NOPERM no permissions", "ERR unknown command"} {
-			refuse := inject(x.proxies[:3], faultproxy.Rule{Match: taking("k"), Do: faultproxy.Refuse(text)})
+			refuse := x.proxies[:3].always(taking("k"), faultproxy.Refuse(text))
 			for _, wait := range []time.Duration{0, patience} {
 				within(t, 4*time.Second, text, func() {
-					_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(wait))
+					err := acquireErr(t, l, "k", holdfast.WithWait(wait))
 					require.ErrorIs(t, err, holdfast.ErrUnavailable)
 					require.ErrorContains(t, err, text)
 					require.ErrorAs(t, err, new(*QuorumError))
 				})
 			}
-			lift(refuse)
+			refuse.lift()
 		}
-		x.theirs(0, 1, 2)
+		x.foreignLockOn(0, 1, 2)
 		within(t, 4*time.Second, "held", func() {
-			_, err := l.TryAcquire(t.Context(), "k")
+			err := tryErr(t, l, "k")
 			require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 			require.ErrorAs(t, err, new(*QuorumError))
 		})
-		x.theirs()
+		x.foreignLockOn()
 		within(t, 4*time.Second, "free", func() { require.NoError(t, acquire(t, l, "k").Release()) })
-		lift(hang)
+		hang.lift()
 		x.clean(patience)
 	})
 }
@@ -91,19 +81,15 @@ func TestRefusedEarly(t *testing.T) {
 // Without a majority the error names each instance that did not agree, with the
 // reason, and is nobody's context error; what the others gave is given back.
 func TestNoMajority(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.locker(lasting(WithNodeTimeout(time.Second))...)
-		x.warm(l)
+		l := x.warm(x.locker(lasting(WithNodeTimeout(time.Second))...))
 		full := x.proxies[2].Inject(faultproxy.Rule{Match: taking("k"), Do: faultproxy.Refuse("OOM command not allowed")})
 		x.proxies[3].Down()
 		x.proxies[4].Hang()
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrUnavailable)
-		require.NotErrorIs(t, err, holdfast.ErrNotAcquired)
+		err := tryErr(t, l, "k")
+		requireUnavailable(t, err)
 		require.NotErrorIs(t, err, context.DeadlineExceeded)
-		var q *QuorumError
-		require.ErrorAs(t, err, &q)
+		q := as[*QuorumError](t, err)
 		require.Equal(t, []int{2, 3, 3}, []int{q.Votes, q.Needed, len(q.Nodes)}, err)
 		for i, n := range q.Nodes {
 			require.Equal(t, 2+i, n.Index)
@@ -111,9 +97,7 @@ func TestNoMajority(t *testing.T) {
 			require.ErrorContains(t, err, n.Error())
 		}
 		require.ErrorContains(t, q.Nodes[0].Err, "OOM")
-		var hangs interface{ Timeout() bool }
-		require.ErrorAs(t, q.Nodes[2].Err, &hangs)
-		require.True(t, hangs.Timeout())
+		require.True(t, as[interface{ Timeout() bool }](t, q.Nodes[2].Err).Timeout())
 		full.Remove()
 		require.NoError(t, x.proxies[3].Up())
 		x.proxies[4].Heal()
@@ -124,16 +108,10 @@ func TestNoMajority(t *testing.T) {
 // A majority that agrees when the validity has already ended is an error; all is given
 // back, long before the leases end, and another one gets the lock.
 func TestMajorityTooLate(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.locker(lasting(WithNodeTimeout(5 * time.Second))...)
-		x.warm(l)
-		for _, p := range x.proxies[:3] {
-			p.Slow(400 * time.Millisecond)
-		}
-		_, err := l.TryAcquire(t.Context(), "k", holdfast.WithMargin(29400*time.Millisecond)) // 0.3 s are left
-		require.ErrorIs(t, err, holdfast.ErrUnavailable)
-		require.NotErrorIs(t, err, holdfast.ErrNotAcquired)
+		l := x.warm(x.locker(lasting(WithNodeTimeout(5 * time.Second))...))
+		x.proxies[:3].slow(400 * time.Millisecond)
+		requireUnavailable(t, tryErr(t, l, "k", holdfast.WithMargin(29400*time.Millisecond))) // 0.3 s are left
 		other := x.direct(lasting()...)
 		within(t, patience/2, "another one", func() { require.NoError(t, acquire(t, other, "k").Release()) })
 		x.clean(patience)
@@ -144,50 +122,42 @@ func TestMajorityTooLate(t *testing.T) {
 // What a failed attempt took is given back also where its answer was lost, and every
 // instance that was asked is told. So is what runs long after that.
 func TestRollback(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l, other := x.locker(lasting()...), x.direct(lasting()...)
 		x.warm(l)
 		for i := range x.servers {
-			x.theirs(i)
-			k, err := l.TryAcquire(t.Context(), "k")
-			require.NoError(t, err)
+			x.foreignLockOn(i)
+			k := tryAcquire(t, l, "k")
 			require.NoError(t, k.Release())
 			require.Equal(t, []int{i}, x.having("k", "x/1"))
 		}
-		x.theirs(0, 1)
-		lost := inject(x.proxies[2:], faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.DropReplyAndClose()})
-		given := inject(x.proxies, faultproxy.Rule{Match: giving("k"), Times: 1, Do: faultproxy.Delay(0)})
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
-		await(t, append(lost, given...))
+		x.foreignLockOn(0, 1)
+		lost := x.proxies[2:].once(taking("k"), faultproxy.DropReplyAndClose())
+		given := x.proxies.once(releasing("k"), faultproxy.Delay(0))
+		require.ErrorIs(t, tryErr(t, l, "k"), holdfast.ErrNotAcquired)
+		append(lost, given...).await(t)
 		require.Equal(t, []int{0, 1}, x.having("k", "x/1"))
-		x.theirs()
+		x.foreignLockOn()
 		x.clean(patience)
 
-		late := inject(x.proxies[1:], faultproxy.Rule{Match: taking("k"), Times: 2, Do: faultproxy.HoldRequest()})
-		_, err = l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		late := x.proxies[1:].inject(faultproxy.Rule{Match: taking("k"), Times: 2, Do: faultproxy.HoldRequest()})
+		require.ErrorIs(t, tryErr(t, l, "k"), holdfast.ErrUnavailable)
 		x.clean(patience)
-		before := x.servers[2].CommandStats()["set"]
-		lift(late)
-		redistest.Eventually(t, patience, "it has run", func() bool { return x.servers[2].CommandStats()["set"] > before })
+		x.awaitCall(2, "set", late.lift)
 		require.NoError(t, acquire(t, other, "k").Release())
 		x.clean(patience)
 	})
 }
 
-// Of split votes the one who has most is named.
+// After split votes the error names the holder with most of them.
 func TestSplitVotesAreNamed(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		for i, value := range []string{"y/1", "x/1", "x/1"} {
 			require.NoError(t, x.servers[i].Admin().Set(t.Context(), "k", value, time.Minute).Err())
 		}
-		_, err := x.locker(lasting(WithNodeTimeout(5*time.Second))...).TryAcquire(t.Context(), "k")
+		err := tryErr(t, x.locker(lasting(WithNodeTimeout(5*time.Second))...), "k")
 		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
-		var held *holdfast.HeldError
-		require.ErrorAs(t, err, &held)
+		held := as[*holdfast.HeldError](t, err)
 		require.Equal(t, "x", held.Holder)
 	})
 }
@@ -196,18 +166,14 @@ func TestSplitVotesAreNamed(t *testing.T) {
 // the lock in the end, one after the other; also where no majority can come of the first try.
 func TestSplitVotes(t *testing.T) {
 	for n := 3; n <= 5; n++ {
-		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			t.Parallel()
-			virtual(t, n, splitVotes)
-		})
+		virtualCase(t, n, n, splitVotes)
 	}
 }
 
 func splitVotes(t *testing.T, x *fleet) {
 	var lockers []*holdfast.Locker
 	for _, name := range []string{"0", "1", "2"} {
-		lockers = append(lockers, x.locker(lasting(holdfast.WithHolder(name))...))
-		x.warm(lockers[len(lockers)-1])
+		lockers = append(lockers, x.warm(x.locker(lasting(holdfast.WithHolder(name))...)))
 	}
 	for round := range 6 {
 		for i, p := range x.proxies {
@@ -236,14 +202,12 @@ func splitVotes(t *testing.T, x *fleet) {
 // An Acquire that hangs on a majority ends at once with its context, its
 // wait or Close, and the error tells which; what runs later is given back.
 func TestAcquireInterrupted(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		const soon = time.Second
 		ends := []error{context.Canceled, context.DeadlineExceeded, holdfast.ErrUnavailable, holdfast.ErrClosed, holdfast.ErrNotAcquired}
 		for i, how := range []string{"cancel", "deadline", "wait", "close"} {
-			l := x.locker(lasting(WithNodeTimeout(20 * time.Second))...)
-			x.warm(l)
-			late := inject(x.proxies[:3], faultproxy.Rule{Match: taking(how), Times: 1, Do: faultproxy.HoldRequest()})
+			l := x.warm(x.locker(lasting(WithNodeTimeout(20 * time.Second))...))
+			late := x.proxies[:3].once(taking(how), faultproxy.HoldRequest())
 			ctx, cancel := context.WithCancel(t.Context())
 			wait := patience
 			switch how {
@@ -252,12 +216,8 @@ func TestAcquireInterrupted(t *testing.T) {
 			case "wait":
 				wait = soon
 			}
-			done := make(chan error, 1)
-			go func() { // ends with the interruption
-				_, err := l.Acquire(ctx, how, holdfast.WithWait(wait))
-				done <- err
-			}()
-			await(t, late)
+			done := inBackground(func() error { return errOf(l.Acquire(ctx, how, holdfast.WithWait(wait))) })
+			late.await(t)
 			start := time.Now()
 			switch how {
 			case "cancel":
@@ -271,7 +231,7 @@ func TestAcquireInterrupted(t *testing.T) {
 				require.Equal(t, i == j || j == 2 && how != "close", errors.Is(err, end), "%s: %v", how, err)
 			}
 			cancel()
-			lift(late)
+			late.lift()
 			x.clean(patience)
 		}
 	})
@@ -280,20 +240,17 @@ func TestAcquireInterrupted(t *testing.T) {
 // Validity ends before any instance that gave its vote can let the key go, whatever the
 // lease, and however slow each instance is.
 func TestValidityWithinLeases(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.locker(WithDurableInstances(), holdfast.WithTTL(time.Minute), holdfast.WithoutRenewal())
-		x.warm(l)
+		l := x.warm(x.locker(WithDurableInstances(), holdfast.WithTTL(time.Minute), holdfast.WithoutRenewal()))
 		for i := range 40 {
 			ttl := time.Duration(float64(50*time.Millisecond) * math.Pow(1200, rand.Float64()))
-			for _, p := range x.proxies {
+			for _, p := range x.proxies { // each at its own speed
 				p.Slow(rand.N(min(ttl/10, 20*time.Millisecond)))
 			}
 			k := acquire(t, l, fmt.Sprint("k", i), holdfast.WithTTL(ttl))
 			require.LessOrEqual(t, time.Until(k.ValidUntil()), ttl-ttl/100-2*time.Millisecond-ttl/10)
 			votes := 0
-			for _, s := range x.servers {
-				left := s.Admin().PTTL(t.Context(), k.Key()).Val()
+			for _, left := range x.ttls(k.Key()) {
 				if valid := time.Until(k.ValidUntil()); left > 0 {
 					require.LessOrEqual(t, valid, left+5*time.Millisecond)
 					votes++
@@ -308,15 +265,13 @@ func TestValidityWithinLeases(t *testing.T) {
 // Replies that a majority loses are not somebody else's lock, whatever the client
 // repeats: an error, or the lock; and then it can be had.
 func TestReplyLostOnMajority(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		for _, retries := range []int{-1, 3} {
-			l, _ := x.stored(func(o *redis.Options) { o.MaxRetries = retries }, lasting()...)
-			x.warm(l)
-			lost := inject(x.proxies[1:], faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.DropReplyAndClose()})
+			l := x.warm(lockerOn(t, x.clients(func(o *redis.Options) { o.MaxRetries = retries }), lasting()...))
+			lost := x.proxies[1:].once(taking("k"), faultproxy.DropReplyAndClose())
 			k, err := l.TryAcquire(t.Context(), "k")
 			require.True(t, err == nil || errors.Is(err, holdfast.ErrUnavailable) && !errors.Is(err, holdfast.ErrNotAcquired), err)
-			await(t, lost)
+			lost.await(t)
 			_ = k.Release()
 			x.clean(patience)
 			require.NoError(t, acquire(t, l, "k").Release())
@@ -326,19 +281,16 @@ func TestReplyLostOnMajority(t *testing.T) {
 
 // Whoever has won three of five soon has all, and loses none of it by the loss of one.
 func TestWinnerGetsAll(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		a, b := x.locker(lasting()...), x.direct(lasting()...)
 		x.warm(a)
-		late := inject(x.proxies[3:], faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.HoldRequest()})
+		late := x.proxies[3:].once(taking("k"), faultproxy.HoldRequest())
 		k := acquire(t, a, "k")
-		_, err := b.TryAcquire(t.Context(), "k") // gets the other two, and gives them back
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.ErrorIs(t, tryErr(t, b, "k"), holdfast.ErrNotAcquired) // gets the other two, and gives them back
 		x.everywhere(k)
-		lift(late)
+		late.lift()
 		require.NoError(t, x.servers[0].Admin().FlushAll(t.Context()).Err())
-		_, err = b.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.ErrorIs(t, tryErr(t, b, "k"), holdfast.ErrNotAcquired)
 		x.everywhere(k)
 		require.NoError(t, k.Release())
 		x.clean(patience)
@@ -347,23 +299,18 @@ func TestWinnerGetsAll(t *testing.T) {
 
 // Tokens grow from lock to lock, whoever takes it and whichever minority is away.
 func TestTokensGrow(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		fenced := func() *holdfast.Locker { return x.locker(lasting(holdfast.WithFencing())...) }
 		lockers := []*holdfast.Locker{fenced(), fenced(), fenced()}
 		last := fencing.Token(0)
 		for i := range 30 {
-			minority := rand.Perm(5)[:2]
-			for _, j := range minority {
-				x.proxies[j].Hang()
-			}
+			minority := x.only(rand.Perm(5)[:2]...).proxies
+			minority.hang()
 			k := acquire(t, lockers[i%3], "k")
 			require.Greater(t, k.Token(), last)
 			last = k.Token()
 			require.NoError(t, k.Release())
-			for _, j := range minority {
-				x.proxies[j].Heal()
-			}
+			minority.heal()
 		}
 		x.clean(patience)
 	})

@@ -1,6 +1,7 @@
 package redlock
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"testing"
@@ -14,33 +15,38 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// p50 reports the medians of acquisition and release, in us.
-func p50(b *testing.B, acquire, release []time.Duration) {
-	slices.Sort(acquire)
-	slices.Sort(release)
-	us := func(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
-	b.ReportMetric(us(acquire[len(acquire)/2]), "acquire-us")
-	b.ReportMetric(us(release[len(release)/2]), "release-us")
-	b.ReportMetric(us(acquire[len(acquire)/2]+release[len(release)/2]), "cycle-us")
+// median returns the median of times, in us.
+func median(times []time.Duration) float64 {
+	slices.Sort(times)
+	return float64(times[len(times)/2].Nanoseconds()) / 1e3
+}
+
+// measure runs acquire and release in turn, and reports their medians.
+func measure(b *testing.B, acquire, release func() error) {
+	timed := func(step func() error) time.Duration {
+		start := time.Now()
+		if err := step(); err != nil {
+			b.Fatal(err)
+		}
+		return time.Since(start)
+	}
+	var acquires, releases []time.Duration
+	for b.Loop() {
+		acquires = append(acquires, timed(acquire))
+		releases = append(releases, timed(release))
+	}
+	b.ReportMetric(median(acquires), "acquire-us")
+	b.ReportMetric(median(releases), "release-us")
+	b.ReportMetric(median(acquires)+median(releases), "cycle-us")
 }
 
 func cycles(b *testing.B, l *holdfast.Locker) {
-	var acquire, release []time.Duration
 	b.ReportAllocs()
-	for b.Loop() {
-		start := time.Now()
-		k, err := l.Acquire(b.Context(), "k")
-		if err != nil {
-			b.Fatal(err)
-		}
-		acquire = append(acquire, time.Since(start))
-		start = time.Now()
-		if err := k.Release(); err != nil {
-			b.Fatal(err)
-		}
-		release = append(release, time.Since(start))
-	}
-	p50(b, acquire, release)
+	var k *holdfast.Lock
+	measure(b, func() (err error) {
+		k, err = l.Acquire(b.Context(), "k")
+		return err
+	}, func() error { return k.Release() })
 }
 
 // BenchmarkCycle takes and releases one lock after the other: on each of five servers
@@ -60,46 +66,25 @@ func BenchmarkCycle(b *testing.B) {
 		})
 	}
 	b.Run("bare", func(b *testing.B) { bareCycles(b, clients) })
-	b.Run("majority", func(b *testing.B) {
-		l, err := New(clients, WithDurableInstances())
-		require.NoError(b, err)
-		defer l.Close()
-		cycles(b, l)
-	})
-	for range 2 {
-		servers[len(servers)-1].Kill()
-		servers = servers[:len(servers)-1]
-	}
-	b.Run("killed", func(b *testing.B) {
-		l, err := New(clients, WithDurableInstances())
-		require.NoError(b, err)
-		defer l.Close()
-		cycles(b, l)
-	})
+	majority := func(b *testing.B) { cycles(b, lockerOn(b, clients, WithDurableInstances())) }
+	b.Run("majority", majority)
+	servers[3].Kill()
+	servers[4].Kill()
+	b.Run("killed", majority)
 }
 
 // bareCycles sends a SET and a DEL to each server from a goroutine of its own and waits
 // for three.
 func bareCycles(b *testing.B, clients []redis.UniversalClient) {
-	var acquire, release []time.Duration
-	all := func(do func(c redis.UniversalClient) error) {
+	all := func(command ...any) (err error) {
 		answers := make(chan error, len(clients))
 		for _, c := range clients {
-			go func() { answers <- do(c) }() // ends with the server's answer
+			go func() { answers <- c.Do(context.Background(), command...).Err() }() // ends with the server's answer
 		}
 		for range quorum.Needed(len(clients)) {
-			if err := <-answers; err != nil {
-				b.Error(err)
-			}
+			err = cmp.Or(err, <-answers)
 		}
+		return err
 	}
-	for b.Loop() {
-		start := time.Now()
-		all(func(c redis.UniversalClient) error { return c.Set(context.Background(), "k", "v", time.Minute).Err() })
-		acquire = append(acquire, time.Since(start))
-		start = time.Now()
-		all(func(c redis.UniversalClient) error { return c.Del(context.Background(), "k").Err() })
-		release = append(release, time.Since(start))
-	}
-	p50(b, acquire, release)
+	measure(b, func() error { return all("set", "k", "v", "ex", 60) }, func() error { return all("del", "k") })
 }

@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -17,41 +16,42 @@ import (
 // A client whose clock is far ahead is refused, and shuts nobody out: its proposal raises no
 // counter, also where the answer was lost.
 func TestClientClockAhead(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = 2 * time.Second
-		wrong, s := x.stored(func(*redis.Options) {}, holdfast.WithTTL(ttl))
+		wrong := x.locker(holdfast.WithTTL(ttl))
 		right := x.locker(holdfast.WithTTL(ttl), holdfast.WithFencing())
 		k := acquire(t, right, "k")
 		last := k.Token()
 		require.NoError(t, k.Release())
-		for range 2 {
-			s.lead.Store((24 * time.Hour).Microseconds()) // as if its clock were a day ahead
+		proposing := func(cmd []string) bool { return slices.Contains(cmd, "k") && slices.Contains(cmd, floorKey) }
+		for _, reply := range []faultproxy.Action{faultproxy.Delay(0), faultproxy.DropReply()} {
+			synctest.Wait() // no earlier request is on its way
+			proposals := x.proxies.once(proposing, reply)
+			storeOf(wrong).lead.Store((24 * time.Hour).Microseconds()) // as if its clock were a day ahead
 			k, err := wrong.TryAcquire(t.Context(), "k", holdfast.WithFencing())
 			if err == nil { // it has learned the servers' time
 				require.NoError(t, k.Release())
 			}
+			proposals.await(t)
 			k = acquire(t, right, "k")
 			require.Greater(t, k.Token(), last)
 			last = k.Token()
 			require.NoError(t, k.Release())
-			inject(x.proxies, faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.DropReply()})
 		}
 		x.clean(patience)
 	})
 }
 
-// As before, in virtual time: all servers' clocks are an hour behind the client's.
+// All servers' clocks are an hour behind the client's.
 func TestServerClocksBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		servers := simServers(3)
 		for _, s := range servers {
 			s.SetClock(memredis.Clock{Rate: 1, Offset: -time.Hour})
 		}
-		l, _ := simLocker(t, servers, &simNet{}, holdfast.WithTTL(10*time.Second), holdfast.WithFencing(), quiet)
+		l := simLocker(t, servers, &simNet{}, holdfast.WithTTL(10*time.Second), holdfast.WithFencing())
 		for range 3 {
-			k, err := l.TryAcquire(t.Context(), "k")
-			require.NoError(t, err)
+			k := tryAcquire(t, l, "k")
 			require.NoError(t, k.Release())
 		}
 	})
@@ -68,34 +68,28 @@ func TestOneServerClockAhead(t *testing.T) {
 		servers[0].Forget() // restarted, by its own clock
 		net := &simNet{}
 		time.Sleep(2 * ttl)
-		l, _ := simLocker(t, servers, net, holdfast.WithTTL(ttl), holdfast.WithFencing(), quiet)
-		k, err := l.TryAcquire(t.Context(), "k")
-		require.NoError(t, err, "two good instances")
-		require.NoError(t, k.Release())
-		net.set(servers[1].addr, true)
-		_, err = l.Acquire(t.Context(), "k", holdfast.WithWait(3*time.Second))
-		require.Error(t, err)
-		net.set(servers[1].addr, false)
+		l := simLocker(t, servers, net, holdfast.WithTTL(ttl), holdfast.WithFencing())
+		require.NoError(t, tryAcquire(t, l, "k").Release(), "two good instances")
+		net.setDown(true, servers[1])
+		require.Error(t, acquireErr(t, l, "k", holdfast.WithWait(3*time.Second)))
+		net.setDown(false, servers[1])
 		time.Sleep(ttl)
-		k, err = l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
-		require.NoError(t, err)
-		require.NoError(t, k.Release())
+		require.NoError(t, acquire(t, l, "k", holdfast.WithWait(time.Minute)).Release())
 	})
 }
 
 // The next renewal takes away what a lease has gained, also on an instance that answers after the quorum.
 func TestServerClockSetBack(t *testing.T) {
 	for _, affected := range []int{1, 3} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			k := acquire(t, x.locker(), "k")
-			x.everywhere(k)
+		virtualCase(t, affected, 3, func(t *testing.T, x *fleet) {
+			k := x.hold(x.locker(), "k")
 			x.proxies[0].Slow(20 * time.Millisecond)
 			for _, s := range x.servers[:affected] {
 				s.(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: -time.Hour})
 			}
-			require.Greater(t, x.lefts("k")[0], time.Hour)
+			require.Greater(t, x.ttls("k")[0], time.Hour)
 			time.Sleep(11 * time.Second)
-			require.LessOrEqual(t, slices.Max(x.lefts("k")), 30*time.Second)
+			require.LessOrEqual(t, slices.Max(x.ttls("k")), 30*time.Second)
 			require.NoError(t, k.Release())
 		})
 	}

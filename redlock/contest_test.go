@@ -23,13 +23,10 @@ func TestOneOfManyAttempts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			servers := simServers(c.instances)
 			net := &simNet{rand: rand.New(rand.NewPCG(rand.Uint64(), 0)), delay: 2 * time.Millisecond}
-			for _, s := range servers[:c.down] {
-				net.set(s.addr, true)
-			}
+			net.setDown(true, servers[:c.down]...)
 			var lockers []*holdfast.Locker
 			for range c.hosts {
-				l, _ := simLocker(t, servers, net, holdfast.WithMinHold(10*time.Second), holdfast.WithFencing(), quiet)
-				lockers = append(lockers, l)
+				lockers = append(lockers, simLocker(t, servers, net, holdfast.WithMinHold(10*time.Second), holdfast.WithFencing()))
 			}
 			for tick := range 50 {
 				var ran atomic.Int32
@@ -49,17 +46,16 @@ func TestOneOfManyAttempts(t *testing.T) {
 	}
 }
 
-// Who has a part of the votes does not wait for an instance that is known to answer nobody: others wait
+// An attempt that has a part of the votes does not wait for an instance that is known to answer nobody: others wait
 // for that part.
 func TestSilentInstanceDelaysNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, links := toldLocker(t, 3)
+		l, links := scriptedLocker(t, 3)
 		links[1].tell(theirs("x/1"), time.Millisecond)
 		links[2].tell(errDown, time.Second/2)
 		for known := range 3 {
 			start := time.Now()
-			_, err := l.TryAcquire(t.Context(), "k")
-			require.ErrorIs(t, err, holdfast.ErrUnavailable)
+			require.ErrorIs(t, tryErr(t, l, "k"), holdfast.ErrUnavailable)
 			if known > 0 {
 				require.Less(t, time.Since(start), 50*time.Millisecond)
 			}
@@ -71,16 +67,13 @@ func TestSilentInstanceDelaysNobody(t *testing.T) {
 // Only durable servers are asked by a bare SET, and a refusal names the holder all the same.
 func TestBareSet(t *testing.T) {
 	for scripts, opts := range [][]holdfast.Option{{WithDurableInstances()}, {}} {
-		virtual(t, 1, func(t *testing.T, x *fleet) {
-			l := x.locker(opts...)
-			x.warm(l)
+		virtualCase(t, scripts, 1, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker(opts...))
 			x.servers[0].ResetStats()
 			acquire(t, l, "k", holdfast.WithHolder("a"))
 			require.EqualValues(t, scripts, x.servers[0].CommandStats()["evalsha"])
 			for range 2 { // before the server knows the script, and after
-				_, err := x.locker(opts...).TryAcquire(t.Context(), "k")
-				var held *holdfast.HeldError
-				require.ErrorAs(t, err, &held)
+				held := as[*holdfast.HeldError](t, tryErr(t, x.locker(opts...), "k"))
 				require.Equal(t, "a", held.Holder)
 				require.Positive(t, held.TTL)
 			}
@@ -90,17 +83,14 @@ func TestBareSet(t *testing.T) {
 
 // An acquisition is not refused because of what an earlier try of its own has left.
 func TestNotContendedByItself(t *testing.T) {
-	t.Parallel()
-	for _, fencing := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			l := x.locker(lasting(append(fencing, WithNodeTimeout(100*time.Millisecond), holdfast.WithHolder("a.1:2"))...)...)
-			x.warm(l)
-			lost := inject(x.proxies[:2], faultproxy.Rule{Match: taking("k"), Times: 1, Do: faultproxy.DropReply()})
-			inject(x.proxies[:2], faultproxy.Rule{Match: giving("k"), Do: faultproxy.Refuse("BUSY Redis is busy running a script")})
-			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Second))
-			await(t, lost)
-			require.ErrorIs(t, err, holdfast.ErrUnavailable)
-			require.NotErrorIs(t, err, holdfast.ErrNotAcquired)
+	for _, fencing := range plainAndFenced {
+		virtualCase(t, len(fencing), 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker(lasting(append(fencing, WithNodeTimeout(100*time.Millisecond), holdfast.WithHolder("a.1:2"))...)...))
+			lost := x.proxies[:2].once(taking("k"), faultproxy.DropReply())
+			x.proxies[:2].always(releasing("k"), faultproxy.Refuse("BUSY Redis is busy running a script"))
+			err := acquireErr(t, l, "k", holdfast.WithWait(time.Second))
+			lost.await(t)
+			requireUnavailable(t, err)
 		})
 	}
 }

@@ -3,8 +3,6 @@ package redlock
 import (
 	"context"
 	"fmt"
-	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -35,15 +33,16 @@ type instance interface {
 // fleet is some independent servers, each behind a proxy.
 type fleet struct {
 	t       testing.TB
-	servers []instance
-	proxies []*faultproxy.Proxy
+	servers servers
+	proxies proxies
 	network *faultproxy.Memory // nil: that of the machine
 }
 
-// virtual runs fn in virtual time, on n servers in memory that have been up for a day.
+// virtual runs fn in virtual time, in parallel with other tests, on n servers in memory that have been up for a day.
 func virtual(t *testing.T, n int, fn func(t *testing.T, x *fleet)) {
 	t.Helper()
 	redistest.NoServer(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // what clients that were closed have begun ends
 		x := &fleet{t: t, network: faultproxy.NewMemory()}
@@ -53,6 +52,11 @@ func virtual(t *testing.T, n int, fn func(t *testing.T, x *fleet)) {
 		}
 		fn(t, x)
 	})
+}
+
+// virtualCase is virtual in a subtest.
+func virtualCase(t *testing.T, name any, n int, fn func(t *testing.T, x *fleet)) {
+	t.Run(fmt.Sprint(name), func(t *testing.T) { virtual(t, n, fn) })
 }
 
 // startFleet starts n real servers. Unless ttl is 0 it returns when each has a vote for leases of ttl at the most: soon
@@ -98,13 +102,8 @@ func (x *fleet) proxy(s instance) *faultproxy.Proxy {
 func (x *fleet) mature(ttl time.Duration) {
 	x.t.Helper()
 	for _, s := range x.servers {
-		l, err := New([]redis.UniversalClient{s.Admin()}, holdfast.WithTTL(ttl), quiet)
-		require.NoError(x.t, err)
-		ctx, cancel := context.WithTimeout(context.Background(), ttl+time.Minute)
-		k, err := l.Acquire(ctx, "mature")
-		cancel()
-		require.NoError(x.t, err)
-		require.NoError(x.t, k.Release())
+		l := lockerOn(x.t, []redis.UniversalClient{s.Admin()}, holdfast.WithTTL(ttl), WithNodeTimeout(ttl/4))
+		require.NoError(x.t, acquire(x.t, l, "mature", holdfast.WithWait(ttl+time.Minute)).Release())
 		require.NoError(x.t, l.Close())
 	}
 }
@@ -118,28 +117,19 @@ func (x *fleet) clients(opts ...func(*redis.Options)) (all []redis.UniversalClie
 	return all
 }
 
+// hooked returns new clients with a hook. They have ContextTimeoutEnabled unless opts say otherwise.
+func (x *fleet) hooked(hook redis.Hook, opts ...func(*redis.Options)) []redis.UniversalClient {
+	all := x.clients(slices.Insert(opts, 0, func(o *redis.Options) { o.ContextTimeoutEnabled = true })...)
+	for _, c := range all {
+		c.AddHook(hook)
+	}
+	return all
+}
+
 // locker returns a Locker on new clients, closed at the end of the test.
 func (x *fleet) locker(opts ...holdfast.Option) *holdfast.Locker {
 	x.t.Helper()
 	return lockerOn(x.t, x.clients(), opts...)
-}
-
-// lockerOn returns a quiet Locker on these clients, closed at the end of the test.
-func lockerOn(t testing.TB, clients []redis.UniversalClient, opts ...holdfast.Option) *holdfast.Locker {
-	t.Helper()
-	l, err := New(clients, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	return l
-}
-
-// lockerOf is lockerOn for a store whose transports the test has chosen.
-func lockerOf(t testing.TB, s *store, opts ...holdfast.Option) *holdfast.Locker {
-	t.Helper()
-	l, err := holdfast.NewWithStore(s, append([]holdfast.Option{quiet}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	return l
 }
 
 // having returns the servers that have key with the value, by their indexes.
@@ -152,94 +142,18 @@ func (x *fleet) having(key, value string) (indexes []int) {
 	return indexes
 }
 
-// taking matches the requests for the lock of key, on instances that vote at once.
-func taking(key string) func(cmd []string) bool {
-	s := newScripts(0, true, 0)
-	return func(cmd []string) bool {
-		if strings.EqualFold(cmd[0], "set") {
-			return cmd[1] == key
-		}
-		return len(cmd) > 4 && cmd[3] == key && (cmd[1] == s.take.Digest() || cmd[1] == s.accept.Digest())
-	}
-}
-
-// giving matches the requests that give the lock of key up.
-func giving(key string) func(cmd []string) bool {
-	s := newScripts(0, true, 0)
-	return func(cmd []string) bool { return len(cmd) > 4 && cmd[3] == key && cmd[1] == s.giveUp.Digest() }
-}
-
 // warm makes all instances known to a Locker, and its scripts to them.
-func (x *fleet) warm(l *holdfast.Locker) {
+func (x *fleet) warm(l *holdfast.Locker) *holdfast.Locker {
 	x.t.Helper()
-	k := acquire(x.t, l, "warm")
-	x.everywhere(k)
-	require.NoError(x.t, k.Release())
+	require.NoError(x.t, x.hold(l, "warm").Release())
 	x.clean(patience)
+	return l
 }
 
-// theirs puts somebody's lock of "k" on these servers, and nothing on the others.
-func (x *fleet) theirs(indexes ...int) {
-	for i, s := range x.servers {
-		require.NoError(x.t, s.Admin().Del(context.Background(), "k").Err())
-		if slices.Contains(indexes, i) {
-			require.NoError(x.t, s.Admin().Set(context.Background(), "k", "x/1", 0).Err())
-		}
-	}
-}
-
-// inject puts one rule into force on some proxies.
-func inject(proxies []*faultproxy.Proxy, r faultproxy.Rule) (handles []*faultproxy.Handle) {
-	for _, p := range proxies {
-		handles = append(handles, p.Inject(r))
-	}
-	return handles
-}
-
-func await(t testing.TB, handles []*faultproxy.Handle) {
-	t.Helper()
-	for _, h := range handles {
-		require.NoError(t, h.WaitTimeout(patience))
-	}
-}
-
-func lift(handles []*faultproxy.Handle) {
-	for _, h := range handles {
-		h.Remove()
-		h.Release()
-	}
-}
-
-// bubbled returns how many goroutines of the caller's bubble have a text in their stacks.
-func bubbled(t *testing.T, text string) (n int) {
-	buf := make([]byte, 1<<22)
-	stacks := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n") // the caller's first
-	bubble := regexp.MustCompile(`synctest bubble \d+\]`).FindString(stacks[0])
-	require.NotEmpty(t, bubble)
-	for _, stack := range stacks[1:] {
-		if strings.Contains(stack, bubble) && strings.Contains(stack, text) {
-			n++
-		}
-	}
-	return n
-}
-
-// patience is for what must happen, however busy the machine is, and before a lease of 30 s has ended.
-const patience = 20 * time.Second
-
-// lasting are options for locks whose keys do not end by themselves within a test, and
-// that are renewed often: what is gone was deleted, and what is held is not lost to a busy
-// machine. Instances vote at once, which is right where one Locker is alone or none restarts.
-func lasting(more ...holdfast.Option) []holdfast.Option {
-	return append([]holdfast.Option{
-		WithDurableInstances(), holdfast.WithTTL(30 * time.Second), WithNodeTimeout(300 * time.Millisecond),
-		holdfast.WithRenewEvery(50 * time.Millisecond),
-	}, more...)
-}
-
-// fleeting are options for locks that end soon unless they are renewed.
-func fleeting(more ...holdfast.Option) []holdfast.Option {
-	return append([]holdfast.Option{WithDurableInstances(), holdfast.WithTTL(900 * time.Millisecond)}, more...)
+// foreignLockOn puts somebody's lock of "k" on these servers, and nothing on the others.
+func (x *fleet) foreignLockOn(indexes ...int) {
+	x.servers.do(x.t, "del", "k")
+	x.only(indexes...).servers.do(x.t, "set", "k", "x/1")
 }
 
 // with returns the fleet for a subtest.
@@ -247,6 +161,15 @@ func (x *fleet) with(t testing.TB) *fleet {
 	y := *x
 	y.t = t
 	return &y
+}
+
+// only returns a part of the fleet.
+func (x *fleet) only(indexes ...int) *fleet {
+	part := &fleet{t: x.t, network: x.network}
+	for _, i := range indexes {
+		part.servers, part.proxies = append(part.servers, x.servers[i]), append(part.proxies, x.proxies[i])
+	}
+	return part
 }
 
 // direct returns a Locker that no fault of the proxies is for.
@@ -259,8 +182,8 @@ func (x *fleet) direct(opts ...holdfast.Option) *holdfast.Locker {
 	return lockerOn(x.t, clients, opts...)
 }
 
-// lefts returns what is left of a key on each server, negative where it is not.
-func (x *fleet) lefts(key string) (all []time.Duration) {
+// ttls returns what is left of a key on each server, negative where it is not.
+func (x *fleet) ttls(key string) (all []time.Duration) {
 	for _, s := range x.servers {
 		all = append(all, s.Admin().PTTL(context.Background(), key).Val())
 	}
@@ -270,10 +193,39 @@ func (x *fleet) lefts(key string) (all []time.Duration) {
 // everywhere waits until all servers have the lock.
 func (x *fleet) everywhere(k *holdfast.Lock) {
 	x.t.Helper()
-	redistest.Eventually(x.t, patience, "all have "+k.Key(), func() bool {
-		return len(x.having(k.Key(), k.Owner())) == len(x.servers)
-	})
+	x.awaitCopies(k.Key(), k.Owner(), len(x.servers))
 }
+
+// hold takes a lock, and waits until all servers have it.
+func (x *fleet) hold(l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
+	x.t.Helper()
+	k := acquire(x.t, l, key, opts...)
+	x.everywhere(k)
+	return k
+}
+
+// awaitCopies waits until exactly n servers have key with the value.
+func (x *fleet) awaitCopies(key, value string, n int) {
+	x.t.Helper()
+	redistest.Eventually(x.t, patience, fmt.Sprintf("%d have %.20q", n, key), func() bool { return len(x.having(key, value)) == n })
+}
+
+// awaitGone waits until server i does not have "k".
+func (x *fleet) awaitGone(i int) {
+	x.t.Helper()
+	redistest.Eventually(x.t, patience, "it was given back", func() bool { return x.servers[i].Admin().Exists(x.t.Context(), "k").Val() == 0 })
+}
+
+// awaitCall calls release, and waits until server i has run the command that was held back.
+func (x *fleet) awaitCall(i int, command string, release func()) {
+	x.t.Helper()
+	before := x.servers[i].CommandStats()[command]
+	release()
+	redistest.Eventually(x.t, patience, "the late request has run", func() bool { return x.servers[i].CommandStats()[command] > before })
+}
+
+// isCounter reports whether key is one of those that fencing leaves.
+func isCounter(key string) bool { return key == floorKey || strings.HasSuffix(key, ":fence") }
 
 // clean waits until no server has a key but those that fencing leaves. All must run.
 func (x *fleet) clean(within time.Duration) {
@@ -292,32 +244,11 @@ func (x *fleet) clean(within time.Duration) {
 				left = append(left, err.Error())
 			}
 			for _, key := range keys {
-				if key != floorKey && !strings.HasSuffix(key, ":fence") {
+				if !isCounter(key) {
 					left = append(left, fmt.Sprintf("%d:%s", i, key))
 				}
 			}
 		}
 		return len(left) == 0
 	})
-}
-
-// acquire takes a lock that nobody has.
-func acquire(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
-	t.Helper()
-	ctx := context.WithoutCancel(t.Context())
-	k, err := l.Acquire(ctx, key, append([]holdfast.Option{holdfast.WithWait(patience)}, opts...)...)
-	require.NoError(t, err)
-	return k
-}
-
-// renewed waits for n more renewals, seen by the end of validity.
-func renewed(t testing.TB, n int, locks ...*holdfast.Lock) {
-	t.Helper()
-	for _, k := range locks {
-		for range n {
-			before := k.ValidUntil()
-			redistest.Eventually(t, patience, "a renewal of "+k.Key(), func() bool { return k.ValidUntil().After(before.Add(5 * time.Millisecond)) })
-		}
-		require.NoError(t, k.Err(), k.Key())
-	}
 }

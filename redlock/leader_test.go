@@ -36,24 +36,20 @@ func TestAnnouncementFollowsTheLock(t *testing.T) {
 func TestLeaderNeedsAQuorum(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l := x.locker()
-		x.theirs(0)
+		x.foreignLockOn(0)
 		_, err := l.Leader(t.Context(), "k")
 		require.ErrorIs(t, err, holdfast.ErrNotHeld)
 		x.proxies[2].Down()
 		_, err = l.Leader(t.Context(), "k")
 		require.ErrorIs(t, err, holdfast.ErrUnavailable)
 		require.ErrorContains(t, err, x.proxies[2].Addr())
-		x.theirs(0, 1)
-		for _, s := range x.servers {
-			require.NoError(t, s.Admin().Set(t.Context(), "{k}:announcement", "x/12\nof another", 0).Err())
-		}
+		x.foreignLockOn(0, 1)
+		x.servers.do(t, "set", "{k}:announcement", "x/12\nof another")
 		got, err := l.Leader(t.Context(), "k")
 		require.NoError(t, err)
 		require.Equal(t, holdfast.Leader{Holder: "x", Owner: "x/1"}, got)
 	})
 }
-
-func succeed(context.Context) error { return nil }
 
 // The one server that still has the record is heard though it answers last, and the others get it back.
 func TestTickOutlivesRestarts(t *testing.T) {
@@ -66,8 +62,8 @@ func TestTickOutlivesRestarts(t *testing.T) {
 			x.servers[1-spared].Restart()
 			x.servers[2].Restart()
 			time.Sleep(time.Hour)
-			slow := inject(x.proxies[spared:spared+1], faultproxy.Rule{Do: faultproxy.HoldRequest()})
-			time.AfterFunc(150*time.Millisecond, func() { lift(slow) })
+			slow := x.proxies[spared:spared+1].always(faultproxy.Any(), faultproxy.HoldRequest())
+			time.AfterFunc(150*time.Millisecond, slow.lift)
 			require.ErrorIs(t, run(), holdfast.ErrNotAcquired)
 		}
 		time.Sleep(22 * time.Hour)
@@ -80,7 +76,7 @@ func TestTickOutlivesRestarts(t *testing.T) {
 
 func TestTickIgnoresOneWrongClock(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		s := x.locker().Store().(*store)
+		s := storeOf(x.locker())
 		for _, offset := range []time.Duration{time.Hour, -time.Hour} {
 			x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: offset})
 			_, now, err := s.LastTick(t.Context(), "k")
@@ -99,7 +95,7 @@ func leadsAndTicks(t *testing.T, x *fleet, l *holdfast.Locker) {
 		require.Equal(t, "here", got.Announcement)
 		return nil
 	}, holdfast.WithAnnounce("here")))
-	s := l.Store().(*store)
+	s := storeOf(l)
 	require.NoError(t, s.RecordTick(t.Context(), "lock:k", time.Now(), 100*time.Millisecond))
 	_, _, err := s.LastTick(t.Context(), "lock:k")
 	require.NoError(t, err)

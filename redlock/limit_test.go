@@ -16,10 +16,8 @@ func TestLimitOnDifferentMajorities(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			servers := simServers(3)
 			for i, unreachable := range servers {
-				net := &simNet{}
-				net.set(unreachable.addr, true)
-				l, _ := simLocker(t, servers, net, quiet)
-				_, err := l.TryAcquire(t.Context(), "k", holdfast.WithLimit(limits[i]))
+				l := simLocker(t, servers, new(simNet).setDown(true, unreachable))
+				err := tryErr(t, l, "k", holdfast.WithLimit(limits[i]))
 				require.Equal(t, i < 2, err == nil, "caller %d: %v", i, err)
 			}
 		})
@@ -31,8 +29,7 @@ func TestPlacesAreFoundAndRestored(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l, limit, bySlot := x.locker(holdfast.WithHolder("a")), holdfast.WithLimit(16), map[int]*holdfast.Lock{}
 		for range 16 {
-			k, err := l.TryAcquire(t.Context(), "k", limit)
-			require.NoError(t, err)
+			k := tryAcquire(t, l, "k", limit)
 			bySlot[k.Slot()] = k
 			synctest.Wait()
 		}
@@ -42,9 +39,7 @@ func TestPlacesAreFoundAndRestored(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		for holder, opts := range map[string][]holdfast.Option{"a": {limit}, "WithLimit": nil} {
-			_, err := l.TryAcquire(t.Context(), "k", opts...)
-			var held *holdfast.HeldError
-			require.ErrorAs(t, err, &held)
+			held := as[*holdfast.HeldError](t, tryErr(t, l, "k", opts...))
 			require.Equal(t, holder, held.Holder)
 		}
 		for slot := range 16 {
@@ -60,20 +55,19 @@ func TestKeyEndsWithItsLastPlace(t *testing.T) {
 		l, two, start := x.locker(), holdfast.WithLimit(2), time.Now()
 		long := acquire(t, l, "k", two)
 		require.NoError(t, acquire(t, l, "k", two, holdfast.WithMinHold(5*time.Second)).Release())
-		_, err := l.TryAcquire(t.Context(), "k", two)
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.ErrorIs(t, tryErr(t, l, "k", two), holdfast.ErrNotAcquired)
 		require.NoError(t, long.Release())
 		acquire(t, l, "k")
 		require.InDelta(t, 5.2, time.Since(start).Seconds(), 0.21)
 	})
 }
 
-// Places are lost when their key is broken, and leave alone who has it then.
+// Places are lost when their key is broken, and leave its new holder alone.
 func TestBrokenKeyEndsPlaces(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := acquire(t, x.locker(), "k", holdfast.WithLimit(2))
 		synctest.Wait()
-		x.theirs(0, 1)
+		x.foreignLockOn(0, 1)
 		time.Sleep(15 * time.Second)
 		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 		require.Equal(t, []int{0, 1}, x.having("k", "x/1"))
@@ -88,8 +82,7 @@ func places(t *testing.T, x *fleet, l *holdfast.Locker) {
 	renewed(t, 1, a, b)
 	require.NoError(t, b.Extend(t.Context(), steadyTTL))
 	for _, opts := range [][]holdfast.Option{nil, {two}} {
-		_, err := l.TryAcquire(t.Context(), "k", opts...)
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.ErrorIs(t, tryErr(t, l, "k", opts...), holdfast.ErrNotAcquired)
 	}
 	require.NoError(t, a.Release())
 	require.NoError(t, b.Release())

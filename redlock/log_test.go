@@ -37,7 +37,7 @@ func TestLogOfInstances(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			log, read := logged()
-			l, links := toldLocker(t, 3, log)
+			l, links := scriptedLocker(t, 3, log)
 			use := func(times int) {
 				for range times {
 					k := acquire(t, l, "k")
@@ -65,12 +65,12 @@ func TestLogOfInstances(t *testing.T) {
 	}
 }
 
-// Who waits because instances are fresh is told in the log for how long, once.
+// The log says, once, how long a waiter must wait because instances are fresh.
 func TestLogOfFreshInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, read := logged()
 		servers := simServers(5)
-		l, _ := simLocker(t, servers, &simNet{}, log, holdfast.WithTTL(30*time.Second))
+		l := simLocker(t, servers, &simNet{}, log, holdfast.WithTTL(30*time.Second))
 		for i, s := range servers[:3] {
 			s.Forget()
 			time.Sleep(time.Duration(i) * time.Second) // virtual time

@@ -27,8 +27,7 @@ func TestPoolsAreBusy(t *testing.T) {
 			require.NoError(t, conn.DBSize(t.Context()).Err())
 			t.Cleanup(func() { _ = conn.Close() })
 		}
-		k, err := lockerOn(t, clients, holdfast.WithFencing()).TryAcquire(t.Context(), "k")
-		require.NoError(t, err)
+		k := tryAcquire(t, lockerOn(t, clients, holdfast.WithFencing()), "k")
 		time.Sleep(time.Minute)
 		require.NoError(t, k.Release())
 		x.clean(time.Second)
@@ -65,11 +64,9 @@ func (x *fleet) forgetful() (clients []redis.UniversalClient, forget func()) {
 func TestIdleConnectionsAreForgotten(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		clients, forget := x.forgetful()
-		l := lockerOn(t, clients, holdfast.WithObserver(holdfast.Observer{RenewalFailed: func(_ string, err error) { t.Error(err) }}))
-		x.warm(l)
+		l := x.warm(lockerOn(t, clients, holdfast.WithObserver(holdfast.Observer{RenewalFailed: func(_ string, err error) { t.Error(err) }})))
 		forget()
-		k, err := l.TryAcquire(t.Context(), "k")
-		require.NoError(t, err)
+		k := tryAcquire(t, l, "k")
 		for range 5 {
 			forget()
 			time.Sleep(11 * time.Second)
@@ -85,8 +82,7 @@ func TestDeadSubscriptionIsReplaced(t *testing.T) {
 		clients, forget := x.forgetful()
 		k := acquire(t, x.direct(), "k")
 		time.AfterFunc(time.Second, forget)
-		_, err := lockerOn(t, clients).Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.ErrorIs(t, acquireErr(t, lockerOn(t, clients), "k", holdfast.WithWait(time.Minute)), holdfast.ErrNotAcquired)
 		for _, p := range x.proxies {
 			require.Greater(t, p.Count("SUBSCRIBE"), 1, "nothing arrives on the first connection any more")
 		}
@@ -99,12 +95,12 @@ func TestLateRenewalShortensNothing(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := acquire(t, x.locker(WithLongestTTL(time.Hour)), "k")
 		time.Sleep(11 * time.Second)
-		late := inject(x.proxies[:1], faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DelayRequest(100 * time.Millisecond)})
-		await(t, late)
+		late := x.proxies[:1].once(faultproxy.Script(), faultproxy.DelayRequest(100*time.Millisecond))
+		late.await(t)
 		time.Sleep(time.Millisecond)
 		require.NoError(t, k.Extend(t.Context(), time.Hour))
 		time.Sleep(time.Second)
-		require.Greater(t, slices.Min(x.lefts("k")), 59*time.Minute)
+		require.Greater(t, slices.Min(x.ttls("k")), 59*time.Minute)
 		require.NoError(t, k.Release())
 	})
 }
@@ -118,15 +114,11 @@ func TestRefusalsThatHeal(t *testing.T) {
 		"WRONGPASS invalid username-password pair":              faultproxy.Refuse,
 		"upstream failure": faultproxy.ReplyError,
 	} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			l := x.locker()
-			x.warm(l)
-			refuse := func() {
-				rules := inject(x.proxies, faultproxy.Rule{Match: faultproxy.Script(), Do: do(text)})
-				time.AfterFunc(8*time.Second, func() { lift(rules) })
-			}
+		virtualCase(t, text, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			refuse := func() { time.AfterFunc(8*time.Second, x.proxies.always(faultproxy.Script(), do(text)).lift) }
 			refuse()
-			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Second))
+			err := acquireErr(t, l, "k", holdfast.WithWait(time.Second))
 			require.ErrorIs(t, err, holdfast.ErrUnavailable)
 			require.ErrorContains(t, err, text)
 			k := acquire(t, l, "k")
@@ -145,16 +137,13 @@ func TestTextOfServers(t *testing.T) {
 		"WRONGPASS \x1b]0;title\a open-sesame" + strings.Repeat(".", 3000),
 		"ERR unknown command 'auth', with args beginning with: 'open-sesame'",
 	} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			for _, name := range []string{"HELLO", "AUTH"} {
-				inject(x.proxies, faultproxy.Rule{Match: faultproxy.Command(name), Do: faultproxy.Refuse(text)})
-			}
+		virtualCase(t, text[:9], 3, func(t *testing.T, x *fleet) {
+			x.proxies.always(faultproxy.AnyOf("HELLO", "AUTH"), faultproxy.Refuse(text))
 			log, read := logged()
 			l, start := lockerOn(t, x.clients(func(o *redis.Options) { o.Password = "open-sesame" }), log), time.Now()
-			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
+			err := acquireErr(t, l, "k", holdfast.WithWait(time.Minute))
 			require.Less(t, time.Since(start), time.Second)
-			var q *QuorumError
-			require.ErrorAs(t, err, &q)
+			q := as[*QuorumError](t, err)
 			for _, shown := range []string{err.Error(), q.Error(), read()} {
 				require.Contains(t, shown, text[:9])
 				require.NotContains(t, shown, "sesame")
@@ -168,17 +157,15 @@ func TestTextOfServers(t *testing.T) {
 // A loss names what renewals have met, whether silence came before that, beside it, or after it.
 func TestLossNamesItsCause(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		k := acquire(t, x.locker(), "k")
-		x.everywhere(k)
+		k := x.hold(x.locker(), "k")
 		x.proxies[0].Hang()
 		for _, do := range []faultproxy.Action{faultproxy.Hang(), faultproxy.Refuse("LOADING the data set")} {
-			rules := inject(x.proxies[1:], faultproxy.Rule{Match: faultproxy.Script(), Do: do})
+			rules := x.proxies[1:].always(faultproxy.Script(), do)
 			time.Sleep(11 * time.Second)
-			lift(rules)
+			rules.lift()
 		}
-		inject(x.proxies, faultproxy.Rule{Do: faultproxy.Hang()})
-		<-k.Context().Done()
-		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
+		x.proxies.always(faultproxy.Any(), faultproxy.Hang())
+		awaitLoss(t, k)
 		require.ErrorContains(t, k.Err(), "LOADING")
 	})
 }
@@ -199,9 +186,9 @@ func TestContextIsNotUsedAfterCall(t *testing.T) {
 		l := x.locker()
 		x.proxies[2].Slow(100 * time.Millisecond)
 		for _, held := range [][]int{nil, {0, 1}} {
-			x.theirs(held...)
+			x.foreignLockOn(held...)
 			ctx := reused{t.Context(), new(atomic.Int64)}
-			err := l.Do(ctx, "k", func(context.Context) error { return nil }, holdfast.WithWait(time.Second))
+			err := l.Do(ctx, "k", succeed, holdfast.WithWait(time.Second))
 			require.Equal(t, held != nil, err != nil, err)
 			ctx.asked.Store(0)
 			time.Sleep(time.Minute)
@@ -213,7 +200,7 @@ func TestContextIsNotUsedAfterCall(t *testing.T) {
 // A dead instance is not dialled for each lock.
 func TestDeadInstanceIsCheap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, links := toldLocker(t, 3)
+		l, links := scriptedLocker(t, 3)
 		links[0].tell(errDown, 0)
 		for range 100 {
 			require.NoError(t, acquire(t, l, "k").Release())
@@ -226,42 +213,33 @@ func TestDeadInstanceIsCheap(t *testing.T) {
 // No script fetches data that stands at the key of a lock, and no error shows much of it.
 func largeValue(t *testing.T, x *fleet) {
 	l := x.locker(steady(holdfast.WithRenewEvery(10 * time.Second))...)
-	k := acquire(t, l, "k")
-	x.everywhere(k)
-	for _, s := range x.servers {
-		require.NoError(t, s.Admin().SetRange(t.Context(), "k", 1<<20, "x").Err())
-		s.ResetStats()
-	}
+	k := x.hold(l, "k")
+	x.servers.do(t, "setrange", "k", 1<<20, "x")
+	x.servers.resetStats()
 	require.ErrorIs(t, k.Extend(t.Context(), steadyTTL), holdfast.ErrLost)
-	_, err := l.TryAcquire(t.Context(), "k")
+	err := tryErr(t, l, "k")
 	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 	require.Less(t, len(err.Error()), 2000)
 	require.NoError(t, l.Close())
-	for _, s := range x.servers {
-		require.Zero(t, s.CommandStats()["get"])
-	}
-	x.theirs()
+	require.Zero(t, x.servers.calls("get"))
+	x.foreignLockOn()
 }
 
 // The hooks of clients are called, with or without ContextTimeoutEnabled, and
 // the limit of a node holds all the same, whatever limits the clients have.
 func TestHooksAreCalled(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		for _, enabled := range []bool{true, false} {
-			clients := x.clients(func(o *redis.Options) {
+			var calls atomic.Int64
+			count := redistest.EachCommand(func(cmd redis.Cmder) {
+				if cmd.Name() == "evalsha" || cmd.Name() == "set" {
+					calls.Add(1)
+				}
+			})
+			clients := x.hooked(count, func(o *redis.Options) {
 				o.ContextTimeoutEnabled, o.ReadTimeout, o.WriteTimeout = enabled, time.Hour, time.Hour
 			})
-			var calls atomic.Int64
-			for _, c := range clients {
-				c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
-					if cmd.Name() == "evalsha" || cmd.Name() == "set" {
-						calls.Add(1)
-					}
-				}))
-			}
-			l := lockerOn(t, clients, lasting()...)
-			x.warm(l)
+			l := x.warm(lockerOn(t, clients, lasting()...))
 			require.GreaterOrEqual(t, calls.Load(), int64(6))
 			x.proxies[1].Hang()
 			k := acquire(t, l, "k")

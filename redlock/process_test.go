@@ -37,15 +37,11 @@ func check(err error) {
 	}
 }
 
-// addrs is ADDRS for a child, past the proxies or through them.
-func (x *fleet) addrs(proxied bool) string {
+// addrsOf is ADDRS for a child: those of servers, or of their proxies.
+func addrsOf[T interface{ Addr() string }](targets []T) string {
 	var all []string
-	for i, s := range x.servers {
-		if proxied {
-			all = append(all, x.proxies[i].Addr())
-		} else {
-			all = append(all, s.Addr())
-		}
+	for _, target := range targets {
+		all = append(all, target.Addr())
 	}
 	return "ADDRS=" + strings.Join(all, ",")
 }
@@ -115,12 +111,10 @@ func TestStoppedHolder(t *testing.T) {
 }
 
 func stoppedHolder(t *testing.T, x *fleet, retaken bool) {
-	p := redistest.Child(t, "holder", x.addrs(false))
+	p := redistest.Child(t, "holder", addrsOf(x.servers))
 	_, owner, held := strings.Cut(p.ReadLine(patience), "held ")
 	require.True(t, held)
-	redistest.Eventually(t, patience, "it holds all, and has nothing more to send to any", func() bool {
-		return len(x.having("k", owner)) == len(x.servers)
-	})
+	x.awaitCopies("k", owner, len(x.servers)) // it has nothing more to send to any
 	require.NoError(t, x.servers[0].Admin().FlushDB(t.Context()).Err())
 	p.Stop()
 	l := x.direct(brief()...)
@@ -129,9 +123,7 @@ func stoppedHolder(t *testing.T, x *fleet, retaken bool) {
 		require.NoError(t, k.Release())
 		x.clean(patience)
 	}
-	for _, s := range x.servers {
-		s.ResetStats()
-	}
+	x.servers.resetStats()
 	_, err := fmt.Fprintln(p.Stdin, "look")
 	require.NoError(t, err)
 	p.Cont()
@@ -141,17 +133,11 @@ func stoppedHolder(t *testing.T, x *fleet, retaken bool) {
 		require.NoError(t, k.Release())
 		return
 	}
-	for i, s := range x.servers {
-		require.Zero(t, s.CommandStats()["set"], "nothing is brought back: %d", i)
-	}
+	require.Zero(t, x.servers.calls("set"), "nothing is brought back")
 }
 
 // rounds is how often each child takes the lock.
-func rounds() int {
-	n, err := strconv.Atoi(os.Getenv("ROUNDS"))
-	check(err)
-	return n
-}
+const rounds = 4
 
 // Children compete for two keys. Each reports to a server of its own kind, which is not
 // one of those that vote: who is inside, and in which order with which tokens.
@@ -160,8 +146,8 @@ func childVoter() {
 	judge := redis.NewClient(&redis.Options{Addr: os.Getenv("JUDGE")})
 	key, ctx := os.Getenv("KEY"), context.Background()
 	fmt.Println("ready")
-	check(judge.BLPop(ctx, 0, "start:"+os.Getenv("ID")).Err())
-	for range rounds() {
+	check(judge.BLPop(ctx, 0, "start").Err())
+	for range rounds {
 		k, err := l.Acquire(ctx, key, holdfast.WithWait(time.Minute))
 		check(err)
 		inside, err := judge.Incr(ctx, "inside:"+key).Result()
@@ -186,7 +172,7 @@ func childVoter() {
 func TestProcessesCompete(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
-	const processes, rounds = 8, 4
+	const processes = 8
 	x := startFleet(t, 5, 0)
 	judge := redistest.Start(t)
 	a := judge.Admin()
@@ -198,15 +184,12 @@ func TestProcessesCompete(t *testing.T) {
 		require.NoError(t, a.FlushAll(t.Context()).Err())
 		var children []*redistest.Process
 		for i := range processes {
-			children = append(children, redistest.Child(t, "voter", x.addrs(true), "JUDGE="+judge.Addr(),
-				fmt.Sprint("KEY=k", i%2), fmt.Sprint("ID=", i), fmt.Sprint("ROUNDS=", rounds)))
+			children = append(children, redistest.Child(t, "voter", addrsOf(x.proxies), "JUDGE="+judge.Addr(), fmt.Sprint("KEY=k", i%2)))
 		}
 		for _, p := range children {
 			require.Equal(t, "ready", p.ReadLine(time.Minute))
 		}
-		for i := range children {
-			require.NoError(t, a.RPush(t.Context(), fmt.Sprint("start:", i), "go").Err())
-		}
+		require.NoError(t, a.RPush(t.Context(), "start", slices.Repeat([]string{"go"}, processes)).Err())
 		for _, p := range children {
 			require.Equal(t, "done", p.ReadLine(2*time.Minute))
 			require.Zero(t, p.Wait())

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/bits"
 	"math/rand/v2"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,7 +23,7 @@ func TestWhyNotAcquired(t *testing.T) {
 	for n := 1; n <= 5; n++ {
 		for code := range []int{1, 3, 9, 27, 81, 243}[n] {
 			synctest.Test(t, func(t *testing.T) {
-				l, links := toldLocker(t, n)
+				l, links := scriptedLocker(t, n)
 				var votes [3]int // free, held, down
 				digits := code
 				for i, link := range links {
@@ -41,8 +40,7 @@ func TestWhyNotAcquired(t *testing.T) {
 				others := n-votes[1] < quorum.Needed(n)
 				require.Equal(t, others, errors.Is(err, holdfast.ErrNotAcquired), "%d: %v", code, err)
 				require.Equal(t, !others, errors.Is(err, holdfast.ErrUnavailable), "%d: %v", code, err)
-				var q *QuorumError
-				require.ErrorAs(t, err, &q)
+				q := as[*QuorumError](t, err)
 				require.Equal(t, quorum.Needed(n), q.Needed)
 				require.LessOrEqual(t, q.Votes, votes[0])
 				require.Len(t, q.Nodes, n-q.Votes)
@@ -86,14 +84,13 @@ func TestQuorumErrors(t *testing.T) {
 		{[]answer{held("x", "/1", second), held("x", "/2", second), held("y", "/1", second), held("y", "/1", second), {vote: quorum.Yes}},
 			"", holdfast.HeldError{Key: "k", Holder: "y", TTL: second}, true},
 	} {
-		_, s := simLocker(t, simServers(len(c.answers)), &simNet{}, quiet)
+		s := storeOf(simLocker(t, simServers(len(c.answers)), &simNet{}))
 		count := quorum.Count{Of: len(c.answers)}
 		for _, a := range c.answers {
 			count.Add(a.vote)
 		}
 		err := fmt.Errorf("outside: %w", (&ballot{s: s, count: count, answers: c.answers}).failure("acquire"))
-		q := (*QuorumError)(nil)
-		require.ErrorAs(t, err, &q)
+		q := as[*QuorumError](t, err)
 		require.Contains(t, q.Error(), "redlock: acquire: "+c.text)
 		require.Equal(t, c.ran, q.MayHaveRun())
 		most := &holdfast.HeldError{}
@@ -110,23 +107,17 @@ func TestQuorumErrors(t *testing.T) {
 }
 
 // Split votes are asked for again after a random pause; a lock that one has after the pauses
-// of everybody who waits.
+// of any waiter.
 func TestPauseAfterSplitVotes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, links := toldLocker(t, 5)
-		for _, split := range []bool{true, false} {
+		l, links := scriptedLocker(t, 5)
+		for first, split := range map[theirs]bool{"y/1": true, "x/1": false} {
 			pauses := map[time.Duration]bool{}
 			for range 20 {
-				for i, link := range links[:3] {
-					value := theirs("x/1")
-					if split && i == 0 {
-						value = "y/1"
-					}
-					link.tell(value, time.Millisecond)
+				for i, value := range []theirs{first, "x/1", "x/1"} {
+					links[i].tell(value, time.Millisecond)
 				}
-				_, err := l.TryAcquire(t.Context(), "k")
-				var q *QuorumError
-				require.ErrorAs(t, err, &q)
+				q := as[*QuorumError](t, tryErr(t, l, "k"))
 				require.Equal(t, split, q.RetryAfter() > 0)
 				require.LessOrEqual(t, q.RetryAfter(), 20*time.Millisecond)
 				pauses[q.RetryAfter()] = true
@@ -153,10 +144,7 @@ func TestFinalRefusals(t *testing.T) {
 		{[]error{final, denied, held, held, held}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			l, links := toldLocker(t, 5)
-			for i, err := range c.errs {
-				links[i].tell(err, time.Duration(i+1)*time.Millisecond)
-			}
+			l, links := answering(t, c.errs)
 			start := time.Now()
 			time.AfterFunc(time.Second, func() { // it heals
 				for _, link := range links[2:] {
@@ -178,20 +166,16 @@ func TestFinalRefusals(t *testing.T) {
 	}
 }
 
-// Who waits asks at most twenty times a second whatever instances answer, also when a
+// A waiter asks at most twenty times a second whatever instances answer, also when a
 // minority fails and others have the lock, and when a majority fails and the rest agrees.
 func TestWaitingIsCheapWithFaults(t *testing.T) {
 	held, fails := theirs("x/1"), graded("LOADING")
 	for _, errs := range [][]error{{held, held, held}, {held, held, nil}, {fails, held, held}, {fails, fails, nil}, {fails, fails, fails}} {
 		t.Run(fmt.Sprint(errs), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l, links := toldLocker(t, len(errs))
-				for i, link := range links {
-					link.tell(errs[i], time.Duration(i+1)*time.Millisecond)
-				}
+				l, links := answering(t, errs)
 				const seconds = 5
-				_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(seconds*time.Second))
-				require.Error(t, err)
+				require.Error(t, acquireErr(t, l, "k", holdfast.WithWait(seconds*time.Second)))
 				for _, link := range links { // an attempt is two, if it has to give something back
 					require.LessOrEqual(t, link.sent.Load(), int64(2*20*seconds))
 				}
@@ -209,9 +193,9 @@ func TestReachableMajority(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				servers, net := simServers(n), &simNet{}
 				for i, s := range servers {
-					net.set(s.addr, set&(1<<i) == 0)
+					net.setDown(set&(1<<i) == 0, s)
 				}
-				l, _ := simLocker(t, servers, net, quiet)
+				l := simLocker(t, servers, net)
 				k, err := l.TryAcquire(t.Context(), "k")
 				if bits.OnesCount(set) >= quorum.Needed(n) {
 					require.NoError(t, err, "%b of %d", set, n)
@@ -223,45 +207,34 @@ func TestReachableMajority(t *testing.T) {
 				time.Sleep(time.Second) // virtual time
 				for _, s := range servers {
 					require.Empty(t, s.locks())
-					net.set(s.addr, false)
+					net.setDown(false, s)
 				}
-				require.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error { return ctx.Err() }))
+				require.NoError(t, l.Do(t.Context(), "k", succeed))
 			})
 		}
 	}
 }
 
-// Who sees only a minority, from the start or since, never gets the lock, held or free,
-// while another one who sees all of them always does; and no lock of it is taken by that.
+// A client that sees only a minority, from the start or since, never gets the lock, held or free,
+// while one that sees all of them always does; and no lock of it is taken by that.
 func TestPartitionedClient(t *testing.T) {
 	for n := 2; n <= 7; n++ {
 		synctest.Test(t, func(t *testing.T) {
-			servers, part := simServers(n), &simNet{}
-			for _, s := range servers[:quorum.Needed(n)] {
-				part.set(s.addr, true)
-			}
-			cut, _ := simLocker(t, servers, part, quiet)
-			whole, _ := simLocker(t, servers, &simNet{}, quiet)
+			servers := simServers(n)
+			cut := simLocker(t, servers, new(simNet).setDown(true, servers[:quorum.Needed(n)]...))
+			whole := simLocker(t, servers, &simNet{})
 			ctx, cancel := context.WithCancel(t.Context())
-			var wg sync.WaitGroup
-			wg.Go(func() { // ended by cancel
-				if _, err := cut.Acquire(ctx, "k"); !errors.Is(err, context.Canceled) {
-					t.Error(err)
-				}
-			})
+			waiter := inBackground(func() error { return errOf(cut.Acquire(ctx, "k")) })
 			for range 200 {
-				k, err := whole.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
-				require.NoError(t, err)
-				_, err = cut.TryAcquire(t.Context(), "k")
-				require.Error(t, err)
+				k := acquire(t, whole, "k", holdfast.WithWait(time.Minute))
+				require.Error(t, tryErr(t, cut, "k"))
 				time.Sleep(rand.N(20 * time.Millisecond)) // virtual time
 				require.NoError(t, k.Err())
 				require.NoError(t, k.Release())
-				_, err = cut.TryAcquire(t.Context(), "k")
-				require.Error(t, err)
+				require.Error(t, tryErr(t, cut, "k"))
 			}
 			cancel()
-			wg.Wait()
+			require.ErrorIs(t, <-waiter, context.Canceled)
 		})
 	}
 }
@@ -272,12 +245,9 @@ func TestWrongInstances(t *testing.T) {
 	held, wrong := theirs("x/1"), invalid("of a cluster")
 	for _, errs := range [][]error{{wrong, nil, nil}, {wrong, held, held}, {wrong, held, nil}, {wrong, wrong, nil}} {
 		synctest.Test(t, func(t *testing.T) {
-			l, links := toldLocker(t, len(errs))
-			for i, link := range links {
-				link.tell(errs[i], time.Duration(i+1)*time.Millisecond)
-			}
+			l, _ := answering(t, errs)
 			start := time.Now()
-			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Second))
+			err := acquireErr(t, l, "k", holdfast.WithWait(time.Second))
 			switch {
 			case errs[1] == nil:
 				require.NoError(t, err)
@@ -302,22 +272,20 @@ func (l *unmetTransport) identify(ctx context.Context) error { <-ctx.Done(); ret
 func TestFirstContactWithMajority(t *testing.T) {
 	for unmet := range 3 {
 		synctest.Test(t, func(t *testing.T) {
-			s := &store{connect: func(s *store) (links []transport) {
-				for i, server := range simServers(5) {
-					if sim := newSimTransport(server, &simNet{}, s); i < unmet {
-						links = append(links, &unmetTransport{sim})
-					} else {
-						links = append(links, sim)
-					}
-				}
-				return links
-			}}
-			l, err := holdfast.NewWithStore(s, quiet)
-			require.NoError(t, err)
-			defer l.Close()
-			k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(maxNodeTimeout/2))
-			require.NoError(t, err)
-			require.NoError(t, k.Release())
+			l, links := scriptedLocker(t, 5)
+			for i, link := range links[:unmet] {
+				storeOf(l).nodes[i].transport = &unmetTransport{link}
+			}
+			require.NoError(t, acquire(t, l, "k", holdfast.WithWait(maxNodeTimeout/2)).Release())
 		})
 	}
+}
+
+// answering returns a Locker on instances that answer with errs, one millisecond after the other.
+func answering(t *testing.T, errs []error) (*holdfast.Locker, []*simTransport) {
+	l, links := scriptedLocker(t, len(errs))
+	for i, link := range links {
+		link.tell(errs[i], time.Duration(i+1)*time.Millisecond)
+	}
+	return l, links
 }

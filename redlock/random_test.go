@@ -3,7 +3,6 @@ package redlock
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"testing"
@@ -56,7 +55,7 @@ func (set setup) run(t *testing.T, seed uint64) (fault string, grants int) {
 	synctest.Test(t, func(t *testing.T) {
 		x := &scenario{rand: rand.New(rand.NewPCG(seed, uint64(set.nodes))), held: map[*holdfast.Lock]bool{}}
 		x.prepare(set)
-		opts := []holdfast.Option{holdfast.WithTTL(x.ttl), holdfast.WithMargin(0), quiet}
+		opts := []holdfast.Option{holdfast.WithTTL(x.ttl), holdfast.WithMargin(0)}
 		if x.fenced {
 			opts = append(opts, holdfast.WithFencing())
 		}
@@ -66,7 +65,7 @@ func (set setup) run(t *testing.T, seed uint64) (fault string, grants int) {
 		var lockers []*holdfast.Locker
 		var work, trouble sync.WaitGroup
 		for range 3 {
-			l, _ := simLocker(t, x.servers, x.net, opts...)
+			l := simLocker(t, x.servers, x.net, opts...)
 			lockers = append(lockers, l)
 			for range 2 {
 				r := rand.New(rand.NewPCG(x.rand.Uint64(), 0))
@@ -97,13 +96,13 @@ func (x *scenario) prepare(set setup) {
 	x.fenced = x.rand.IntN(2) == 0
 	x.servers = simServers(set.nodes)
 	for _, s := range x.servers {
-		s.SetClock(memredis.Clock{Rate: 1 + set.drift*(2*x.rand.Float64()-1), Offset: x.upTo(x.rand, x.ttl/4)})
+		s.SetClock(memredis.Clock{Rate: 1 + set.drift*(2*x.rand.Float64()-1), Offset: upTo(x.rand, x.ttl/4)})
 	}
 	limit := min(x.ttl/10, maxNodeTimeout)
 	bad := x.rand.Float64() * 0.2
 	x.net = &simNet{
 		rand:  rand.New(rand.NewPCG(x.rand.Uint64(), 1)),
-		delay: x.upTo(x.rand, limit),
+		delay: upTo(x.rand, limit),
 		loss:  bad, late: bad,
 	}
 	if x.exact = x.rand.IntN(2) == 0; !x.exact {
@@ -114,7 +113,7 @@ func (x *scenario) prepare(set setup) {
 // compete takes the lock a few times.
 func (x *scenario) compete(ctx context.Context, l *holdfast.Locker, r *rand.Rand) {
 	for range 4 {
-		time.Sleep(x.upTo(r, min(x.ttl, x.longest)) / 8)
+		time.Sleep(upTo(r, min(x.ttl, x.longest)) / 8)
 		x.mu.Lock()
 		before := x.highest
 		x.mu.Unlock()
@@ -134,10 +133,10 @@ func (x *scenario) compete(ctx context.Context, l *holdfast.Locker, r *rand.Rand
 		if fixed && r.IntN(2) == 0 {
 			<-k.Context().Done() // trusted to its very end
 		}
-		time.Sleep(x.upTo(r, min(x.ttl, x.longest)) / []time.Duration{64, 8, 1}[r.IntN(3)])
+		time.Sleep(upTo(r, min(x.ttl, x.longest)) / []time.Duration{64, 8, 1}[r.IntN(3)])
 		if r.IntN(4) == 0 {
-			_ = k.Extend(ctx, x.ttl/2+x.upTo(r, x.ttl/2))
-			time.Sleep(x.upTo(r, min(x.ttl, x.longest)))
+			_ = k.Extend(ctx, x.ttl/2+upTo(r, x.ttl/2))
+			time.Sleep(upTo(r, min(x.ttl, x.longest)))
 		}
 		if k.Err() == nil && k.Token() > 0 {
 			x.mu.Lock()
@@ -155,7 +154,7 @@ func (x *scenario) compete(ctx context.Context, l *holdfast.Locker, r *rand.Rand
 func series(k *holdfast.Lock) int { return len(k.Slots()) + k.Slot() }
 
 // upTo draws a time.
-func (x *scenario) upTo(r *rand.Rand, most time.Duration) time.Duration {
+func upTo(r *rand.Rand, most time.Duration) time.Duration {
 	return time.Duration(r.Int64N(int64(most) + 1))
 }
 
@@ -185,18 +184,16 @@ func (x *scenario) trouble(set setup, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
-			for _, s := range x.servers {
-				x.net.set(s.addr, false)
-			}
+			x.net.setDown(false, x.servers...)
 			return
-		case <-time.After(x.upTo(x.rand, min(x.ttl, x.longest))):
+		case <-time.After(upTo(x.rand, min(x.ttl, x.longest))):
 		}
 		s := x.servers[x.rand.IntN(len(x.servers))]
 		switch {
 		case set.restarts && x.rand.IntN(3) == 0:
 			s.Forget()
 		default:
-			x.net.set(s.addr, x.rand.IntN(3) == 0)
+			x.net.setDown(x.rand.IntN(3) == 0, s)
 		}
 	}
 }
@@ -214,9 +211,6 @@ func (x *scenario) leftovers() {
 }
 
 const schedules = 100
-
-// quiet keeps what is expected out of the log.
-var quiet = holdfast.WithLogger(slog.New(slog.DiscardHandler))
 
 // What keeps the holders apart is needed: without it schedules find two.
 func TestSchedulesFindFaults(t *testing.T) {

@@ -41,10 +41,8 @@ func TestRealServers(t *testing.T) {
 // A whole life: taken on all, renewed, healed, given up on all.
 func lifecycle(t *testing.T, x *fleet) {
 	l, other := x.locker(steady()...), x.locker(steady()...)
-	k := acquire(t, l, "k")
-	x.everywhere(k)
-	_, err := other.TryAcquire(t.Context(), "k")
-	require.Error(t, err)
+	k := x.hold(l, "k")
+	require.Error(t, tryErr(t, other, "k"))
 	require.NoError(t, x.servers[1].Admin().FlushDB(t.Context()).Err())
 	x.everywhere(k)
 	renewed(t, 3, k)

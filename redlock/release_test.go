@@ -21,61 +21,26 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// stored returns a Locker on new clients, and its store.
-func (x *fleet) stored(change func(*redis.Options), opts ...holdfast.Option) (*holdfast.Locker, *store) {
-	x.t.Helper()
-	clients := x.clients(change)
-	s := &store{connect: func(s *store) (all []transport) {
-		for i, c := range clients {
-			one, err := singleOf(c)
-			require.NoError(x.t, err)
-			all = append(all, newRedisTransport(one, s, i))
-		}
-		return all
-	}}
-	return lockerOf(x.t, s, opts...), s
-}
-
-// slowly is for clients that wait for d before they give up.
-func slowly(d time.Duration) func(*redis.Options) {
+// withTimeouts is for clients that wait for d before they give up.
+func withTimeouts(d time.Duration) func(*redis.Options) {
 	return func(o *redis.Options) { o.DialTimeout, o.ReadTimeout, o.WriteTimeout = d, d, d }
-}
-
-// within fails t if fn takes longer than limit.
-func within(t testing.TB, limit time.Duration, what string, fn func()) {
-	t.Helper()
-	done := make(chan struct{})
-	go func() { // ends with fn
-		defer close(done)
-		fn()
-	}()
-	select {
-	case <-done:
-	case <-time.After(limit):
-		t.Errorf("%s takes more than %v", what, limit)
-	}
 }
 
 // Old locks are forgotten while others are being released: neither waits for the other.
 func TestSweepDuringReleases(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		l, s := x.stored(slowly(time.Second), lasting()...)
+		l := lockerOn(t, x.clients(withTimeouts(time.Second)), lasting()...)
+		s := storeOf(l)
 		x.proxies[2].Down() // so that releases are sent again
-		stop := make(chan struct{})
-		var wg sync.WaitGroup
-		wg.Go(func() { // ended by stop
-			for {
-				select {
-				case <-stop:
-					return
-				case <-time.After(time.Microsecond):
-					s.mu.Lock()
-					s.sweep()
-					s.mu.Unlock()
-				}
+		ctx, stop := context.WithCancel(t.Context())
+		go func() { // ended by stop
+			for ctx.Err() == nil {
+				time.Sleep(time.Microsecond)
+				s.mu.Lock()
+				s.sweep()
+				s.mu.Unlock()
 			}
-		})
+		}()
 		within(t, patience, "taking and releasing", func() {
 			for range 100 {
 				if k, err := l.Acquire(context.Background(), "k"); err == nil {
@@ -83,25 +48,24 @@ func TestSweepDuringReleases(t *testing.T) {
 				}
 			}
 		})
-		close(stop)
-		wg.Wait()
+		stop()
 		require.NoError(t, x.proxies[2].Up())
 		x.clean(patience)
 	})
 }
 
 // While an instance hangs nobody waits for the connection by which it would tell
-// that a lock is free: neither who begins to listen, nor who stops, nor who closes it.
+// that a lock is free: not to subscribe, to unsubscribe, or to close it.
 func TestSubscriptionToHangingInstance(t *testing.T) {
 	t.Parallel()
 	x := startFleet(t, 1, 0) // go-redis holds a mutex while it connects, which a bubble would not see
-	_, s := x.stored(slowly(3*patience), lasting()...)
+	s := storeOf(lockerOn(t, x.clients(withTimeouts(3*patience)), lasting()...))
 	x.proxies[0].Hang()
 	link := s.nodes[0].transport
 	stop := link.watch("k", func() {})
 	redistest.Eventually(t, patience, "it connects", func() bool { return x.proxies[0].Count("HELLO") > 0 })
-	within(t, patience, "another who listens", func() { link.watch("other", func() {})() })
-	within(t, patience, "one who stops", stop)
+	within(t, patience, "a second subscription", func() { link.watch("other", func() {})() })
+	within(t, patience, "unsubscribing", stop)
 	within(t, patience, "the end", s.cancel)
 	x.proxies[0].CutAll() // else the client would wait for its own limit
 }
@@ -109,24 +73,16 @@ func TestSubscriptionToHangingInstance(t *testing.T) {
 // With instances that hang Close comes back within its bound, also twice
 // and at the same time, whatever is pending: rollbacks, releases, waiters. Nothing panics.
 func TestCloseWithHangingInstances(t *testing.T) {
-	t.Parallel()
 	for hanging, patient := range map[int]time.Duration{1: time.Second, 3: 20 * time.Second} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
-			l, _ := x.stored(slowly(patient), lasting()...)
+		virtualCase(t, hanging, 3, func(t *testing.T, x *fleet) {
+			l := lockerOn(t, x.clients(withTimeouts(patient)), lasting()...)
 			k, ended := acquire(t, l, "k"), acquire(t, l, "ended")
 			var wg sync.WaitGroup
 			for range 2 * hanging {
-				wg.Go(func() { // ended by Close
-					if _, err := l.Acquire(context.Background(), "k"); err == nil {
-						t.Error("it is held")
-					}
-				})
+				wg.Go(func() { assert.Error(t, acquireErr(t, l, "k"), "it is held") }) // ended by Close
 			}
-			for _, p := range x.proxies[:hanging] {
-				p.Hang()
-			}
-			_, err := l.Acquire(t.Context(), "new", holdfast.WithWait(20*time.Millisecond))
-			if err == nil {
+			x.proxies[:hanging].hang()
+			if acquireErr(t, l, "new", holdfast.WithWait(20*time.Millisecond)) == nil {
 				require.LessOrEqual(t, hanging, 1)
 			}
 			go func() { _ = ended.Release() }() // ends within its bound
@@ -137,9 +93,7 @@ func TestCloseWithHangingInstances(t *testing.T) {
 			wg.Wait()
 			require.Less(t, time.Since(start), 5100*time.Millisecond)
 			require.ErrorIs(t, context.Cause(k.Context()), holdfast.ErrClosed)
-			for _, p := range x.proxies {
-				p.Heal()
-			}
+			x.proxies.heal()
 			_ = k.Release()
 		})
 	}
@@ -148,30 +102,21 @@ func TestCloseWithHangingInstances(t *testing.T) {
 // The release of a lock that has ended is an error, and definite: each
 // instance is asked once.
 func TestReleaseOfEndedLock(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.locker(fleeting(holdfast.WithoutRenewal(), holdfast.WithTTL(500*time.Millisecond))...)
-		k := acquire(t, l, "k")
-		x.everywhere(k) // and then all know the scripts
-		require.NoError(t, k.Release())
-		for _, taken := range []bool{false, true} {
+		l := x.locker(shortLived(holdfast.WithoutRenewal(), holdfast.WithTTL(500*time.Millisecond))...)
+		require.NoError(t, x.hold(l, "k").Release()) // all know the scripts now
+		for _, reason := range []string{holdfast.LostGone, holdfast.LostTaken} {
 			k := acquire(t, l, "k")
 			x.clean(patience)
-			for i, s := range x.servers {
-				if taken && i > 0 {
-					require.NoError(t, s.Admin().Set(t.Context(), "k", "x/1", time.Minute).Err())
-				}
-				x.proxies[i].ResetLog()
+			if reason == holdfast.LostTaken {
+				x.foreignLockOn(1, 2, 3, 4)
 			}
+			x.proxies.resetLog()
 			err := k.Release()
 			require.ErrorIs(t, err, holdfast.ErrLost)
-			var lost *holdfast.LostError
-			require.ErrorAs(t, err, &lost)
-			require.Equal(t, map[bool]string{false: holdfast.LostGone, true: holdfast.LostTaken}[taken], lost.Reason)
+			require.Equal(t, reason, as[*holdfast.LostError](t, err).Reason)
 			require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
-			for i, p := range x.proxies {
-				require.LessOrEqual(t, p.CountMatch(faultproxy.Any()), 1, i)
-			}
+			require.LessOrEqual(t, x.proxies.maxCount(faultproxy.Any()), 1)
 		}
 	})
 }
@@ -179,15 +124,11 @@ func TestReleaseOfEndedLock(t *testing.T) {
 // Each acquisition has a value of its own: a release whose answers were lost, and
 // that is repeated when others have the lock, never takes it from them.
 func TestOldReleaseSparesNewLock(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		l := x.locker(lasting()...)
 		for range 5 {
-			first := acquire(t, l, "k")
-			x.everywhere(first)
-			for _, p := range x.proxies[:3] {
-				p.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 2, Do: faultproxy.HoldReply()})
-			}
+			first := x.hold(l, "k")
+			x.proxies[:3].inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 2, Do: faultproxy.HoldReply()})
 			err := first.Release()
 			require.True(t, err == nil || errors.Is(err, holdfast.ErrUnavailable), err)
 			second := acquire(t, l, "k")
@@ -204,7 +145,6 @@ func TestOldReleaseSparesNewLock(t *testing.T) {
 // Cancelling an Acquire at any moment, also when a majority is slow,
 // leaves the lock with the caller or nobody, and nothing is renewed that nobody holds.
 func TestAcquireCancelledAnyTime(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		l := x.locker(lasting()...)
 		for round := range 4 {
@@ -222,9 +162,7 @@ func TestAcquireCancelledAnyTime(t *testing.T) {
 				cancel()
 			}
 		}
-		for _, p := range x.proxies {
-			p.Slow(0)
-		}
+		x.proxies.slow(0)
 		x.clean(patience)
 	})
 }
@@ -232,22 +170,13 @@ func TestAcquireCancelledAnyTime(t *testing.T) {
 // Whatever the outcome of a hold, nothing stays behind: no goroutine for it,
 // and none of any kind after Close.
 func TestNothingStaysBehind(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		l, store := x.stored(slowly(time.Second), lasting()...)
+		l := lockerOn(t, x.clients(withTimeouts(time.Second)), lasting()...)
 		outcomes := []func(){
 			func() {},
-			func() { // gone
-				for _, s := range x.servers[1:] {
-					s.Admin().Del(context.Background(), "k")
-				}
-			},
-			func() { // taken
-				for _, s := range x.servers[1:] {
-					s.Admin().Set(context.Background(), "k", "x/1", time.Millisecond)
-				}
-			},
-			func() { x.proxies[0].Down() }, // an instance that cannot be reached
+			func() { x.servers[1:].do(t, "del", "k") },                 // gone
+			func() { x.servers[1:].do(t, "set", "k", "x/1", "px", 1) }, // taken
+			func() { x.proxies[0].Down() },                             // an instance that cannot be reached
 			func() { require.NoError(t, x.proxies[0].Up()) },
 		}
 		for i := range 50 {
@@ -261,23 +190,19 @@ func TestNothingStaysBehind(t *testing.T) {
 			_ = k.Release()
 		}
 		time.Sleep(time.Minute)
-		require.Less(t, slices.Max(x.lefts("k")), time.Duration(0))
-		store.mu.Lock()
-		holds := len(store.holds)
-		store.mu.Unlock()
-		require.Zero(t, holds)
-		require.LessOrEqual(t, bubbled(t, "holdfast/store/group."), maxIdle*len(x.servers))
+		require.Less(t, slices.Max(x.ttls("k")), time.Duration(0))
+		require.Empty(t, remembered(l))
+		require.LessOrEqual(t, countGoroutines(t, "holdfast/store/group."), maxIdle*len(x.servers))
 		require.NoError(t, l.Close())
 		synctest.Wait()
-		require.Zero(t, bubbled(t, "created by github.com/holdfast-go/holdfast."))
-		require.Zero(t, bubbled(t, "holdfast/store/group."))
+		require.Zero(t, countGoroutines(t, "created by github.com/holdfast-go/holdfast."))
+		require.Zero(t, countGoroutines(t, "holdfast/store/group."))
 	})
 }
 
-// A renewal that meets a release is no loss. Of many who release one lock at
+// A renewal that meets a release is no loss. Of many releases of one lock at
 // the same time, while it is renewed and perhaps stolen, one gets the answer.
 func TestReleaseMeetsRenewal(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		var lost atomic.Int32
 		often := holdfast.WithRenewEvery(time.Millisecond)
@@ -295,7 +220,7 @@ func TestReleaseMeetsRenewal(t *testing.T) {
 		for i := range 40 {
 			k := acquire(t, l, "k")
 			var wg sync.WaitGroup
-			var nils, losts, others atomic.Int32
+			var nils, losts atomic.Int32
 			for range 16 {
 				wg.Go(func() { // ends with the release
 					switch err := k.Release(); {
@@ -303,18 +228,15 @@ func TestReleaseMeetsRenewal(t *testing.T) {
 						nils.Add(1)
 					case errors.Is(err, holdfast.ErrLost):
 						losts.Add(1)
-					case !errors.Is(err, holdfast.ErrNotHeld):
-						others.Add(1)
+					default:
+						assert.ErrorIs(t, err, holdfast.ErrNotHeld)
 					}
 				})
 			}
 			if i%2 == 0 {
-				for _, s := range x.servers[:2] {
-					require.NoError(t, s.Admin().Set(t.Context(), "k", "x/1", time.Millisecond).Err())
-				}
+				x.servers[:2].do(t, "set", "k", "x/1", "px", 1)
 			}
 			wg.Wait()
-			require.Zero(t, others.Load())
 			require.EqualValues(t, 1, nils.Load()+losts.Load())
 			if i%2 != 0 {
 				require.EqualValues(t, 1, nils.Load())
@@ -326,20 +248,14 @@ func TestReleaseMeetsRenewal(t *testing.T) {
 
 // A release comes back at once, whether nobody waits, one or many; and they get it.
 func TestReleaseWithWaiters(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l := x.locker(lasting()...)
 		for _, waiters := range []int{0, 1, 50} {
 			k := acquire(t, l, "k")
-			var wg sync.WaitGroup
-			for range waiters {
-				wg.Go(func() { // ends when all before it have had the lock
-					assert.NoError(t, l.Do(context.Background(), "k", func(ctx context.Context) error { return ctx.Err() }))
-				})
-			}
+			wait := takeTurns(t, waiters, l, "k")
 			<-time.After(50 * time.Millisecond)
 			within(t, 5*time.Second, "Release", func() { require.NoError(t, k.Release()) })
-			wg.Wait()
+			wait()
 		}
 		x.clean(patience)
 	})

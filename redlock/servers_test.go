@@ -2,8 +2,8 @@ package redlock
 
 import (
 	"errors"
-
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -19,11 +18,10 @@ import (
 // addresses, at the first use and at each later one, and nothing is taken anywhere; also when
 // that server would look like a majority, because no other one is up.
 func TestSameServer(t *testing.T) {
-	servers := startServers(t, 3)
-	s, other, third := servers[0], servers[1], servers[2]
-	proxy := faultproxy.New(t, s.Addr())
+	x := startFleet(t, 3, 0)
+	s, other, third, proxy := x.servers[0], x.servers[1], x.servers[2], x.proxies[0]
 	named := func(addr string) *redis.Client { return s.Client(func(o *redis.Options) { o.Addr = addr }) }
-	local := fmt.Sprint("localhost:", s.Port())
+	local := strings.Replace(s.Addr(), "127.0.0.1", "localhost", 1)
 	one := s.Client()
 	for name, c := range map[string]struct {
 		first, second redis.UniversalClient
@@ -41,27 +39,19 @@ func TestSameServer(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(name, len(rest)), func(t *testing.T) {
 				clients := append([]redis.UniversalClient{c.first, c.second}, rest...)
-				l, err := New(clients, append(lasting(WithNodeTimeout(5*time.Second)), quiet)...)
-				require.NoError(t, err)
-				defer l.Close()
-				for _, server := range servers {
-					server.ResetStats()
-				}
+				l := lockerOn(t, clients, lasting(WithNodeTimeout(5*time.Second))...)
+				x.servers.resetStats()
 				for i := range 3 {
 					k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Duration(i)*time.Second))
 					require.Nil(t, k)
 					require.ErrorIs(t, err, holdfast.ErrInvalid)
 					require.NotErrorIs(t, err, holdfast.ErrUnavailable)
-					var same *SameServerError
-					require.ErrorAs(t, err, &same)
+					same := as[*SameServerError](t, err)
 					if len(rest) == 0 {
 						require.Equal(t, [2]string{s.Addr(), c.addr}, same.Addrs)
 					}
 				}
-				for _, server := range servers {
-					stats := server.CommandStats()
-					require.Zero(t, stats["set"]+stats["evalsha"]+stats["eval"]+stats["script|load"], "nothing is sent but INFO")
-				}
+				require.Zero(t, x.servers.calls("set", "evalsha", "eval", "script|load"), "nothing is sent but INFO")
 			})
 		}
 	}
@@ -70,17 +60,13 @@ func TestSameServer(t *testing.T) {
 // A second way to a server that opens only after first contact never gives it a second
 // vote, whoever asks for the lock and however long.
 func TestSameServerMetLater(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		again := x.proxy(x.servers[0])
 		again.Down()
-		x.proxies[1].Down()
-		x.proxies[2].Down()
+		x.proxies[1:].down()
 		clients := append(x.clients()[:2], x.servers[0].Client(func(o *redis.Options) { o.Addr = again.Addr() }))
 		l := lockerOn(t, clients, lasting()...)
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrUnavailable)
-		require.NotErrorIs(t, err, holdfast.ErrInvalid)
+		requireUnavailable(t, tryErr(t, l, "k"))
 		require.NoError(t, again.Up())
 		redistest.Eventually(t, patience, "it is met", func() bool {
 			k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(300*time.Millisecond))
@@ -101,13 +87,11 @@ func TestSameServerMetLater(t *testing.T) {
 // An address that comes to lead to a server with a vote, while a lock is held, gives it
 // no second one: the lock is lost, and not held twice.
 func TestRepointed(t *testing.T) {
-	t.Parallel()
 	for _, opts := range [][]holdfast.Option{nil, {WithDurableInstances()}} {
-		virtual(t, 3, func(t *testing.T, x *fleet) {
+		virtualCase(t, len(opts), 3, func(t *testing.T, x *fleet) {
 			opts := append([]holdfast.Option{holdfast.WithTTL(2 * time.Second)}, opts...)
 			l := x.locker(opts...)
-			k := acquire(t, l, "k")
-			x.everywhere(k)
+			k := x.hold(l, "k")
 			x.proxies[2].SetBackend(x.servers[0].Addr())
 			x.proxies[2].CutAll()
 			require.NoError(t, k.Err())
@@ -130,7 +114,7 @@ func TestClusterMembers(t *testing.T) {
 	}
 	for _, opts := range [][]holdfast.Option{{holdfast.WithTTL(time.Second)}, lasting()} {
 		l := lockerOn(t, clients, opts...)
-		_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
+		err := acquireErr(t, l, "k", holdfast.WithWait(time.Minute))
 		require.ErrorIs(t, err, holdfast.ErrInvalid)
 		require.ErrorContains(t, err, "cluster")
 	}

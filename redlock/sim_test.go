@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,12 +27,10 @@ type simServer struct {
 	addr string
 }
 
-func newSimServer(addr string) *simServer { return &simServer{memredis.New(), addr} }
-
 // locks returns the values of the locks that are there.
 func (s *simServer) locks() (values []string) {
 	for key, value := range s.Data() {
-		if key != floorKey && !strings.HasSuffix(key, ":fence") {
+		if !isCounter(key) {
 			values = append(values, value)
 		}
 	}
@@ -46,8 +45,8 @@ type simNet struct {
 	delay     time.Duration // the most, each way
 	loss      float64       // of requests, and of answers
 	duplicate float64
-	late      float64 // of requests: up to 20 delays more, or latest
-	down      map[string]bool
+	late      float64  // of requests: up to 20 delays more, or latest
+	down      sync.Map // bool by *simServer
 }
 
 // latest is how late a request may arrive whose sender has given up: less than what the
@@ -55,31 +54,29 @@ type simNet struct {
 const latest = 5 * time.Second
 
 // draw returns the fate of one flight.
-func (n *simNet) draw(addr string) (there, back, again time.Duration, lost, mute, refused bool) {
+func (n *simNet) draw(to *simServer) (there, back, again time.Duration, lost, mute, refused bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	down, _ := n.down.Load(to)
 	if n.rand == nil {
-		return 0, 0, 0, false, false, n.down[addr]
+		return 0, 0, 0, false, false, down == true
 	}
-	span := func(most time.Duration) time.Duration { return time.Duration(n.rand.Int64N(int64(most) + 1)) }
-	there, back = span(n.delay), span(n.delay)
+	there, back = upTo(n.rand, n.delay), upTo(n.rand, n.delay)
 	if n.rand.Float64() < n.late {
-		there = span(min(20*n.delay, latest))
+		there = upTo(n.rand, min(20*n.delay, latest))
 	}
 	if n.rand.Float64() < n.duplicate {
-		again = span(min(20*n.delay, latest)) + 1
+		again = upTo(n.rand, min(20*n.delay, latest)) + 1
 	}
-	return there, back, again, n.rand.Float64() < n.loss, n.rand.Float64() < n.loss, n.down[addr]
+	return there, back, again, n.rand.Float64() < n.loss, n.rand.Float64() < n.loss, down == true
 }
 
-// set makes an instance unreachable, or reachable again.
-func (n *simNet) set(addr string, down bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.down == nil {
-		n.down = map[string]bool{}
+// setDown makes instances unreachable, or reachable again, and returns n.
+func (n *simNet) setDown(down bool, servers ...*simServer) *simNet {
+	for _, s := range servers {
+		n.down.Store(s, down)
 	}
-	n.down[addr] = down
+	return n
 }
 
 // calm ends the loss; what is late already arrives as late as it would have.
@@ -94,6 +91,12 @@ type simTransport struct {
 	server *simServer
 	net    *simNet
 	redis  *redisTransport // without a client
+	sent   atomic.Int64    // flights
+
+	mu     sync.Mutex    // guards what tell has set
+	err    error         // of each request for the lock
+	delay  time.Duration // of each answer
+	theirs string        // what somebody has put there
 }
 
 // optionsOnly is a client that sends nothing.
@@ -101,19 +104,13 @@ type optionsOnly struct{ single }
 
 func (optionsOnly) Options() *redis.Options { return &redis.Options{} }
 
-func newSimTransport(server *simServer, net *simNet, s *store) *simTransport {
-	return &simTransport{server, net, &redisTransport{
-		s: s, scripts: newScripts(s.maturity, s.durable, 0), client: optionsOnly{},
-	}}
-}
-
 func (l *simTransport) name() string                   { return l.server.addr }
 func (l *simTransport) identify(context.Context) error { return nil }
 func (l *simTransport) young() error                   { return nil }
 func (l *simTransport) close()                         {}
 
-func (l *simTransport) watch(key string, hear func()) (stop func()) {
-	return l.server.Listen(channelOf(key), hear)
+func (l *simTransport) watch(key string, wake func()) (stop func()) {
+	return l.server.Listen(channelOf(key), wake)
 }
 
 // do lets the server answer a request.
@@ -127,15 +124,9 @@ func (l *simTransport) do(r *request) {
 	}
 	args := make([]string, len(cmd.Args()))
 	for i, arg := range cmd.Args() {
-		switch v := arg.(type) {
-		case string:
-			args[i] = v
-		case sentArg:
-			args[i], r.sent = v.String(), true
-		default:
-			args[i] = fmt.Sprint(v)
-		}
+		args[i] = fmt.Sprint(arg)
 	}
+	r.sent = true
 	keys, _ := cmd.Args()[2].(int)
 	reply := l.server.Eval(sc.Text(), args[3:3+keys], args[3+keys:])
 	if err, failed := reply.(error); failed {
@@ -168,91 +159,90 @@ func (l *simTransport) vet(sc *script.Script, scripts *scripts) error {
 
 var errDown = errors.New("connection refused")
 
+// send answers what it was told to, and sends the rest over the network.
 func (l *simTransport) send(ctx context.Context, requests []*request) {
-	there, back, again, lost, mute, refused := l.net.draw(l.server.addr)
-	if refused {
-		for _, r := range requests {
-			r.err = errDown
+	l.sent.Add(1)
+	l.mu.Lock()
+	err, delay := l.err, l.delay
+	l.mu.Unlock()
+	time.Sleep(delay) // virtual time
+	var rest []*request
+	for _, r := range requests {
+		if r.op == opAcquire && err != nil {
+			r.err = err
+		} else {
+			rest = append(rest, r)
 		}
+	}
+	l.transmit(ctx, rest)
+}
+
+func (l *simTransport) transmit(ctx context.Context, requests []*request) {
+	there, back, again, lost, mute, refused := l.net.draw(l.server)
+	if refused {
+		fail(requests, errDown)
 		return
 	}
-	done := make(chan []request, 1)
+	flight := make([]request, len(requests)) // copies, which may arrive after the call
+	for i, r := range requests {
+		flight[i] = *r
+		r.err, r.sent = noAnswer(0), true // unless an answer comes
+	}
 	run := func() []request {
-		all := make([]request, len(requests))
-		for i, r := range requests {
-			all[i] = *r
-			l.do(&all[i])
+		answers := slices.Clone(flight)
+		for i := range answers {
+			l.do(&answers[i])
 		}
-		return all
+		return answers
 	}
-	originals := requests
-	requests = make([]*request, len(originals)) // which a late copy does not share
-	for i, r := range originals {
-		c := *r
-		requests[i] = &c
-	}
+	done := make(chan []request, 1)
 	go func() { // ends when all that was sent has arrived
 		time.Sleep(there)
 		if lost {
 			return
 		}
-		all := run()
+		answers := run()
 		if again > 0 {
-			go func() { // likewise
-				time.Sleep(again)
-				run()
-			}()
+			time.AfterFunc(again, func() { run() })
 		}
 		time.Sleep(back)
 		if !mute {
-			done <- all
+			done <- answers
 		}
 	}()
 	select {
-	case all := <-done:
-		for i, r := range originals {
-			*r = all[i]
+	case answers := <-done:
+		for i, r := range requests {
+			*r = answers[i]
 		}
 	case <-ctx.Done():
-		for _, r := range originals {
-			r.err, r.sent = noAnswer(0), true
-		}
 	}
 }
 
 // simLocker returns a Locker on simulated instances.
-func simLocker(t *testing.T, servers []*simServer, net *simNet, opts ...holdfast.Option) (*holdfast.Locker, *store) {
+func simLocker(t *testing.T, servers []*simServer, net *simNet, opts ...holdfast.Option) *holdfast.Locker {
 	s := &store{connect: func(s *store) (links []transport) {
 		for _, server := range servers {
-			links = append(links, newSimTransport(server, net, s))
+			commands := &redisTransport{s: s, scripts: newScripts(s.maturity, s.durable, 0), client: optionsOnly{}}
+			links = append(links, &simTransport{server: server, net: net, redis: commands})
 		}
 		return links
 	}}
-	l, err := holdfast.NewWithStore(s, opts...)
+	l, err := holdfast.NewWithStore(s, append([]holdfast.Option{quiet}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
-	return l, s
+	return l
 }
 
 func simServers(n int) (servers []*simServer) {
 	for i := range n {
-		servers = append(servers, newSimServer("node-"+strings.Repeat("i", i+1)))
+		servers = append(servers, &simServer{memredis.New(), "node-" + strings.Repeat("i", i+1)})
 	}
 	return servers
 }
 
-// toldTransport is a simTransport that answers with errors when it is told to.
-type toldTransport struct {
-	*simTransport
-	mu     sync.Mutex
-	err    error         // of each request for the lock
-	delay  time.Duration // of each answer
-	theirs string        // what somebody has put there
-	sent   atomic.Int64  // flights
-}
-
 // tell sets what is answered, and how late. nil is what the instance itself answers.
-func (l *toldTransport) tell(err error, delay time.Duration) {
+func (l *simTransport) tell(err error, delay time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.theirs != "" && l.server.Do("GET", "k") == l.theirs {
@@ -265,42 +255,19 @@ func (l *toldTransport) tell(err error, delay time.Duration) {
 	}
 }
 
-// toldLocker returns a Locker on n instances that can be told what to answer.
-func toldLocker(t *testing.T, n int, opts ...holdfast.Option) (*holdfast.Locker, []*toldTransport) {
-	var links []*toldTransport
-	s := &store{connect: func(s *store) (all []transport) {
-		for _, server := range simServers(n) {
-			l := &toldTransport{simTransport: newSimTransport(server, &simNet{}, s)}
-			links, all = append(links, l), append(all, l)
-		}
-		return all
-	}}
-	return lockerOf(t, s, opts...), links
+// scriptedLocker returns a Locker on n instances that can be told what to answer.
+func scriptedLocker(t *testing.T, n int, opts ...holdfast.Option) (l *holdfast.Locker, links []*simTransport) {
+	l = simLocker(t, simServers(n), &simNet{}, opts...)
+	for _, node := range storeOf(l).nodes {
+		links = append(links, node.transport.(*simTransport))
+	}
+	return l, links
 }
 
 // graded is a server's refusal as links report it.
 func graded(text string) error { return refusal.Client{}.Grade(refusal.Reply(text)) }
 
-// theirs tells a toldTransport that somebody has the lock of "k" there, with this value.
+// theirs tells a simTransport that somebody has the lock of "k" there, with this value.
 type theirs string
 
 func (v theirs) Error() string { return "held: " + string(v) }
-
-func (l *toldTransport) send(ctx context.Context, requests []*request) {
-	l.mu.Lock()
-	err, delay := l.err, l.delay
-	l.sent.Add(1)
-	l.mu.Unlock()
-	time.Sleep(delay) // virtual time
-	var rest []*request
-	for _, r := range requests {
-		if r.op == opAcquire && err != nil {
-			r.err = err
-		} else {
-			rest = append(rest, r)
-		}
-	}
-	if len(rest) > 0 {
-		l.simTransport.send(ctx, rest)
-	}
-}

@@ -16,16 +16,10 @@ import (
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
-// linkTo returns a link to a server, as a Locker has it.
-func linkTo(t *testing.T, c *redis.Client, opts ...holdfast.Option) *redisTransport {
-	t.Helper()
-	var made *redisTransport
-	on := &store{connect: func(on *store) []transport {
-		made = newRedisTransport(c, on, 0)
-		return []transport{made}
-	}}
-	lockerOf(t, on, opts...)
-	return made
+// linkTo returns the transport to a durable server, as a Locker has it.
+func linkTo(t *testing.T, c *redis.Client) transport {
+	l := lockerOn(t, []redis.UniversalClient{c}, WithDurableInstances(), holdfast.WithTTL(time.Minute), WithNodeTimeout(patience))
+	return storeOf(l).nodes[0].transport
 }
 
 const linkTTL = time.Hour // no more than a part of the last one passes in a test
@@ -72,9 +66,8 @@ func disturbance(r *rand.Rand) []any {
 	}[r.IntN(10)]
 }
 
-// state is what a server has, each key with what is left of it in hours, rounded up.
-func state(t *testing.T, c *redis.Client) string {
-	keys := []string{"a", "b{x}", "c", fenceOf("a"), fenceOf("b{x}"), floorKey}
+// state is what a server has at these keys, each with what is left of it.
+func state(t *testing.T, c *redis.Client, keys ...string) string {
 	all, _ := c.Pipelined(t.Context(), func(p redis.Pipeliner) error { // errors are part of the state
 		for _, key := range keys {
 			p.Get(t.Context(), key)
@@ -85,14 +78,13 @@ func state(t *testing.T, c *redis.Client) string {
 	var b strings.Builder
 	for i, key := range keys {
 		value, left := all[2*i].(*redis.StringCmd), all[2*i+1].(*redis.DurationCmd)
-		fmt.Fprintf(&b, "%s=%s %v (%d); ", key, value.Val(), value.Err(), hours(left.Val()))
+		fmt.Fprintf(&b, "%s=%s %v (%d); ", key, value.Val(), value.Err(), minutes(left.Val()))
 	}
 	return b.String()
 }
 
-func hours(d time.Duration) int64 {
-	return int64((max(d, -1) + 10*time.Second - 1) / (10 * time.Second))
-}
+// minutes rounds up, so that the time which a test takes does not show.
+func minutes(d time.Duration) int64 { return int64((max(d, 0) + time.Minute - 1) / time.Minute) }
 
 // What most tests run on does what the scripts do on a real server: random requests to both get
 // the same answers and leave the same behind.
@@ -101,17 +93,14 @@ func TestTransports(t *testing.T) {
 	real, memory := startServers(t, 1)[0], memredis.Start(t, faultproxy.NewMemory(), "127.0.0.1:1")
 	seed := rand.Uint64()
 	t.Log("seed", seed)
-	runs := 20
-	if testing.Short() {
-		runs = 3
-	}
-	for run := range uint64(runs) {
+	keys := []string{"a", "b{x}", "c", fenceOf("a"), fenceOf("b{x}"), floorKey}
+	for run := range uint64(max(3, atRandom(20))) {
 		r := rand.New(rand.NewPCG(seed, run))
 		admins := []*redis.Client{real.Admin(), memory.Admin()}
-		var links []*redisTransport
+		var links []transport
 		for _, a := range admins {
 			require.NoError(t, a.FlushAll(t.Context()).Err())
-			links = append(links, linkTo(t, a, WithDurableInstances(), holdfast.WithTTL(time.Minute)))
+			links = append(links, linkTo(t, a))
 		}
 		for step := range 100 {
 			if r.IntN(8) == 0 {
@@ -128,13 +117,13 @@ func TestTransports(t *testing.T) {
 				l.send(t.Context(), []*request{&q})
 				require.True(t, q.sent, at)
 				refused, _, _ := strings.Cut(fmt.Sprint(q.err), " ") // the rest names the script
-				told[i] = fmt.Sprint(refused, q.code, q.list, q.holder, hours(q.left))
+				told[i] = fmt.Sprint(refused, q.code, q.list, q.holder, minutes(q.left))
 				if q.code == codeLow {
 					told[i] += fmt.Sprint(q.counter)
 				}
 			}
 			require.Equal(t, told[0], told[1], at)
-			require.Equal(t, state(t, admins[0]), state(t, admins[1]), at)
+			require.Equal(t, state(t, admins[0], keys...), state(t, admins[1], keys...), at)
 		}
 	}
 }
@@ -144,7 +133,7 @@ func TestTransports(t *testing.T) {
 func TestTransportsMeetOtherTypes(t *testing.T) {
 	s := startServers(t, 1)[0]
 	a := s.Admin()
-	link := linkTo(t, s.Client(), WithDurableInstances(), holdfast.WithTTL(time.Minute))
+	link := linkTo(t, s.Client())
 	ask := func(op operation, token int64) *request {
 		r := request{op: op, lease: leaseOf("k", "h/1", token), raise: token > 0}
 		if r.op == opRenew {
@@ -186,7 +175,7 @@ func TestTransportsMeetOtherTypes(t *testing.T) {
 // when the server knows none of the scripts.
 func TestTransportAnswersInOrder(t *testing.T) {
 	s := startServers(t, 1)[0]
-	link := linkTo(t, s.Client(), WithDurableInstances(), holdfast.WithTTL(time.Minute))
+	link := linkTo(t, s.Client())
 	for range 3 {
 		require.NoError(t, s.Admin().FlushAll(t.Context()).Err())
 		require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err())

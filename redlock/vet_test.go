@@ -1,10 +1,8 @@
 package redlock
 
 import (
-	"context"
-	"errors"
+	"cmp"
 	"fmt"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,13 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// minority gives the lock to the first two of three servers for a time that is not
+// holdAndRestart gives the lock to the first two of three servers for a time that is not
 // renewed, and then restarts the second without its data.
-func minority(x *fleet, opts []holdfast.Option) *holdfast.Lock {
+func holdAndRestart(x *fleet, opts []holdfast.Option) *holdfast.Lock {
 	x.t.Helper()
 	holder := x.locker(opts...)
 	x.proxies[2].Down()
@@ -36,61 +33,45 @@ func minority(x *fleet, opts []holdfast.Option) *holdfast.Lock {
 // the second gets the lock when the first has lost it.
 func TestForgottenVote(t *testing.T) {
 	for name, opts := range map[string][]holdfast.Option{"plain": nil, "fenced": {holdfast.WithFencing()}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			virtual(t, 3, func(t *testing.T, x *fleet) {
-				opts := lasting(opts...)
-				first := minority(x, opts)
-				second, err := x.direct(opts...).TryAcquire(t.Context(), "k")
-				require.NoError(t, err)
-				require.NoError(t, first.Err(), "both are held, which is the fault")
-				require.NoError(t, second.Release())
-				require.ErrorIs(t, first.Release(), holdfast.ErrLost)
-			})
-			virtual(t, 3, func(t *testing.T, x *fleet) {
-				const ttl = 2 * time.Second
-				opts := append([]holdfast.Option{holdfast.WithTTL(ttl)}, opts...)
-				first := minority(x, opts)
-				other := x.direct(opts...)
-				_, err := other.TryAcquire(t.Context(), "k")
-				var young *YoungError
-				require.ErrorAs(t, err, &young)
-				require.LessOrEqual(t, young.Left, ttl+2*time.Second)
-				second := acquire(t, other, "k")
-				require.ErrorIs(t, first.Err(), holdfast.ErrLost)
-				if first.Token() > 0 {
-					require.Greater(t, second.Token(), first.Token())
-				}
-				require.NoError(t, second.Release())
-			})
+		virtualCase(t, name+" durable", 3, func(t *testing.T, x *fleet) {
+			opts := lasting(opts...)
+			first := holdAndRestart(x, opts)
+			second := tryAcquire(t, x.direct(opts...), "k")
+			require.NoError(t, first.Err(), "both are held, which is the fault")
+			require.NoError(t, second.Release())
+			require.ErrorIs(t, first.Release(), holdfast.ErrLost)
+		})
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			const ttl = 2 * time.Second
+			opts := append([]holdfast.Option{holdfast.WithTTL(ttl)}, opts...)
+			first := holdAndRestart(x, opts)
+			other := x.direct(opts...)
+			young := as[*YoungError](t, tryErr(t, other, "k"))
+			require.LessOrEqual(t, young.Left, ttl+2*time.Second)
+			second := acquire(t, other, "k")
+			require.ErrorIs(t, first.Err(), holdfast.ErrLost)
+			if first.Token() > 0 {
+				require.Greater(t, second.Token(), first.Token())
+			}
+			require.NoError(t, second.Release())
 		})
 	}
 }
 
-// Who may not wait is told of each fresh instance and how long it has to be up yet, and
-// nothing is written to any. Who may wait does, and asks little meanwhile.
+// TryAcquire tells of each fresh instance and how long it has to be up yet, and
+// nothing is written to any. A waiter waits, and asks little meanwhile.
 func TestYoungInstances(t *testing.T) {
-	t.Parallel()
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		const ttl = 30 * time.Second
-		for _, s := range x.servers {
-			s.Restart()
-		}
+		x.servers.restart()
 		l := x.locker(holdfast.WithTTL(ttl))
-		for _, wait := range []bool{false, true} {
-			_, err := l.TryAcquire(t.Context(), "k", holdfast.WithFencing())
-			if wait {
-				_, err = l.Acquire(t.Context(), "k", holdfast.WithWait(300*time.Millisecond))
-			}
-			require.ErrorIs(t, err, holdfast.ErrUnavailable)
-			require.NotErrorIs(t, err, holdfast.ErrInvalid)
-			var q *QuorumError
-			require.ErrorAs(t, err, &q)
+		for _, err := range []error{tryErr(t, l, "k", holdfast.WithFencing()), acquireErr(t, l, "k", holdfast.WithWait(300*time.Millisecond))} {
+			requireUnavailable(t, err)
+			q := as[*QuorumError](t, err)
 			require.Zero(t, q.Votes)
 			require.Len(t, q.Nodes, 5)
 			for i, n := range q.Nodes {
-				var young *YoungError
-				require.ErrorAs(t, n.Err, &young)
+				young := as[*YoungError](t, n.Err)
 				require.Greater(t, young.Left, ttl/2)
 				require.LessOrEqual(t, young.Left, ttl+ttl/100+2*time.Millisecond+time.Second, "up to a second that is not full")
 				require.Equal(t, i, n.Index)
@@ -99,23 +80,19 @@ func TestYoungInstances(t *testing.T) {
 		}
 		for i, s := range x.servers {
 			require.Zero(t, s.Admin().DBSize(t.Context()).Val(), i)
-			stats := s.CommandStats()
-			require.Zero(t, stats["set"]+stats["script|load"], i)
 		}
+		require.Zero(t, x.servers.calls("set", "script|load"))
 	})
 }
 
 // A minority of fresh instances takes nothing from the others.
 func TestYoungMinority(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = 2 * time.Second
-		x.servers[2].Kill()
 		x.servers[2].Restart()
 		l := x.locker(holdfast.WithTTL(ttl))
-		for _, opts := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
-			k, err := l.TryAcquire(t.Context(), "k", opts...)
-			require.NoError(t, err)
+		for _, opts := range plainAndFenced {
+			k := tryAcquire(t, l, "k", opts...)
 			renewed(t, 1, k)
 			require.NoError(t, k.Release())
 		}
@@ -126,23 +103,18 @@ func TestYoungMinority(t *testing.T) {
 // An instance that has been up long enough for short leases has no vote yet for longer
 // ones, of another Locker; and a user of long ones does not take the vote from short ones.
 func TestVettingIsForOneLength(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl, long = time.Second, 3 * 24 * time.Hour // they have been up for a day
 		short, other := x.locker(holdfast.WithTTL(ttl)), x.locker(holdfast.WithTTL(long))
-		for _, opts := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
+		for _, opts := range plainAndFenced {
 			for range 2 {
-				_, err := other.TryAcquire(t.Context(), "k", opts...)
-				var young *YoungError
-				require.ErrorAs(t, err, &young)
+				young := as[*YoungError](t, tryErr(t, other, "k", opts...))
 				require.Greater(t, young.Left, long-25*time.Hour)
 				k := acquire(t, short, "k", opts...)
 				require.NoError(t, k.Release())
 			}
 		}
-		_, err := x.locker(holdfast.WithTTL(ttl), WithLongestTTL(long)).TryAcquire(t.Context(), "k")
-		var young *YoungError
-		require.ErrorAs(t, err, &young)
+		require.ErrorAs(t, tryErr(t, x.locker(holdfast.WithTTL(ttl), WithLongestTTL(long)), "k"), new(*YoungError))
 		x.clean(patience)
 	})
 }
@@ -150,32 +122,23 @@ func TestVettingIsForOneLength(t *testing.T) {
 // Scripts that an operator flushes cost one look at how long the instance has been up, and
 // not one per acquisition.
 func TestVettingIsRare(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = time.Second
 		l := x.locker(holdfast.WithTTL(ttl))
-		for _, opts := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
-			for i := range 5 {
-				if i == 1 || i == 3 {
-					for _, s := range x.servers {
-						require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err())
-					}
-				}
-				if i == 2 || i == 4 {
-					for _, p := range x.proxies {
-						require.Zero(t, p.CountMatch(faultproxy.Command("INFO")), "scripts are known")
-					}
-				}
-				k := acquire(t, l, "k", opts...)
-				x.everywhere(k)
-				require.NoError(t, k.Release())
+		for _, opts := range plainAndFenced {
+			requireLooks := func(want int) {
+				x.proxies.resetLog()
+				require.NoError(t, x.hold(l, "k", opts...).Release())
 				x.clean(patience)
-				for j, p := range x.proxies {
-					if i == 1 || i == 3 {
-						require.Equal(t, 1, p.CountMatch(faultproxy.Command("INFO")), j)
-					}
-					p.ResetLog()
+				for i, p := range x.proxies {
+					require.Equal(t, want, p.Count("INFO"), i)
 				}
+			}
+			require.NoError(t, x.hold(l, "first contact", opts...).Release())
+			for range 2 {
+				x.servers.do(t, "script", "flush")
+				requireLooks(1)
+				requireLooks(0) // the scripts are known
 			}
 		}
 	})
@@ -184,15 +147,12 @@ func TestVettingIsRare(t *testing.T) {
 // An instance that returns takes no token from before: its floor is the moment from which
 // it may vote, by its own clock. What is counted there later stands above it.
 func TestFloorAfterReturn(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = time.Second
 		l := x.locker(holdfast.WithTTL(ttl))
-		old := acquire(t, l, "k", holdfast.WithFencing())
-		x.everywhere(old)
+		old := x.hold(l, "k", holdfast.WithFencing())
 		require.NoError(t, old.Release())
 		s := x.servers[0]
-		s.Kill()
 		s.Restart()
 		started := s.Admin().Time(t.Context()).Val()
 		redistest.Eventually(t, patience, "it votes again", func() bool {
@@ -209,7 +169,7 @@ func TestFloorAfterReturn(t *testing.T) {
 		lead := time.UnixMicro(floor).Sub(started)
 		require.Greater(t, lead, ttl-2*time.Second, "a second that is not full, and one that is cut off")
 		require.Less(t, lead, ttl+3*time.Second)
-		counter, err := strconv.ParseInt(s.Admin().Get(t.Context(), fenceOf("k")).Val(), 10, 64)
+		counter, err := s.Admin().Get(t.Context(), fenceOf("k")).Int64()
 		require.NoError(t, err)
 		require.Greater(t, counter, floor)
 	})
@@ -218,31 +178,23 @@ func TestFloorAfterReturn(t *testing.T) {
 // An instance that restarts while others wait gets no vote by their waiting, however often
 // they ask: here it is the majority's last.
 func TestRestartsWhileOthersWait(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = time.Second
 		x.servers[2].Kill()
 		l, other := x.locker(holdfast.WithTTL(ttl)), x.direct(holdfast.WithTTL(ttl))
 		for range 2 {
 			k := acquire(t, l, "k", holdfast.WithoutRenewal())
-			waits := make(chan error, 1)
-			go func() { // ends with the other's turn
-				waits <- other.Do(context.WithoutCancel(t.Context()), "k", func(context.Context) error {
-					if k.Err() == nil {
-						return errors.New("two holders")
-					}
-					return nil
-				}, holdfast.WithWait(patience))
-			}()
-			x.servers[1].Kill()
+			got := startWaiter(t, other, "k")
 			x.servers[1].Restart()
-			require.NoError(t, <-waits)
+			next := <-got
+			require.Error(t, k.Err(), "two holders")
+			require.NoError(t, next.Release())
 		}
 	})
 }
 
-// old is a hook under which a server says that it is of an older version.
-func old(version string) redistest.Hook {
+// claimsVersion is a hook under which a server says that it is of an older version.
+func claimsVersion(version string) redistest.Hook {
 	return func(cmds []redis.Cmder, send func() error) error {
 		err := send()
 		if info, ok := cmds[0].(*redis.StringCmd); ok && info.Name() == "info" {
@@ -255,20 +207,13 @@ func old(version string) redistest.Hook {
 // A server before 7.0 may know its scripts still after a restart, and so would vote at once
 // then: it has no vote, unless it forgets nothing else either.
 func TestOldServers(t *testing.T) {
-	t.Parallel()
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const ttl = time.Second
 		for version, ok := range map[string]bool{"5.0.14": false, "6.2.14": false, "": false, "x": false, "7.0.0": true, "10.1": true, "7": true} {
-			clients := x.clients(func(o *redis.Options) { o.ContextTimeoutEnabled = true }) // else there are no hooks
-			for _, c := range clients {
-				c.AddHook(old(version))
-			}
+			clients := x.hooked(claimsVersion(version))
 			for _, opts := range [][]holdfast.Option{{holdfast.WithTTL(ttl)}, lasting()} {
 				durable := len(opts) > 1
-				opts = append(opts, WithNodeTimeout(ttl/2)) // a busy machine may be slow to answer
-				for _, s := range x.servers {
-					require.NoError(t, s.Admin().ScriptFlush(t.Context()).Err())
-				}
+				x.servers.do(t, "script", "flush")
 				l := lockerOn(t, clients, opts...)
 				k, err := l.TryAcquire(t.Context(), "k")
 				if ok || durable {
@@ -289,13 +234,14 @@ func TestOldServers(t *testing.T) {
 func floorOfEachDatabase(t *testing.T, x *fleet) {
 	for database := range 3 {
 		in := func(o *redis.Options) { o.DB = database }
-		l, _ := x.stored(in, steady(holdfast.WithFencing())...)
-		require.NoError(t, acquire(t, l, "k").Release())
+		l := lockerOn(t, x.clients(in), steady(holdfast.WithFencing())...)
+		k := acquire(t, l, "k") // and held, or a slow instance might never be asked
 		for i, s := range x.servers {
 			redistest.Eventually(t, patience, fmt.Sprint("a floor: ", i, database), func() bool {
 				return s.Client(in).Exists(t.Context(), floorKey).Val() > 0
 			})
 		}
+		require.NoError(t, k.Release())
 	}
 }
 
@@ -308,11 +254,8 @@ func TestWhatServersSay(t *testing.T) {
 		"redis_version:7.0.15\r\nredis_mode:cluster\r\n":                                              false,
 		"redis_version:7.4.0\r\ndragonfly_version:df-v1.30.0\r\nredis_mode:standalone\r\n":            false, // keeps scripts in snapshots
 	} {
-		_, s := simLocker(t, simServers(1), &simNet{}, quiet)
-		err := (&redisTransport{client: optionsOnly{}, s: s}).checkIdentity(info)
-		if err == nil {
-			err = forgetsScripts(info)
-		}
+		s := storeOf(simLocker(t, simServers(1), &simNet{}))
+		err := cmp.Or((&redisTransport{client: optionsOnly{}, s: s}).checkIdentity(info), forgetsScripts(info))
 		require.Equal(t, ok, err == nil, "%q: %v", info, err)
 		require.Equal(t, !ok, isFinal(err), info)
 	}
