@@ -2,7 +2,6 @@ package holdfasttest
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"os"
 	"os/exec"
@@ -14,69 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/fencing"
 )
-
-// faulty is a store with a fault, on virtual time: what is nil is as it is to be.
-type faulty struct {
-	*store
-	acquire    func(context.Context, holdfast.Request) (holdfast.Grant, error)
-	renew      func(context.Context, []holdfast.Lease) []error
-	extend     func(context.Context, holdfast.Lease) error
-	release    func(context.Context, holdfast.Lease) error
-	await      func(context.Context, holdfast.Request) error
-	check      func(holdfast.CallSettings) error
-	guarantees func(holdfast.CallSettings) holdfast.Guarantees
-}
-
-// or returns fn, unless that is nil.
-func or[F any](fn F, isNil bool, else_ F) F {
-	if isNil {
-		return else_
-	}
-	return fn
-}
-
-func (f *faulty) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-	return or(f.acquire, f.acquire == nil, f.store.Acquire)(ctx, r)
-}
-
-func (f *faulty) Renew(ctx context.Context, leases []holdfast.Lease) []error {
-	return or(f.renew, f.renew == nil, f.store.Renew)(ctx, leases)
-}
-
-func (f *faulty) Extend(ctx context.Context, l holdfast.Lease) error {
-	return or(f.extend, f.extend == nil, f.store.Extend)(ctx, l)
-}
-
-func (f *faulty) Release(ctx context.Context, l holdfast.Lease) error {
-	return or(f.release, f.release == nil, f.store.Release)(ctx, l)
-}
-
-func (f *faulty) Await(ctx context.Context, r holdfast.Request) error {
-	return or(f.await, f.await == nil, f.store.Await)(ctx, r)
-}
-
-func (f *faulty) CheckCall(c holdfast.CallSettings) error {
-	return or(f.check, f.check == nil, f.store.CheckCall)(c)
-}
-
-func (f *faulty) Guarantees(c holdfast.CallSettings) holdfast.Guarantees {
-	return or(f.guarantees, f.guarantees == nil, f.store.Guarantees)(c)
-}
-
-// with runs fn on the lock of a key.
-func (f *faulty) with(key string, fn func(*lock)) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	fn(f.lock(key))
-}
-
-// as returns a lease as if it were that of whoever has the lock.
-func (f *faulty) as(l holdfast.Lease) holdfast.Lease {
-	f.with(l.Key, func(x *lock) { l.Owner = ownerOf(x) })
-	return l
-}
 
 // fault is one way to break a store, the check that must find it, and what that says.
 type fault struct {
@@ -86,24 +23,10 @@ type fault struct {
 }
 
 var faults = map[string]fault{
-	"two holders": {"exclusion", "have the lock", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
-			if errors.Is(err, holdfast.ErrNotAcquired) {
-				err = nil
-			}
-			return g, err
-		}
-	}, nil},
-	"anybody renews": {"owners", "Renew by another", func(f *faulty) {
-		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
-			leases = slices.Clone(leases)
-			for i := range leases {
-				leases[i] = f.as(leases[i])
-			}
-			return f.store.Renew(ctx, leases)
-		}
-	}, nil},
+	"two holders": {"exclusion", "have the lock", refuseWith(nil), nil},
+	"anybody renews": {"owners", "Renew by another", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+		return f.renewOne(ctx, f.as(l))
+	}), nil},
 	"results in another order": {"owners", "with others", func(f *faulty) {
 		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
 			errs := f.store.Renew(ctx, leases)
@@ -134,47 +57,21 @@ var faults = map[string]fault{
 			return g, err
 		}
 	}, nil},
-	"a second attempt draws a token": {"acquire again", "got token 2, the first 1", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
-			if err == nil && g.Left > 0 {
-				g.Token++
-			}
-			return g, err
+	"a second attempt draws a token": {"acquire again", "got token 2, the first 1", afterAcquire(func(g *holdfast.Grant) {
+		if g.Left > 0 {
+			g.Token++
 		}
-	}, nil},
-	"renewing does nothing": {"renew", "the lock was free after", func(f *faulty) {
-		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
-			leases = slices.Clone(leases)
-			for i := range leases {
-				leases[i].TTL = 0
-			}
-			return f.store.Renew(ctx, leases)
-		}
-	}, nil},
-	"renewing shortens": {"renew", "the lock was free after", func(f *faulty) {
-		f.renew = func(ctx context.Context, leases []holdfast.Lease) (errs []error) {
-			for _, l := range leases {
-				errs = append(errs, f.store.Extend(ctx, l))
-			}
-			return errs
-		}
-	}, nil},
-	"extending never shortens": {"extend", "the lock ends sooner", func(f *faulty) {
-		f.extend = func(ctx context.Context, l holdfast.Lease) error { return f.store.Renew(ctx, []holdfast.Lease{l})[0] }
-	}, nil},
-	"leases end too soon": {"expiry", "has ended after", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			r.TTL /= 2
-			return f.store.Acquire(ctx, r)
-		}
-	}, nil},
-	"leases never end": {"expiry", "Acquire: ", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			r.TTL = time.Hour
-			return f.store.Acquire(ctx, r)
-		}
-	}, nil},
+	}), nil},
+	"renewing does nothing": {"renew", "the lock was free after", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+		l.TTL = 0
+		return f.renewOne(ctx, l)
+	}), nil},
+	"renewing shortens": {"renew", "the lock was free after", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+		return f.store.Extend(ctx, l)
+	}), nil},
+	"extending never shortens": {"extend", "the lock ends sooner", func(f *faulty) { f.extend = f.renewOne }, nil},
+	"leases end too soon":      {"expiry", "has ended after", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL /= 2 }), nil},
+	"leases never end":         {"expiry", "Acquire: ", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL = time.Hour }), nil},
 	"released at once": {"min hold", "the lock was free after", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep = 0; return f.store.Release(ctx, l) }
 	}, nil},
@@ -187,10 +84,8 @@ var faults = map[string]fault{
 			return f.store.Release(ctx, l)
 		}
 	}, nil},
-}
 
-var waitingFaults = map[string]fault{
-	"deaf": {"contexts", "Release does not heed", func(f *faulty) {
+	"contexts are ignored": {"contexts", "Release does not heed", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error {
 			time.Sleep(time.Hour)
 			return f.store.Release(ctx, l)
@@ -230,32 +125,16 @@ var waitingFaults = map[string]fault{
 			return ctx.Err()
 		}
 	}, nil},
-	"tokens go back": {"tokens", "token 1 after", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			f.with(r.Key, func(l *lock) {
-				if ownerOf(l) == "" {
-					l.token = 0
-				}
-			})
-			return f.store.Acquire(ctx, r)
+	"tokens go back": {"tokens", "token 1 after", beforeAcquire(func(_ *holdfast.Request, l *lock) {
+		if ownerOf(l) == "" {
+			l.token = 0
 		}
-	}, nil},
-	"no tokens": {"options", "WithFencing is ignored", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
-			g.Token = 0
-			return g, err
-		}
-	}, nil},
+	}), nil},
+	"no tokens": {"options", "WithFencing is ignored", afterAcquire(func(g *holdfast.Grant) { g.Token = 0 }), nil},
 	"options are ignored": {"options", "WithReplicas is ignored", func(f *faulty) {
 		f.check = func(holdfast.CallSettings) error { return nil }
 	}, nil},
-	"no floor": {"options", "ClockFloor is ignored", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			r.ClockFloor = false
-			return f.store.Acquire(ctx, r)
-		}
-	}, nil},
+	"no floor": {"options", "ClockFloor is ignored", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.ClockFloor = false }), nil},
 	"never full": {"options", "WithMaxWaiters(1) of two", func(f *faulty) {
 		f.await = func(ctx context.Context, r holdfast.Request) error {
 			r.MaxWaiters = 0
@@ -270,24 +149,9 @@ var waitingFaults = map[string]fault{
 			return nil
 		}
 	}, nil},
-}
 
-var otherFaults = map[string]fault{
-	"an unknown holder": {"refusal", "of a held lock", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
-			if err != nil {
-				err = &holdfast.HeldError{Key: r.Key}
-			}
-			return g, err
-		}
-	}, nil},
-	"keys without case": {"odd keys", `key "A`, func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			r.Key = strings.ToLower(r.Key)
-			return f.store.Acquire(ctx, r)
-		}
-	}, nil},
+	"an unknown holder": {"refusal", "of a held lock", refuseWith(&holdfast.HeldError{}), nil},
+	"keys without case": {"odd keys", `key "A`, beforeAcquire(func(r *holdfast.Request, _ *lock) { r.Key = strings.ToLower(r.Key) }), nil},
 	"silence is a refusal": {"cut", "TryAcquire without the service", func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 			short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
@@ -299,19 +163,14 @@ var otherFaults = map[string]fault{
 			return g, err
 		}
 	}, nil},
-	"silence is a loss": {"short cut", "outlives a fault", func(f *faulty) {
-		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
-			short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
-			defer cancel()
-			errs := f.store.Renew(short, leases)
-			for i := range errs {
-				if errs[i] != nil {
-					errs[i] = &holdfast.LostError{Reason: holdfast.LostGone}
-				}
-			}
-			return errs
+	"silence is a loss": {"short cut", "outlives a fault", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+		short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
+		defer cancel()
+		if f.renewOne(short, l) != nil {
+			return &holdfast.LostError{Reason: holdfast.LostGone}
 		}
-	}, nil},
+		return nil
+	}), nil},
 	"a loss is not told": {"forget", "the lock is held on", func(f *faulty) {
 		f.renew = func(_ context.Context, leases []holdfast.Lease) []error { return make([]error, len(leases)) }
 	}, nil},
@@ -332,19 +191,34 @@ var otherFaults = map[string]fault{
 			}
 		}
 	}},
-	"tokens go back in a failover": {"failover", "token 1 after", func(f *faulty) {
-		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
-			g.Token = min(g.Token, fencing.Token(1))
-			return g, err
-		}
-	}, nil},
+	"tokens go back in a failover": {"failover", "token 1 after", afterAcquire(func(g *holdfast.Grant) { g.Token = min(g.Token, 1) }), nil},
 	"something is left": {"exclusion", `left: ["a key"]`, nil, func(f *Foundation) {
 		f.Left = func(*testing.T) []string { return []string{"a key"} }
 	}},
 	"a goroutine is left": {"exclusion", "a goroutine is left", func(f *faulty) {
 		go func() { select {} }()
 	}, func(f *Foundation) { f.Virtual, f.TTL = false, 50*time.Millisecond }},
+
+	"only the caller's limit counts": {"limit", "a fourth place", beforeAcquire(func(_ *holdfast.Request, l *lock) {
+		for _, h := range l.holders {
+			h.kind.Limit *= 10
+		}
+	}), nil},
+	"holders count, not places": {"several places", "two places of which one", beforeAcquire(func(_ *holdfast.Request, l *lock) {
+		for _, h := range l.holders {
+			h.kind.Places = 1
+		}
+	}), nil},
+	"each reader has a token":    {"readers", "claims", beforeAcquire(func(_ *holdfast.Request, l *lock) { l.readers = false }), nil},
+	"leases of places are short": {"dead members", "has ended after", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL /= 2 }), nil},
+	"no announcement":            {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.Announcement = "" }), nil},
+	"ticks are forgotten": {"ticks", "step 2", func(f *faulty) {
+		f.release = func(ctx context.Context, lease holdfast.Lease) error {
+			job, _, _ := strings.Cut(lease.Key, ":tick:")
+			f.with(job, func(l *lock) { l.tick = time.Time{} })
+			return f.store.Release(ctx, lease)
+		}
+	}, nil},
 }
 
 const faultEnv = "HOLDFASTTEST_FAULT"
@@ -352,26 +226,16 @@ const faultEnv = "HOLDFASTTEST_FAULT"
 // TestFaults breaks a store in each of these ways. The check that is there for it must fail,
 // in a process of its own, and say why.
 func TestFaults(t *testing.T) {
-	all := maps.Clone(faults)
-	maps.Copy(all, waitingFaults)
-	maps.Copy(all, otherFaults)
-	maps.Copy(all, kindFaults)
 	if name := os.Getenv(faultEnv); name != "" {
-		f := all[name]
-		broken := memory(func(s *store) holdfast.Store {
-			x := &faulty{store: s}
-			if f.store != nil {
-				f.store(x)
-			}
-			return x
-		})
+		f := faults[name]
+		broken := memory(f.store)
 		if f.hooks != nil {
 			f.hooks(&broken)
 		}
 		TestStore(t, broken)
 		return
 	}
-	for name, f := range all {
+	for name, f := range faults {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestFaults$/^"+f.check+"$", "-test.timeout=2m")
@@ -383,14 +247,7 @@ func TestFaults(t *testing.T) {
 		})
 	}
 	for _, c := range checks {
-		found := slices.ContainsFunc(slices.Collect(maps.Values(all)), func(f fault) bool { return f.check == c.name })
+		found := slices.ContainsFunc(slices.Collect(maps.Values(faults)), func(f fault) bool { return f.check == c.name })
 		require.True(t, found || c.name == "many keys", "%s has found no fault", c.name)
 	}
-}
-
-func ownerOf(l *lock) string {
-	if len(l.holders) == 0 {
-		return ""
-	}
-	return l.holders[0].owner
 }

@@ -39,7 +39,7 @@ func (l *lock) expire() {
 func (l *lock) remove(gone func(*holder) bool) {
 	if slices.ContainsFunc(l.holders, gone) {
 		l.holders = slices.DeleteFunc(l.holders, gone)
-		l.move()
+		l.wake()
 	}
 }
 
@@ -48,6 +48,17 @@ func (l *lock) holder(owner string) *holder {
 		return l.holders[i]
 	}
 	return nil
+}
+
+// owned returns the holder of a lease, or a *LostError if the owner has none.
+func (l *lock) owned(lease holdfast.Lease) (*holder, error) {
+	switch h := l.holder(lease.Owner); {
+	case h != nil && (!h.kept || lease.Keep > 0):
+		return h, nil
+	case len(l.holders) == 0:
+		return nil, &holdfast.LostError{Key: lease.Key, Reason: holdfast.LostGone}
+	}
+	return nil, &holdfast.LostError{Key: lease.Key, Reason: holdfast.LostTaken}
 }
 
 // admits reports whether there is room for r, and no other waiter before it.
@@ -110,26 +121,26 @@ func (h *holder) grant(left time.Duration) holdfast.Grant {
 	return g
 }
 
-// place is one who waits.
+// place is a waiter's place in the queue.
 type place struct {
 	owner string
 	kind  holdfast.Kind
 	since time.Time
-	moved chan struct{} // one element: there is something new to see
+	woken chan struct{} // one element: there is something new to see
 	waits int           // Awaits under way
 	dead  *time.Timer   // takes the place away when nobody asks for it any more; nil: it has not begun
 }
 
-// move lets the first who waits look.
-func (l *lock) move() {
+// wake wakes the first waiter.
+func (l *lock) wake() {
 	if len(l.queue) > 0 {
-		l.queue[0].move()
+		l.queue[0].wake()
 	}
 }
 
-func (p *place) move() {
+func (p *place) wake() {
 	select {
-	case p.moved <- struct{}{}:
+	case p.woken <- struct{}{}:
 	default:
 	}
 }
@@ -154,7 +165,7 @@ func (l *lock) leave(p *place) bool {
 		p.dead.Stop()
 	}
 	l.queue = slices.Delete(l.queue, i, i+1)
-	p.move()
-	l.move()
+	p.wake()
+	l.wake()
 	return true
 }

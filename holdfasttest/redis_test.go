@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -21,76 +22,84 @@ import (
 	"github.com/holdfast-go/holdfast/redlock"
 )
 
-// farm is some real servers, each behind a proxy.
-type farm struct {
-	servers []*redistest.Server
-	proxies []*faultproxy.Proxy
+// server is a real server, or one in memory.
+type server interface {
+	Client(opts ...func(*redis.Options)) *redis.Client
+	Admin() *redis.Client
+	Restart()
 }
 
-func startFarm(t *testing.T, n int) *farm {
-	x := &farm{servers: redistest.StartN(t, n)}
-	for _, s := range x.servers {
-		x.proxies = append(x.proxies, faultproxy.New(t, s.Addr()))
-	}
-	return x
+// node is a server behind a proxy.
+type node struct {
+	server
+	proxy *faultproxy.Proxy
 }
 
-// clients returns new clients of all servers, as each process has its own.
-func (x *farm) clients(t *testing.T) (all []redis.UniversalClient) {
-	for _, p := range x.proxies {
-		c := redis.NewClient(&redis.Options{Addr: p.Addr()})
-		t.Cleanup(func() { _ = c.Close() })
-		all = append(all, c)
+// realNodes starts n real servers, which all checks share.
+func realNodes(t *testing.T, n int) func(*testing.T) []node {
+	var nodes []node
+	for _, s := range redistest.StartN(t, n) {
+		nodes = append(nodes, node{s, faultproxy.New(t, s.Addr())})
 	}
-	return all
+	return func(*testing.T) []node { return nodes }
 }
 
-func (x *farm) cut(t *testing.T) (heal func()) { return cutOff(t, x.proxies) }
-
-func cutOff(t *testing.T, proxies []*faultproxy.Proxy) (heal func()) {
-	for _, p := range proxies {
-		p.Down()
-	}
-	return func() {
-		for _, p := range proxies {
-			require.NoError(t, p.Up())
+// perCheck calls start once for each check, as each has a bubble of its own.
+func perCheck[T any](start func(*testing.T) T) func(*testing.T) T {
+	started := map[*testing.T]T{}
+	return func(t *testing.T) T {
+		if _, ok := started[t]; !ok {
+			started[t] = start(t)
 		}
+		return started[t]
 	}
 }
 
-// restart makes one server lose all that it had.
-func (x *farm) restart(*testing.T) {
-	x.servers[0].Kill()
-	x.servers[0].Restart()
-}
-
-func (x *farm) forget(t *testing.T, key string) {
-	for _, s := range x.servers {
-		require.NoError(t, s.Admin().Del(t.Context(), key).Err())
-	}
-}
-
-// left returns all keys but the counters, which stay.
-func (x *farm) left(t *testing.T) (keys []string) {
-	for _, s := range x.servers {
-		for _, key := range s.Admin().Keys(t.Context(), "*").Val() {
-			if !isCounter(key) {
-				keys = append(keys, key)
-			}
-		}
-	}
-	return keys
-}
-
-func (x *farm) foundation(newLocker func(*testing.T, ...holdfast.Option) (*holdfast.Locker, error)) holdfasttest.Foundation {
+// foundation is one Redis if there is one node, and else a majority.
+func foundation(nodes func(*testing.T) []node, defaults ...holdfast.Option) holdfasttest.Foundation {
 	return holdfasttest.Foundation{
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			l, err := newLocker(t, opts...)
+			l, err := connect(t, nodes(t), slices.Concat(defaults, opts))
 			require.NoError(t, err)
 			return l
 		},
-		Cut: x.cut, Failover: x.restart, Forget: x.forget, Left: x.left,
+		Cut: func(t *testing.T) (heal func()) {
+			for _, n := range nodes(t) {
+				n.proxy.Down()
+			}
+			return func() {
+				for _, n := range nodes(t) {
+					require.NoError(t, n.proxy.Up())
+				}
+			}
+		},
+		Failover: func(t *testing.T) { nodes(t)[0].Restart() }, // it loses all that it had
+		Forget: func(t *testing.T, key string) {
+			for _, n := range nodes(t) {
+				require.NoError(t, n.Admin().Del(t.Context(), key).Err())
+			}
+		},
+		Left: func(t *testing.T) (keys []string) {
+			for _, n := range nodes(t) {
+				keys = append(keys, n.Admin().Keys(t.Context(), "*").Val()...)
+			}
+			return slices.DeleteFunc(keys, isCounter)
+		},
 	}
+}
+
+// connect returns a Locker on new clients, as each process has its own.
+func connect(t *testing.T, nodes []node, opts []holdfast.Option) (*holdfast.Locker, error) {
+	var clients []redis.UniversalClient
+	for _, n := range nodes {
+		c := n.Client(func(o *redis.Options) { o.Addr = n.proxy.Addr() })
+		t.Cleanup(func() { _ = c.Close() })
+		clients = append(clients, c)
+	}
+	if len(clients) == 1 {
+		return holdfast.New(clients[0], opts...)
+	}
+	return redlock.New(clients, opts...)
 }
 
 func TestRedis(t *testing.T) {
@@ -98,10 +107,7 @@ func TestRedis(t *testing.T) {
 	if !redistest.Alone(t) { // TestStore must have all Lockers of its process
 		return
 	}
-	x := startFarm(t, 1)
-	holdfasttest.TestStore(t, x.foundation(func(t *testing.T, opts ...holdfast.Option) (*holdfast.Locker, error) {
-		return holdfast.New(x.clients(t)[0], opts...)
-	}))
+	holdfasttest.TestStore(t, foundation(realNodes(t, 1)))
 }
 
 // A majority of five servers, which have votes when they have been up for the longest lease.
@@ -111,12 +117,7 @@ func TestRedlock(t *testing.T) {
 	if !redistest.Alone(t) { // TestStore must have all Lockers of its process
 		return
 	}
-	x := startFarm(t, 5)
-	f := x.foundation(func(t *testing.T, opts ...holdfast.Option) (*holdfast.Locker, error) {
-		return redlock.New(x.clients(t), append([]holdfast.Option{
-			redlock.WithLongestTTL(4 * time.Second), redlock.WithNodeTimeout(250 * time.Millisecond),
-		}, opts...)...)
-	})
+	f := foundation(realNodes(t, 5), redlock.WithLongestTTL(4*time.Second), redlock.WithNodeTimeout(250*time.Millisecond))
 	l := f.New(t, holdfast.WithTTL(time.Second))
 	k, err := l.Acquire(t.Context(), "mature", holdfast.WithWait(time.Minute))
 	require.NoError(t, err)
@@ -127,15 +128,11 @@ func TestRedlock(t *testing.T) {
 
 // The same on miniredis, in virtual time.
 func TestMiniredis(t *testing.T) {
-	servers := map[*testing.T]*miniredis.Miniredis{}
+	mini := perCheck(func(t *testing.T) *miniredis.Miniredis { return memredis.NewMiniredis(t) })
 	holdfasttest.TestStore(t, holdfasttest.Foundation{
 		Virtual: true,
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			m := servers[t]
-			if m == nil {
-				m = memredis.NewMiniredis(t)
-				servers[t] = m
-			}
+			m := mini(t)
 			c := redis.NewClient(&redis.Options{
 				Addr: "127.0.0.1:1", Protocol: 2, DisableIdentity: true,
 				Dialer: func(context.Context, string, string) (net.Conn, error) { return m.Dial() },
@@ -145,62 +142,28 @@ func TestMiniredis(t *testing.T) {
 			require.NoError(t, err)
 			return l
 		},
-		Forget: func(t *testing.T, key string) { servers[t].Del(key) },
+		Forget: func(t *testing.T, key string) { mini(t).Del(key) },
 	})
 }
 
 // A majority of servers in memory, in virtual time.
 func TestRedlockInMemory(t *testing.T) {
-	type farm struct {
-		network *faultproxy.Memory
-		servers []*memredis.Server
-		proxies []*faultproxy.Proxy
-	}
-	farms := map[*testing.T]*farm{}
-	start := func(t *testing.T) *farm {
+	nodes := perCheck(func(t *testing.T) (nodes []node) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time, in which go-redis ends what it has begun
-		x := &farm{network: faultproxy.NewMemory()}
+		network := faultproxy.NewMemory()
 		for i := range 3 {
-			s := memredis.Start(t, x.network, fmt.Sprint("127.0.0.1:", i+1))
-			x.servers, x.proxies = append(x.servers, s), append(x.proxies, x.network.NewProxy(t, s.Addr()))
+			s := memredis.Start(t, network, fmt.Sprint("127.0.0.1:", i+1))
+			nodes = append(nodes, node{s, network.NewProxy(t, s.Addr())})
 		}
-		return x
-	}
-	holdfasttest.TestStore(t, holdfasttest.Foundation{
-		Virtual: true,
-		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			if farms[t] == nil {
-				farms[t] = start(t)
-			}
-			var clients []redis.UniversalClient
-			for i, s := range farms[t].servers {
-				clients = append(clients, s.Client(func(o *redis.Options) { o.Addr = farms[t].proxies[i].Addr() }))
-			}
-			l, err := redlock.New(clients, append([]holdfast.Option{redlock.WithLongestTTL(4 * time.Second)}, opts...)...)
-			require.NoError(t, err)
-			return l
-		},
-		Cut: func(t *testing.T) (heal func()) { return cutOff(t, farms[t].proxies) },
-		Failover: func(t *testing.T) {
-			synctest.Wait() // until all have the lock that a majority has
-			farms[t].servers[0].Restart()
-		},
-		Forget: func(t *testing.T, key string) {
-			for _, s := range farms[t].servers {
-				s.Do("DEL", key)
-			}
-		},
-		Left: func(t *testing.T) (keys []string) {
-			for _, s := range farms[t].servers {
-				for key := range s.Data() {
-					if !isCounter(key) {
-						keys = append(keys, key)
-					}
-				}
-			}
-			return keys
-		},
+		return nodes
 	})
+	f := foundation(nodes, redlock.WithLongestTTL(4*time.Second))
+	f.Virtual = true
+	f.Failover = func(t *testing.T) {
+		synctest.Wait() // until all have the lock that a majority has
+		nodes(t)[0].Restart()
+	}
+	holdfasttest.TestStore(t, f)
 }
 
 // isCounter reports whether a key is to stay.

@@ -2,8 +2,8 @@ package holdfasttest
 
 import (
 	"context"
+	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -85,7 +85,7 @@ func (s *Server) Hang() {
 	if s.hangs == nil {
 		s.hangs = make(chan struct{})
 	}
-	s.moveAll()
+	s.wakeAll()
 }
 
 // Refuse answers the requests of all Lockers with err, those who wait too, until Answer is
@@ -95,7 +95,7 @@ func (s *Server) Refuse(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refusal = err
-	s.moveAll()
+	s.wakeAll()
 }
 
 // Answer ends Hang and Refuse.
@@ -106,7 +106,7 @@ func (s *Server) Answer() {
 		close(s.hangs)
 	}
 	s.hangs, s.refusal = nil, nil
-	s.moveAll()
+	s.wakeAll()
 }
 
 // Locks returns the locks that are held or waited for, by key. Of each it tells Key, Owner,
@@ -114,7 +114,7 @@ func (s *Server) Answer() {
 func (s *Server) Locks() (all []holdfast.LockInfo) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for key := range s.locks {
+	for _, key := range slices.Sorted(maps.Keys(s.locks)) {
 		l := s.lock(key)
 		if len(l.holders)+len(l.queue) == 0 {
 			continue
@@ -133,7 +133,6 @@ func (s *Server) Locks() (all []holdfast.LockInfo) {
 		}
 		all = append(all, info)
 	}
-	slices.SortFunc(all, func(a, b holdfast.LockInfo) int { return strings.Compare(a.Key, b.Key) })
 	return all
 }
 
@@ -169,11 +168,11 @@ func (s *Server) ready(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// moveAll lets all who wait look; mu is held.
-func (s *Server) moveAll() {
+// wakeAll wakes all waiters; mu is held.
+func (s *Server) wakeAll() {
 	for _, l := range s.locks {
 		for _, p := range l.queue {
-			p.move()
+			p.wake()
 		}
 	}
 }

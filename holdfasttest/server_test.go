@@ -32,7 +32,15 @@ func hold(t *testing.T, l *holdfast.Locker, opts ...holdfast.Option) *holdfast.L
 	return k
 }
 
-// A lock that is lost is gone at once; whoever waits gets it, and a token that is greater.
+// startWaiter returns when an Acquire waits. It releases the lock if it gets it.
+func startWaiter(t *testing.T, l *holdfast.Locker, opts ...holdfast.Option) <-chan error {
+	got := make(chan error)
+	go func() { got <- l.Do(t.Context(), "k", context.Cause, opts...) }()
+	synctest.Wait()
+	return got
+}
+
+// A lock that is lost is gone at once; a waiter gets it, and a token that is greater.
 func TestLose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := start(t, holdfast.WithFencing())
@@ -65,12 +73,7 @@ func TestHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := start(t)
 		k := hold(t, l)
-		got := make(chan error)
-		go func() {
-			_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Hour))
-			got <- err
-		}()
-		synctest.Wait()
+		got := startWaiter(t, l, holdfast.WithWait(time.Hour))
 		until := k.ValidUntil()
 		s.Hang()
 		s.Hang()
@@ -91,9 +94,7 @@ func TestCloseWhileHanging(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := New(quiet)
 		k := hold(t, l)
-		got := make(chan error)
-		go func() { _, err := l.Acquire(t.Context(), "k"); got <- err }()
-		synctest.Wait()
+		got := startWaiter(t, l)
 		s.Hang()
 		closed := make(chan error)
 		begun := time.Now()
@@ -110,13 +111,7 @@ func TestRefuse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := start(t, holdfast.WithTTL(time.Minute))
 		k := hold(t, l)
-		got := make(chan error)
-		wait := func() {
-			n, err := l.Acquire(t.Context(), "k")
-			got <- errors.Join(err, n.Release())
-		}
-		go wait()
-		synctest.Wait()
+		got := startWaiter(t, l)
 		full := errors.New("disk full")
 		s.Refuse(full)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -131,8 +126,7 @@ func TestRefuse(t *testing.T) {
 		require.NoError(t, k.Release())
 		require.NoError(t, <-got)
 		k = hold(t, l)
-		go wait()
-		synctest.Wait()
+		got = startWaiter(t, l)
 		s.Refuse(final{full})
 		require.ErrorIs(t, <-got, full)
 		s.Answer()

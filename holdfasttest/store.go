@@ -57,6 +57,16 @@ func (s *store) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensLinearizable, Failover: holdfast.KeptInFailover, Fair: true}
 }
 
+// answer calls fn with the lock of key, when the server answers.
+func (s *store) answer(ctx context.Context, key string, fn func(*lock) error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.ready(ctx); err != nil {
+		return err
+	}
+	return fn(s.lock(key))
+}
+
 // Acquire gives the lock to r.Owner if there is room and nobody is before it.
 func (s *store) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 	if err := s.checkBubble(); err != nil {
@@ -74,7 +84,7 @@ func (s *store) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant
 	p := l.find(r.Owner)
 	if !l.admits(r) {
 		if p != nil {
-			p.rest(s.Server, l, r.TTL)
+			p.expireAfter(s.Server, l, r.TTL)
 		}
 		return holdfast.Grant{}, l.refusal(r.Key)
 	}
@@ -82,7 +92,7 @@ func (s *store) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant
 	return l.add(r).grant(0), nil
 }
 
-// Await waits until r.Owner is the first who waits and there is room.
+// Await waits until r.Owner is the first waiter and there is room.
 func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,19 +105,16 @@ func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 		if r.MaxWaiters > 0 && len(l.queue) >= r.MaxWaiters {
 			return &holdfast.HeldError{Key: r.Key, Holder: l.refusal(r.Key).Holder, Full: true}
 		}
-		p = &place{owner: r.Owner, kind: r.Kind, since: time.Now(), moved: make(chan struct{}, 1)}
+		p = &place{owner: r.Owner, kind: r.Kind, since: time.Now(), woken: make(chan struct{}, 1)}
 		l.queue = append(l.queue, p)
 	}
 	p.waits++
 	defer func() {
 		p.waits--
-		p.rest(s.Server, l, r.TTL)
+		p.expireAfter(s.Server, l, r.TTL)
 	}()
-	for l.find(r.Owner) == p { // else it was given up
-		if s.lock(r.Key).admits(r) {
-			break
-		}
-		s.stay(ctx, l, p)
+	for l.find(r.Owner) == p && !s.lock(r.Key).admits(r) { // without its place it was given up
+		s.sleep(ctx, l, p)
 		if err := s.ready(ctx); err != nil {
 			return err
 		}
@@ -115,8 +122,8 @@ func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 	return nil
 }
 
-// stay waits until p may see something new; mu is held, but not while it waits.
-func (s *store) stay(ctx context.Context, l *lock, p *place) {
+// sleep waits until p may see something new; mu is held, but not while it waits.
+func (s *store) sleep(ctx context.Context, l *lock, p *place) {
 	var ended <-chan time.Time
 	if l.queue[0] == p {
 		timer := time.NewTimer(time.Until(l.holders[0].until))
@@ -126,14 +133,14 @@ func (s *store) stay(ctx context.Context, l *lock, p *place) {
 	s.mu.Unlock()
 	defer s.mu.Lock()
 	select {
-	case <-p.moved:
+	case <-p.woken:
 	case <-ended:
 	case <-ctx.Done():
 	}
 }
 
-// rest lets a place end after ttl, unless it is asked for again. Server.mu is held.
-func (p *place) rest(s *Server, l *lock, ttl time.Duration) {
+// expireAfter lets a place end after ttl, unless it is asked for again. Server.mu is held.
+func (p *place) expireAfter(s *Server, l *lock, ttl time.Duration) {
 	if p.waits > 0 || l.find(p.owner) != p {
 		return
 	}
@@ -151,18 +158,6 @@ func (p *place) rest(s *Server, l *lock, ttl time.Duration) {
 	p.dead = dead
 }
 
-// owned returns the lock and the holder of a lease, or a *LostError if the owner has none; mu is held.
-func (s *store) owned(lease holdfast.Lease) (*lock, *holder, error) {
-	l := s.lock(lease.Key)
-	switch h := l.holder(lease.Owner); {
-	case h != nil && (!h.kept || lease.Keep > 0):
-		return l, h, nil
-	case len(l.holders) == 0:
-		return l, nil, &holdfast.LostError{Key: lease.Key, Reason: holdfast.LostGone}
-	}
-	return l, nil, &holdfast.LostError{Key: lease.Key, Reason: holdfast.LostTaken}
-}
-
 // Renew makes leases longer.
 func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 	s.mu.Lock()
@@ -173,7 +168,7 @@ func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 		if errs[i] = down; down != nil {
 			continue
 		}
-		_, h, err := s.owned(lease)
+		h, err := s.lock(lease.Key).owned(lease)
 		if errs[i] = err; err == nil && time.Until(h.until) < lease.TTL {
 			h.until = time.Now().Add(lease.TTL)
 		}
@@ -183,60 +178,44 @@ func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 
 // Extend sets the end of a lease.
 func (s *store) Extend(ctx context.Context, lease holdfast.Lease) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := s.ready(ctx); err != nil {
+	return s.answer(ctx, lease.Key, func(l *lock) error {
+		h, err := l.owned(lease)
+		if err == nil {
+			h.until = time.Now().Add(lease.TTL)
+			l.wake() // it may end earlier
+		}
 		return err
-	}
-	l, h, err := s.owned(lease)
-	if err == nil {
-		h.until = time.Now().Add(lease.TTL)
-		l.move() // it may end earlier
-	}
-	return err
+	})
 }
 
 // Release gives back the lock, or a place in its queue.
 func (s *store) Release(ctx context.Context, lease holdfast.Lease) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := s.ready(ctx); err != nil {
-		return err
-	}
-	l, h, err := s.owned(lease)
-	switch p := l.find(lease.Owner); {
-	case p != nil:
-		l.leave(p)
+	return s.answer(ctx, lease.Key, func(l *lock) error {
+		h, err := l.owned(lease)
+		switch p := l.find(lease.Owner); {
+		case p != nil:
+			l.leave(p)
+			return nil
+		case err != nil:
+			return err
+		case lease.Keep > 0:
+			h.kept, h.until = true, time.Now().Add(lease.Keep)
+			l.wake()
+		default:
+			l.remove(func(other *holder) bool { return other == h })
+		}
 		return nil
-	case err != nil:
-		return err
-	case lease.Keep > 0:
-		h.kept, h.until = true, time.Now().Add(lease.Keep)
-		l.move()
-	default:
-		l.remove(func(other *holder) bool { return other == h })
-	}
-	return nil
-}
-
-// answer calls fn with the lock of key, when the server answers.
-func (s *store) answer(ctx context.Context, key string, fn func(*lock) error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := s.ready(ctx); err != nil {
-		return err
-	}
-	return fn(s.lock(key))
+	})
 }
 
 // Share makes an exclusive lock a shared one.
 func (s *store) Share(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	err = s.answer(ctx, r.Key, func(l *lock) error {
-		_, h, err := s.owned(r.Lease)
+		h, err := l.owned(r.Lease)
 		if err == nil {
 			h.kind, h.token = r.Kind, l.draw(r)
 			g.Token = h.token
-			l.move()
+			l.wake()
 		}
 		return err
 	})

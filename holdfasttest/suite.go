@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -109,7 +110,7 @@ func TestStore(t *testing.T, f Foundation) {
 		t.Run(c.name, func(t *testing.T) {
 			run := func(t *testing.T) {
 				s := &suite{Foundation: f, t: t, key: "holdfasttest-" + rand.Text()}
-				defer s.finish(goroutines("")) // also when c gives up
+				defer s.finish(goroutines()) // also when c gives up
 				c.run(s)
 			}
 			if f.Virtual {
@@ -148,7 +149,7 @@ func (s *suite) locker(opts ...holdfast.Option) *holdfast.Locker {
 func (s *suite) lasting() holdfast.Option { return holdfast.WithTTL(4 * s.TTL) }
 
 // finish closes all Lockers, and finds what is left behind.
-func (s *suite) finish(before map[string]bool) {
+func (s *suite) finish(before map[string]string) {
 	s.t.Helper()
 	for k := range s.locks.Range { // else Close would give each its margin
 		if k := k.(*holdfast.Lock); k.Err() == nil {
@@ -163,9 +164,7 @@ func (s *suite) finish(before map[string]bool) {
 		}
 		names = append(names, typ.PkgPath())
 		start := time.Now()
-		if err := l.Close(); err != nil {
-			s.t.Errorf("Close: %v", err)
-		}
+		s.noError("Close", l.Close())
 		if took := time.Since(start); s.Virtual && took > 5*time.Second {
 			s.t.Errorf("Close took %v", took)
 		}
@@ -188,37 +187,45 @@ func (s *suite) finish(before map[string]bool) {
 
 // started returns the stacks of goroutines that are not in before and were started by one
 // of the packages.
-func started(before map[string]bool, packages []string) (stacks []string) {
-	for _, name := range packages {
-		for stack := range goroutines("created by " + name + ".") {
-			if id, _, _ := strings.Cut(stack, "["); !before[id] {
-				stacks = append(stacks, stack)
-			}
+func started(before map[string]string, packages []string) (stacks []string) {
+	for id, stack := range goroutines() {
+		startedBy := func(name string) bool { return strings.Contains(stack, "created by "+name+".") }
+		if before[id] == "" && slices.ContainsFunc(packages, startedBy) {
+			stacks = append(stacks, stack)
 		}
 	}
 	return stacks
 }
 
-// goroutines returns the stacks that contain a text, or the heads of all if it is "".
-func goroutines(text string) map[string]bool {
-	buf := make([]byte, 1<<20)
-	for n := runtime.Stack(buf, true); ; n = runtime.Stack(buf, true) {
-		if n < len(buf) {
-			buf = buf[:n]
-			break
-		}
-		buf = make([]byte, 2*len(buf))
+// goroutines returns the stacks of all goroutines, by their ids.
+func goroutines() map[string]string {
+	var dump []byte
+	for size := 1 << 20; len(dump) == cap(dump); size *= 2 { // until it fits
+		dump = make([]byte, size)
+		dump = dump[:runtime.Stack(dump, true)]
 	}
-	found := make(map[string]bool)
-	for stack := range strings.SplitSeq(string(buf), "\n\n") {
-		if text == "" {
-			stack, _, _ = strings.Cut(stack, "[")
-		}
-		if strings.Contains(stack, text) {
-			found[stack] = true
-		}
+	stacks := make(map[string]string)
+	for stack := range strings.SplitSeq(string(dump), "\n\n") {
+		id, _, _ := strings.Cut(stack, "[")
+		stacks[id] = stack
 	}
-	return found
+	return stacks
+}
+
+// noError fails the test if err is not nil, and goes on.
+func (s *suite) noError(what string, err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Errorf("%s: %v", what, err)
+	}
+}
+
+// must ends the test if err is not nil.
+func (s *suite) must(what string, err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatalf("%s: %v", what, err)
+	}
 }
 
 // eventually waits until ok returns true, and fails the test if that takes too long.
@@ -248,9 +255,7 @@ func (s *suite) usually(what string, try func() bool) {
 func (s *suite) hold(l *holdfast.Locker, opts ...holdfast.Option) *holdfast.Lock {
 	s.t.Helper()
 	k, err := l.Acquire(s.t.Context(), s.key, opts...)
-	if err != nil {
-		s.t.Fatalf("Acquire: %v", err)
-	}
+	s.must("Acquire", err)
 	s.locks.Store(k, nil)
 	return k
 }
@@ -258,9 +263,7 @@ func (s *suite) hold(l *holdfast.Locker, opts ...holdfast.Option) *holdfast.Lock
 // release gives back a lock that must have been held until now.
 func (s *suite) release(k *holdfast.Lock) {
 	s.t.Helper()
-	if err := k.Release(); err != nil {
-		s.t.Errorf("Release: %v", err)
-	}
+	s.noError("Release", k.Release())
 }
 
 // held tells of a lock that somebody has, for as long as it is asked again after failures to
@@ -293,11 +296,9 @@ func (s *suite) limited(what string, d time.Duration, fn func(context.Context)) 
 		defer close(done)
 		fn(ctx)
 	}()
-	timer := time.NewTimer(d + s.patience())
-	defer timer.Stop()
 	select {
 	case <-done:
-	case <-timer.C:
+	case <-time.After(d + s.patience()):
 		s.t.Fatalf("%s does not heed its context", what)
 	}
 }

@@ -11,11 +11,9 @@ import (
 // loses waits until a lock is lost, which its context must tell.
 func (s *suite) loses(what string, k *holdfast.Lock) {
 	s.t.Helper()
-	timer := time.NewTimer(s.patience())
-	defer timer.Stop()
 	select {
 	case <-k.Context().Done():
-	case <-timer.C:
+	case <-time.After(s.patience()):
 		s.t.Fatalf("%s: the lock is held on", what)
 	}
 	if err := context.Cause(k.Context()); !errors.Is(err, holdfast.ErrLost) {
@@ -74,12 +72,11 @@ func failover(s *suite) {
 	if l.Guarantees().Failover < holdfast.KeptInFailover {
 		k := s.hold(l)
 		s.Failover(s.t)
-		if n := s.hold(other); k.Err() != nil {
-			s.release(n)
-		} else {
+		n := s.hold(other)
+		if k.Err() == nil {
 			s.loses("after a failover in which another got the lock", k)
-			s.release(n)
 		}
+		s.release(n)
 		return
 	}
 	k := s.hold(l, s.lasting())

@@ -45,9 +45,7 @@ func (s *suite) awaited(l *holdfast.Locker, opts ...holdfast.Option) func() *hol
 	}()
 	return func() *holdfast.Lock {
 		s.t.Helper()
-		if err := <-done; err != nil {
-			s.t.Fatalf("Acquire: %v", err)
-		}
+		s.must("Acquire", <-done)
 		return k
 	}
 }
@@ -73,9 +71,7 @@ func limit(s *suite) {
 	if d.Slot() == a.Slot() || d.Slot() == c.Slot() || d.Slot() >= 3 {
 		s.t.Errorf("slot %d beside %d and %d", d.Slot(), a.Slot(), c.Slot())
 	}
-	if err := a.Extend(s.t.Context(), 3*s.TTL); err != nil {
-		s.t.Errorf("Extend of a place: %v", err)
-	}
+	s.noError("Extend of a place", a.Extend(s.t.Context(), 3*s.TTL))
 	waiter = s.awaited(other)
 	for _, k := range []*holdfast.Lock{a, c, d} {
 		s.release(k)
@@ -115,15 +111,10 @@ func deadMembers(s *suite) {
 		sent, _ := dead.takes(s.TTL)
 		return sent
 	}
-	notBefore := func(sent time.Time) {
-		if lived := time.Since(sent); lived < s.TTL-s.TTL/100-2*time.Millisecond {
-			s.t.Errorf("a lease of %v has ended after %v", s.TTL, lived)
-		}
-	}
 	if two := holdfast.WithLimit(2); s.has(l, "WithLimit", two) {
 		alive, sent := s.hold(l, two), dies(holdfast.Kind{Limit: 2, Places: 1})
 		s.release(s.hold(l, two))
-		notBefore(sent)
+		s.leaseHasEnded(sent)
 		s.release(alive)
 	}
 	if s.has(l, "Shared", holdfast.Shared()) {
@@ -131,7 +122,7 @@ func deadMembers(s *suite) {
 		writer := s.awaited(l)
 		s.release(alive)
 		s.release(writer())
-		notBefore(sent)
+		s.leaseHasEnded(sent)
 	}
 }
 
@@ -164,9 +155,7 @@ func readers(s *suite) {
 		s.t.Errorf("claims %v and %v between the tokens %d and %d", a.Claim(), b.Claim(), writer.Token(), written)
 	}
 	first = s.awaited(l, shared)
-	if err := errors.Join(k.Share(s.t.Context()), k.Share(s.t.Context())); err != nil {
-		s.t.Fatalf("Share: %v", err)
-	}
+	s.must("Share", errors.Join(k.Share(s.t.Context()), k.Share(s.t.Context())))
 	if a = first(); tokens && (a.Claim() != k.Claim() || a.Token() <= written) {
 		s.t.Errorf("claims %v and %v after a Share from token %d", a.Claim(), k.Claim(), written)
 	}
@@ -192,9 +181,7 @@ func leaders(s *suite) {
 		}
 		return nil
 	}, holdfast.WithHolder("first"), holdfast.WithAnnounce("10.0.0.7:8080 ü"))
-	if err != nil {
-		s.t.Errorf("Lead: %v", err)
-	}
+	s.noError("Lead", err)
 	s.eventually("nobody leads", func() bool {
 		_, err := other.Leader(s.t.Context(), s.key)
 		return errors.Is(err, holdfast.ErrNotHeld)

@@ -54,9 +54,7 @@ func manyKeys(s *suite) {
 	for i := range locks {
 		wg.Go(func() { // ends when it has the lock, or has waited for too long
 			k, err := l.Acquire(s.t.Context(), fmt.Sprint(s.key, "-", i))
-			if err != nil {
-				s.t.Errorf("Acquire: %v", err)
-			}
+			s.noError("Acquire", err)
 			locks[i] = k
 		})
 	}
@@ -107,7 +105,7 @@ func oddKeys(s *suite) {
 	}
 }
 
-// refusal: who does not get a lock is told that somebody has it, and who.
+// refusal: a caller that does not get a lock is told who has it.
 func refusal(s *suite) {
 	l, other := s.locker(holdfast.WithHolder("the-holder")), s.locker()
 	k := s.hold(l)
@@ -134,15 +132,10 @@ func refusal(s *suite) {
 // given back.
 func contexts(s *suite) {
 	p, l := s.process(), s.locker(s.lasting())
-	past := func(ctx context.Context) context.Context {
-		ctx, cancel := context.WithCancel(ctx)
-		cancel()
-		return ctx
-	}
-	s.limited("Acquire", 0, func(ctx context.Context) { _, _ = p.store.Acquire(past(ctx), p.request(s.TTL)) })
-	s.limited("Renew", 0, func(ctx context.Context) { _ = p.store.Renew(past(ctx), []holdfast.Lease{p.lease(s.TTL)}) })
-	s.limited("Extend", 0, func(ctx context.Context) { _ = p.store.Extend(past(ctx), p.lease(s.TTL)) })
-	s.limited("Release", 0, func(ctx context.Context) { _ = p.store.Release(past(ctx), p.lease(s.TTL)) })
+	s.limited("Acquire", 0, func(ctx context.Context) { _, _ = p.store.Acquire(ctx, p.request(s.TTL)) })
+	s.limited("Renew", 0, func(ctx context.Context) { _ = p.store.Renew(ctx, []holdfast.Lease{p.lease(s.TTL)}) })
+	s.limited("Extend", 0, func(ctx context.Context) { _ = p.store.Extend(ctx, p.lease(s.TTL)) })
+	s.limited("Release", 0, func(ctx context.Context) { _ = p.store.Release(ctx, p.lease(s.TTL)) })
 	k := s.hold(l)
 	cause := errors.New("the caller has gone")
 	ctx, cancel := context.WithTimeoutCause(s.t.Context(), s.TTL/2, cause)
@@ -202,9 +195,7 @@ func options(s *suite) {
 		s.t.Errorf("WithMaxWaiters(1) of two who wait: %v", err)
 	}
 	s.release(k)
-	if err := <-got; err != nil {
-		s.t.Errorf("WithMaxWaiters(1) of one who waits: %v", err)
-	}
+	s.noError("WithMaxWaiters(1) of one who waits", <-got)
 }
 
 // guarantees: they are the same for all, and can be required.
@@ -242,15 +233,11 @@ func closing(s *suite) {
 		}()
 		time.Sleep(s.TTL / 10)
 		start := time.Now()
-		if err := l.Close(); err != nil {
-			s.t.Errorf("Close: %v", err)
-		}
+		s.noError("Close", l.Close())
 		if err := context.Cause(k.Context()); !errors.Is(err, holdfast.ErrClosed) {
 			s.t.Errorf("after Close: %v", err)
 		}
-		if err := <-got; err != nil {
-			s.t.Errorf("after Close: %v", err)
-		}
+		s.noError("after Close", <-got)
 		return time.Since(start) < 3*s.TTL
 	})
 }

@@ -129,8 +129,8 @@ func (s *suite) lost(what string, err error, free bool) {
 	}
 }
 
-// owners: nobody but its owner can renew, extend or release a lock, and that as often as he
-// likes but once.
+// owners: nobody but its owner can renew, extend or release a lock, and a late call of an
+// earlier owner changes nothing.
 func owners(s *suite) {
 	mine, other := s.process(), s.process()
 	s.lost("Release of a free lock", other.releases(0), true)
@@ -148,18 +148,12 @@ func owners(s *suite) {
 	}
 	s.lost("Renew of a free lock", results[0], true)
 	s.lost("Renew by another, with others", results[2], false)
-	if results[1] != nil {
-		s.t.Errorf("Renew by the owner, with others: %v", results[1])
-	}
-	if err := errors.Join(mine.renews(s.TTL), mine.extends(4*s.TTL), mine.releases(0)); err != nil {
-		s.t.Errorf("by the owner: %v", err)
-	}
+	s.noError("Renew by the owner, with others", results[1])
+	s.noError("by the owner", errors.Join(mine.renews(s.TTL), mine.extends(4*s.TTL), mine.releases(0)))
 	other.takes(s.TTL)
 	s.lost("late Renew", mine.renews(s.TTL), false)
 	_ = mine.releases(0) // a store may remember that it was released before, or not
-	if err := other.releases(0); err != nil {
-		s.t.Errorf("after a late Release by another: %v", err)
-	}
+	s.noError("after a late Release by another", other.releases(0))
 }
 
 // acquireAgain: an attempt that is repeated, because its answer was lost, finds the lock its
@@ -216,14 +210,20 @@ func (p *process) outlives(what string, sent time.Time, lease time.Duration) (en
 	return end
 }
 
+// leaseHasEnded asserts that a lease of one unit, asked for at sent, may have ended by now.
+func (s *suite) leaseHasEnded(sent time.Time) {
+	s.t.Helper()
+	if lived := time.Since(sent); lived < s.TTL-s.TTL/100-2*time.Millisecond {
+		s.t.Errorf("a lease of %v has ended after %v", s.TTL, lived)
+	}
+}
+
 // renew: it makes what is left of a lease longer, and never shorter.
 func renew(s *suite) {
 	mine, other := s.process(), s.process()
 	mine.takes(s.TTL)
 	sent := time.Now()
-	if err := errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)); err != nil {
-		s.t.Fatalf("Renew: %v", err)
-	}
+	s.must("Renew", errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)))
 	other.outlives("after Renew", sent, 2*s.TTL)
 	s.lost("Renew of what has ended", mine.renews(s.TTL), true)
 }
@@ -233,16 +233,12 @@ func extend(s *suite) {
 	mine, other := s.process(), s.process()
 	mine.takes(s.TTL / 2)
 	sent := time.Now()
-	if err := mine.extends(3 * s.TTL / 2); err != nil {
-		s.t.Fatalf("Extend: %v", err)
-	}
+	s.must("Extend", mine.extends(3*s.TTL/2))
 	other.outlives("after Extend to more", sent, 3*s.TTL/2)
 	s.usually("after Extend to less the lock ends sooner", func() bool {
 		first, _ := mine.takes(4 * s.TTL)
 		sent := time.Now()
-		if err := mine.extends(s.TTL); err != nil {
-			s.t.Fatalf("Extend: %v", err)
-		}
+		s.must("Extend", mine.extends(s.TTL))
 		end := other.outlives("after Extend to less", sent, s.TTL)
 		_ = mine.releases(0) // a part of several servers may not have heard of the Extend
 		return end.Sub(first) < 3*s.TTL
@@ -250,14 +246,12 @@ func extend(s *suite) {
 }
 
 // expiry: the lock of a process that has died is free when its lease has ended, and not
-// before. Somebody who waits gets it.
+// before. A waiter gets it.
 func expiry(s *suite) {
 	dead, l := s.process(), s.locker()
 	sent, _ := dead.takes(s.TTL)
 	k := s.hold(l)
-	if lived := time.Since(sent); lived < s.TTL-s.TTL/100-2*time.Millisecond {
-		s.t.Errorf("a lease of %v has ended after %v", s.TTL, lived)
-	}
+	s.leaseHasEnded(sent)
 	s.lost("Renew by the dead", dead.renews(s.TTL), false)
 	s.release(k)
 }
@@ -273,9 +267,7 @@ func minHold(s *suite) {
 	mine.takes(s.TTL)
 	sent := time.Now()
 	for range 2 {
-		if err := mine.releases(keep); err != nil {
-			s.t.Errorf("Release with Keep: %v", err)
-		}
+		s.noError("Release with Keep", mine.releases(keep))
 	}
 	s.lost("Renew after Release with Keep", mine.renews(4*s.TTL), false)
 	var err error

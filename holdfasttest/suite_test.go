@@ -6,11 +6,13 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/holdfast-go/holdfast"
 )
 
-// memory is the Foundation of a Server.
-func memory(change ...func(*store) holdfast.Store) Foundation {
+// memory is the Foundation of a Server, whose stores have the fault unless that is nil.
+func memory(fault func(*faulty)) Foundation {
 	var servers = map[*testing.T]*Server{}
 	server := func(t *testing.T) *Server {
 		if servers[t] == nil {
@@ -21,14 +23,12 @@ func memory(change ...func(*store) holdfast.Store) Foundation {
 	return Foundation{
 		Virtual: true,
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			s := holdfast.Store(&store{Server: server(t)})
-			for _, fn := range change {
-				s = fn(s.(*store))
+			s := newFaulty(&store{Server: server(t)})
+			if fault != nil {
+				fault(s)
 			}
 			l, err := holdfast.NewWithStore(s, opts...)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			return l
 		},
 		Cut: func(t *testing.T) (heal func()) {
@@ -46,27 +46,24 @@ func memory(change ...func(*store) holdfast.Store) Foundation {
 	}
 }
 
-func TestMemory(t *testing.T) { TestStore(t, memory()) }
+func TestMemory(t *testing.T) { TestStore(t, memory(nil)) }
 
 // A store may rely on it that no owner comes back once it has released.
 func TestOwnersDoNotComeBack(t *testing.T) {
 	var released sync.Map // by owner
-	TestStore(t, memory(func(s *store) holdfast.Store {
-		return &faulty{
-			store: s,
-			acquire: func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-				if _, over := released.Load(r.Owner); over {
-					return holdfast.Grant{}, errors.New("it was given up")
-				}
-				return s.Acquire(ctx, r)
-			},
-			release: func(ctx context.Context, l holdfast.Lease) error {
-				err := s.Release(ctx, l)
-				if err == nil {
-					released.Store(l.Owner, true)
-				}
-				return err
-			},
+	TestStore(t, memory(func(f *faulty) {
+		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+			if _, over := released.Load(r.Owner); over {
+				return holdfast.Grant{}, errors.New("it was given up")
+			}
+			return f.store.Acquire(ctx, r)
+		}
+		f.release = func(ctx context.Context, l holdfast.Lease) error {
+			err := f.store.Release(ctx, l)
+			if err == nil {
+				released.Store(l.Owner, true)
+			}
+			return err
 		}
 	}))
 }

@@ -36,7 +36,7 @@ func givenUp(s *suite) {
 	})
 }
 
-// order: a foundation that is fair serves those who wait as they came, over all Lockers.
+// order: a foundation that is fair serves waiters as they came, over all Lockers.
 func order(s *suite) {
 	lockers := []*holdfast.Locker{s.locker(s.lasting()), s.locker(s.lasting()), s.locker(s.lasting())}
 	if !lockers[0].Guarantees().Fair {
@@ -67,14 +67,12 @@ func order(s *suite) {
 // holdQuietly is hold for other goroutines than that of the test.
 func (s *suite) holdQuietly(l *holdfast.Locker) *holdfast.Lock {
 	k, err := l.Acquire(s.t.Context(), s.key)
-	if err != nil {
-		s.t.Errorf("Acquire: %v", err)
-	}
+	s.noError("Acquire", err)
 	return k
 }
 
-// herd: a release wakes one who waits, not all: with a fair foundation the attempts grow
-// with those who wait, not with the square.
+// herd: a release wakes one waiter, not all: with a fair foundation the attempts grow
+// with the waiters, not with the square.
 func herd(s *suite) {
 	const waiters = 60
 	var attempts atomic.Int64
@@ -99,29 +97,29 @@ func herd(s *suite) {
 	time.Sleep(s.TTL / 2)
 	s.release(k)
 	wg.Wait()
-	// Those who wait may ask now and then, to keep their places.
+	// Waiters may ask now and then, to keep their places.
 	most := waiters * (4 + int64(time.Since(start)/(s.TTL/6)))
 	if n := attempts.Load(); n > most {
 		s.t.Errorf("%d attempts of %d who wait, want at most %d", n, waiters, most)
 	}
 }
 
+// awaiter is a store with a queue.
+type awaiter interface {
+	Await(context.Context, holdfast.Request) error
+}
+
 // awaits lets p wait in the queue for d, and reports whether it was told that it is its turn.
 func (p *process) awaits(d, ttl time.Duration) (turn bool) {
 	p.t.Helper()
-	s := p.store.(interface {
-		Await(context.Context, holdfast.Request) error
-	})
-	p.limited("Await", d, func(ctx context.Context) { turn = s.Await(ctx, p.request(ttl)) == nil })
+	p.limited("Await", d, func(ctx context.Context) { turn = p.store.(awaiter).Await(ctx, p.request(ttl)) == nil })
 	return turn
 }
 
 // places: what holdfast.Store asks of an Await.
 func places(s *suite) {
 	first, second, third := s.process(), s.process(), s.process()
-	if _, ok := first.store.(interface {
-		Await(context.Context, holdfast.Request) error
-	}); !ok {
+	if _, ok := first.store.(awaiter); !ok {
 		s.t.Log("the store has no Await")
 		return
 	}
@@ -137,9 +135,7 @@ func places(s *suite) {
 	if _, ok := second.tries(4 * s.TTL); !ok {
 		s.t.Error("Acquire was refused to the first who waits for a free lock")
 	}
-	if err := second.releases(0); err != nil {
-		s.t.Errorf("Release: %v", err)
-	}
+	s.noError("Release", second.releases(0))
 
 	first.takes(4 * s.TTL)
 	second.awaits(s.TTL/4, s.TTL) // and dies
