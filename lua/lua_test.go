@@ -41,12 +41,24 @@ func newServer(t *testing.T) *server {
 	return &server{m, t, c}
 }
 
-// eval returns the answer of a script, or the text of its error.
+// eval returns the answer of a script, with its numbers as ints, or the text of its error.
 func (s *server) eval(script string, keys []string, args ...any) any {
 	s.t.Helper()
 	reply, err := s.c.Eval(s.t.Context(), script, keys, args...).Result()
 	if err != nil {
 		return "error: " + err.Error()
+	}
+	return withInts(reply)
+}
+
+func withInts(reply any) any {
+	switch reply := reply.(type) {
+	case int64:
+		return int(reply)
+	case []any:
+		for i := range reply {
+			reply[i] = withInts(reply[i])
+		}
 	}
 	return reply
 }
@@ -67,11 +79,12 @@ func (s *server) requireKey(key, value string, ttl time.Duration) {
 	require.Equal(s.t, ttl, s.TTL(key))
 }
 
-var k = []string{"k"}
+// The keys of a lock without a token, and with one.
+var k, fenced = []string{"k"}, []string{"k", fence}
 
 func TestAcquireFree(t *testing.T) {
 	s := newServer(t)
-	require.Equal(t, []any{int64(1), "0"}, s.eval(lua.Acquire, k, mine, 1500))
+	require.Equal(t, []any{1, "0"}, s.eval(lua.Acquire, k, mine, 1500))
 	s.requireKey("k", mine, 1500*time.Millisecond)
 	require.Equal(t, []string{"k"}, s.Keys())
 }
@@ -79,40 +92,35 @@ func TestAcquireFree(t *testing.T) {
 func TestAcquireRepeated(t *testing.T) {
 	s := newServer(t)
 	s.put("k", mine, 700*time.Millisecond)
-	require.Equal(t, []any{int64(2), "0", int64(700)}, s.eval(lua.Acquire, k, mine, 1500))
+	require.Equal(t, []any{2, "0", 700}, s.eval(lua.Acquire, k, mine, 1500))
 	s.requireKey("k", mine, 700*time.Millisecond) // the lease is not started anew
 }
 
 func TestAcquireHeld(t *testing.T) {
 	s := newServer(t)
 	s.put("k", other, 700*time.Millisecond)
-	require.Equal(t, []any{int64(0), other, int64(700)}, s.eval(lua.Acquire, k, mine, 1500))
+	require.Equal(t, []any{0, other, 700}, s.eval(lua.Acquire, k, mine, 1500))
 	s.requireKey("k", other, 700*time.Millisecond)
 }
 
 func TestAcquireHeldByForeignValue(t *testing.T) {
 	for name, value := range map[string]string{
 		"empty": "", "prefix of ours": mine[:2], "ours and more": mine + "x", "binary": "\x00\xff", "a number": "1",
+		"long": strings.Repeat("x", 1000),
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newServer(t)
 			s.put("k", value, 0)
-			require.Equal(t, []any{int64(0), value, int64(-1)}, s.eval(lua.Acquire, k, mine, 1500))
+			require.Equal(t, []any{0, value[:min(len(value), 256)], -1}, s.eval(lua.Acquire, k, mine, 1500))
 			s.requireKey("k", value, 0)
 		})
 	}
-	t.Run("long", func(t *testing.T) {
-		s := newServer(t)
-		s.put("k", strings.Repeat("x", 1000), 0)
-		require.Equal(t, []any{int64(0), strings.Repeat("x", 256), int64(-1)}, s.eval(lua.Acquire, k, mine, 1500))
-	})
 }
 
 func TestAcquireWrongType(t *testing.T) {
 	s := newServer(t)
-	_, err := s.Push("k", "element")
-	require.NoError(t, err)
-	for _, keys := range [][]string{k, {"k", fence}} {
+	require.NoError(t, s.c.RPush(t.Context(), "k", "element").Err())
+	for _, keys := range [][]string{k, fenced} {
 		require.Contains(t, s.eval(lua.Acquire, keys, mine, 1500), "WRONGTYPE")
 	}
 	require.Equal(t, []string{"k"}, s.Keys(), "no counter is left behind")
@@ -120,33 +128,32 @@ func TestAcquireWrongType(t *testing.T) {
 
 func TestAcquireFenced(t *testing.T) {
 	s := newServer(t)
-	keys := []string{"k", fence}
 	s.SetTime(time.Unix(7, 0))
-	require.Equal(t, []any{int64(1), "7000000"}, s.eval(lua.Acquire, keys, mine, 1500))
-	require.Equal(t, []any{int64(2), "7000000", int64(1500)}, s.eval(lua.Acquire, keys, mine, 1500), "the same grant")
-	require.Equal(t, []any{int64(0), mine, int64(1500)}, s.eval(lua.Acquire, keys, other, 1500))
+	require.Equal(t, []any{1, "7000000"}, s.eval(lua.Acquire, fenced, mine, 1500))
+	require.Equal(t, []any{2, "7000000", 1500}, s.eval(lua.Acquire, fenced, mine, 1500), "the same grant")
+	require.Equal(t, []any{0, mine, 1500}, s.eval(lua.Acquire, fenced, other, 1500))
 	s.requireKey(fence, "7000000", 0)
 	s.Del("k")
-	require.Equal(t, []any{int64(1), "7000001"}, s.eval(lua.Acquire, keys, other, 1500))
+	require.Equal(t, []any{1, "7000001"}, s.eval(lua.Acquire, fenced, other, 1500))
 	s.FlushAll()
 	s.SetTime(time.Unix(8, 0))
-	require.Equal(t, []any{int64(1), "8000000"}, s.eval(lua.Acquire, keys, mine, 1500), "the counter was lost")
+	require.Equal(t, []any{1, "8000000"}, s.eval(lua.Acquire, fenced, mine, 1500), "the counter was lost")
 }
 
 // A token is a string all the way: Lua's numbers are exact to 53 bits only.
 func TestAcquireFencedLargeToken(t *testing.T) {
 	s := newServer(t)
 	s.put(fence, "9223372036854775806", 0)
-	require.Equal(t, []any{int64(1), "9223372036854775807"}, s.eval(lua.Acquire, []string{"k", fence}, mine, 1500))
-	require.Equal(t, []any{int64(2), "9223372036854775807", int64(1500)},
-		s.eval(lua.Acquire, []string{"k", fence}, mine, 1500))
+	require.Equal(t, []any{1, "9223372036854775807"}, s.eval(lua.Acquire, fenced, mine, 1500))
+	require.Equal(t, []any{2, "9223372036854775807", 1500},
+		s.eval(lua.Acquire, fenced, mine, 1500))
 }
 
 // A counter that was lost during the hold gives no token, and is not made anew.
 func TestAcquireFencedRepeatedWithoutCounter(t *testing.T) {
 	s := newServer(t)
 	s.put("k", mine, 700*time.Millisecond)
-	require.Equal(t, []any{int64(2), "0", int64(700)}, s.eval(lua.Acquire, []string{"k", fence}, mine, 1500))
+	require.Equal(t, []any{2, "0", 700}, s.eval(lua.Acquire, fenced, mine, 1500))
 	require.Equal(t, []string{"k"}, s.Keys())
 }
 
@@ -154,15 +161,14 @@ func TestAcquireFencedRepeatedWithoutCounter(t *testing.T) {
 func TestAcquireFencedBadCounter(t *testing.T) {
 	t.Run("wrong type", func(t *testing.T) {
 		s := newServer(t)
-		_, err := s.Push(fence, "element")
-		require.NoError(t, err)
-		require.Contains(t, s.eval(lua.Acquire, []string{"k", fence}, mine, 1500), "WRONGTYPE")
+		require.NoError(t, s.c.RPush(t.Context(), fence, "element").Err())
+		require.Contains(t, s.eval(lua.Acquire, fenced, mine, 1500), "WRONGTYPE")
 		require.False(t, s.Exists("k"))
 	})
 	t.Run("no number", func(t *testing.T) {
 		s := newServer(t)
 		s.put(fence, "x", 0)
-		require.Contains(t, s.eval(lua.Acquire, []string{"k", fence}, mine, 1500), "error: ERR")
+		require.Contains(t, s.eval(lua.Acquire, fenced, mine, 1500), "error: ERR")
 		require.False(t, s.Exists("k"))
 	})
 }
@@ -181,24 +187,23 @@ func TestOwnershipIsCompared(t *testing.T) {
 	for name, script := range map[string]string{"release": lua.Release, "extend": lua.Extend, "renew": lua.Renew} {
 		t.Run(name, func(t *testing.T) {
 			s := newServer(t)
-			require.Equal(t, int64(0), one(s, script), "absent")
+			require.Equal(t, 0, one(s, script), "absent")
 			require.False(t, s.Exists("k"), "nothing is created")
 
 			for _, value := range []string{other, "", mine + "x", mine[:3], strings.ToUpper(mine)} {
 				s.put("k", value, time.Second)
-				require.Equal(t, int64(-1), one(s, script), "value %q", value)
+				require.Equal(t, -1, one(s, script), "value %q", value)
 				s.requireKey("k", value, time.Second)
 			}
 
 			s.Del("k")
-			_, err := s.Push("k", "element")
-			require.NoError(t, err)
-			require.Equal(t, int64(-1), one(s, script), "no lock at all")
+			require.NoError(t, s.c.RPush(t.Context(), "k", "element").Err())
+			require.Equal(t, -1, one(s, script), "no lock at all")
 			require.Equal(t, "list", s.Type("k"))
 
 			s.Del("k")
 			s.put("k", mine, time.Second)
-			require.Equal(t, int64(1), one(s, script), "ours")
+			require.Equal(t, 1, one(s, script), "ours")
 		})
 	}
 }
@@ -207,42 +212,25 @@ func TestReleaseDeletes(t *testing.T) {
 	s := newServer(t)
 	s.put("k", mine, time.Second)
 	s.put("l", mine, time.Second)
-	require.Equal(t, int64(1), s.eval(lua.Release, k, mine))
+	require.Equal(t, 1, s.eval(lua.Release, k, mine))
 	require.Equal(t, []string{"l"}, s.Keys())
-	require.Equal(t, int64(0), s.eval(lua.Release, k, mine))
+	require.Equal(t, 0, s.eval(lua.Release, k, mine))
 }
 
-func TestExtendSets(t *testing.T) {
-	for name, before := range map[string]time.Duration{
-		"raises": time.Second, "shortens": time.Minute, "equal": 1500 * time.Millisecond, "no expiry": 0,
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := newServer(t)
-			s.put("k", mine, before)
-			require.Equal(t, int64(1), s.eval(lua.Extend, k, mine, 1500))
-			s.requireKey("k", mine, 1500*time.Millisecond)
-		})
-	}
-}
+// Extend sets what is left of a lease. Renew only raises it, and answers 2 if more is left.
+func TestExtendAndRenew(t *testing.T) {
+	const ttl = 1500 * time.Millisecond
+	// A key without expiry gets one: PTTL answers -1.
+	for before, renewed := range map[time.Duration]int{time.Second: 1, time.Minute: 2, ttl: 1, 0: 1} {
+		s := newServer(t)
+		s.put("k", mine, before)
+		require.Equal(t, 1, s.eval(lua.Extend, k, mine, 1500), before)
+		s.requireKey("k", mine, ttl)
 
-func TestRenewRaisesOnly(t *testing.T) {
-	for name, c := range map[string]struct{ before, after time.Duration }{
-		"raises":   {time.Second, 1500 * time.Millisecond},
-		"shortens": {time.Minute, time.Minute},
-		"equal":    {1500 * time.Millisecond, 1500 * time.Millisecond},
-		// A key without expiry gets one: PTTL answers -1.
-		"no expiry": {0, 1500 * time.Millisecond},
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := newServer(t)
-			s.put("k", mine, c.before)
-			want := int64(1)
-			if c.after > 1500*time.Millisecond {
-				want = 2
-			}
-			require.Equal(t, []any{want}, s.eval(lua.Renew, k, mine, 1500))
-			s.requireKey("k", mine, c.after)
-		})
+		s = newServer(t)
+		s.put("k", mine, before)
+		require.Equal(t, []any{renewed}, s.eval(lua.Renew, k, mine, 1500), before)
+		s.requireKey("k", mine, max(before, ttl))
 	}
 }
 
@@ -250,12 +238,11 @@ func TestRenewMany(t *testing.T) {
 	s := newServer(t)
 	s.put("a", "o/a", time.Second)
 	s.put("b", other, time.Second)
-	_, err := s.Push("d", "element")
-	require.NoError(t, err)
+	require.NoError(t, s.c.RPush(t.Context(), "d", "element").Err())
 	s.put("e", "o/e", time.Second)
 	got := s.eval(lua.Renew, []string{"a", "b", "c", "d", "e"},
 		"o/a", 2000, "o/b", 3000, "o/c", 4000, "o/d", 5000, "o/e", 6000)
-	require.Equal(t, []any{int64(1), int64(-1), int64(0), int64(-1), int64(1)}, got)
+	require.Equal(t, []any{1, -1, 0, -1, 1}, got)
 	s.requireKey("a", "o/a", 2*time.Second) // each gets its own TTL
 	s.requireKey("b", other, time.Second)
 	s.requireKey("e", "o/e", 6*time.Second)
@@ -276,23 +263,22 @@ func TestTokensWithAFloor(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	first := strconv.FormatInt(now.UnixMicro(), 10)
 	second := strconv.FormatInt(now.UnixMicro()+1, 10)
-	keys := []string{"k", fence}
-	require.Equal(t, []any{int64(1), first}, s.eval(lua.Acquire, keys, mine, 1500, 1))
+	require.Equal(t, []any{1, first}, s.eval(lua.Acquire, fenced, mine, 1500, 1))
 	s.requireKey(fence, first, week)
-	require.Equal(t, []any{int64(2), first, int64(1500)}, s.eval(lua.Acquire, keys, mine, 1500, 1))
+	require.Equal(t, []any{2, first, 1500}, s.eval(lua.Acquire, fenced, mine, 1500, 1))
 	s.eval(lua.Wait, queueKeys, place(other, 1, 0, "1500 2 PUBLISH c")...)
-	require.Equal(t, []any{int64(1), other, int64(1), second}, s.eval(lua.Release, queueKeys, mine, ""))
+	require.Equal(t, []any{1, other, 1, second}, s.eval(lua.Release, queueKeys, mine, ""))
 	s.requireKey(fence, second, week)
 	s.Del("k")
 	s.Del(fence)
-	require.Equal(t, []any{int64(1), first}, s.eval(lua.Wait, queueKeys, place(mine, 1, 0, "1500 2 PUBLISH c")...))
+	require.Equal(t, []any{1, first}, s.eval(lua.Wait, queueKeys, place(mine, 1, 0, "1500 2 PUBLISH c")...))
 	s.Del("k")
 	s.put(fence, "9223372036854775806", 0)
-	require.Equal(t, []any{int64(1), "9223372036854775807"}, s.eval(lua.Acquire, keys, mine, 1500, 1))
+	require.Equal(t, []any{1, "9223372036854775807"}, s.eval(lua.Acquire, fenced, mine, 1500, 1))
 	s.Del("k")
-	require.Contains(t, s.eval(lua.Acquire, keys, mine, 1500, 1), "overflow")
+	require.Contains(t, s.eval(lua.Acquire, fenced, mine, 1500, 1), "overflow")
 	require.False(t, s.Exists("k"))
 	s.put(fence, second, time.Hour)
-	require.Equal(t, []any{int64(1), strconv.FormatInt(now.UnixMicro()+2, 10)}, s.eval(lua.Acquire, keys, mine, 1500))
+	require.Equal(t, []any{1, strconv.FormatInt(now.UnixMicro()+2, 10)}, s.eval(lua.Acquire, fenced, mine, 1500))
 	s.requireKey(fence, strconv.FormatInt(now.UnixMicro()+2, 10), 0)
 }

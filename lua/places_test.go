@@ -42,14 +42,14 @@ func (s *server) heartbeat(owners ...any) any {
 
 func TestJoin(t *testing.T) {
 	s := queued(t)
-	require.Equal(t, []any{int64(0), "holder/0", int64(10000), int64(0)}, s.join("c"), "the first makes a full call")
+	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.join("c"), "the first makes a full call")
 	for _, owner := range []string{"b", "a", "b"} {
-		require.Equal(t, []any{int64(3)}, s.join(owner))
+		require.Equal(t, []any{3}, s.join(owner))
 	}
 	s.requireQueue("c", "b", "a")
 	require.Equal(t, "1 43202000 "+rest, s.HGet(queueKeys[2], "a"))
 	s.FlushAll()
-	require.Equal(t, []any{int64(1), "0"}, s.join("a"), "the lock is free, and nobody waits")
+	require.Equal(t, []any{1, "0"}, s.join("a"), "the lock is free, and nobody waits")
 }
 
 // Eviction may take the entries and leave the queue.
@@ -66,18 +66,18 @@ func TestHeartbeatKeepsPlaces(t *testing.T) {
 	s := queued(t, "dead", "b", "a")
 	s.SetTime(noon.Add(1500 * time.Millisecond))
 	s.FastForward(1500 * time.Millisecond)
-	require.Equal(t, []any{"holder/0", int64(8500), int64(1)}, s.heartbeat("b", "a"))
+	require.Equal(t, []any{"holder/0", 8500, 1}, s.heartbeat("b", "a"))
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[1]))
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
 	s.SetTime(noon.Add(3 * time.Second))
-	require.Equal(t, []any{int64(1), "b", int64(5), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
+	require.Equal(t, []any{1, "b", 5, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	s.requireQueue("a")
 }
 
 func TestHeartbeatTakesNothing(t *testing.T) {
 	s := queued(t, "a")
 	s.Del("k")
-	require.Equal(t, []any{"", int64(-2), int64(0), int64(1), int64(3)}, s.heartbeat("left", "a", "gone"))
+	require.Equal(t, []any{"", -2, 0, 1, 3}, s.heartbeat("left", "a", "gone"))
 	s.requireQueue("a")
 	require.False(t, s.Exists("k"))
 	s.FlushAll()
@@ -88,24 +88,24 @@ func TestHeartbeatTakesNothing(t *testing.T) {
 func TestHeartbeatOfSeveralGroups(t *testing.T) {
 	s := queued(t, "a")
 	got := s.eval(lua.Heartbeat, append([]string{"l", "lq", "lw"}, queueKeys[:3]...), 2, 2000, rest, 2, "x", "y", 3, 700, rest, 1, "a")
-	require.Equal(t, []any{[]any{}, []any{"holder/0", int64(10000), int64(0)}}, got)
+	require.Equal(t, []any{[]any{}, []any{"holder/0", 10000, 0}}, got)
 	require.Equal(t, "3 43200700 "+rest, s.HGet(queueKeys[2], "a"))
 }
 
 // A waiter that the releasing process names is served in its turn, on the terms that are named.
 func TestHandOverToAKnownWaiter(t *testing.T) {
 	s := queued(t, "a", "b")
-	require.Equal(t, []any{int64(1), "a", int64(1), "0"}, s.eval(lua.Release, queueKeys, "holder/0", "", "", "b", 4, "700 1"))
-	require.Equal(t, []any{int64(1), "b", int64(4), "43200000000"}, s.eval(lua.Release, queueKeys, "a", "", "", "b", 4, "700 1"))
+	require.Equal(t, []any{1, "a", 1, "0"}, s.eval(lua.Release, queueKeys, "holder/0", "", "", "b", 4, "700 1"))
+	require.Equal(t, []any{1, "b", 4, "43200000000"}, s.eval(lua.Release, queueKeys, "a", "", "", "b", 4, "700 1"))
 	s.requireKey("k", "b", 700*time.Millisecond)
-	require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, "b", "", "", "without a place", 1, "700 0"))
+	require.Equal(t, 1, s.eval(lua.Release, queueKeys, "b", "", "", "without a place", 1, "700 0"))
 }
 
 func TestReleaseWithTwoKeys(t *testing.T) {
 	s := queued(t, "a")
-	require.Equal(t, int64(2), s.eval(lua.Release, queueKeys[:2], "holder/0"))
+	require.Equal(t, 2, s.eval(lua.Release, queueKeys[:2], "holder/0"))
 	s.Del(queueKeys[1])
-	for _, c := range [][2]any{{other, int64(-1)}, {"holder/0", int64(1)}, {"holder/0", int64(0)}} {
+	for _, c := range [][2]any{{other, -1}, {"holder/0", 1}, {"holder/0", 0}} {
 		require.Equal(t, c[1], s.eval(lua.Release, queueKeys[:2], c[0]))
 	}
 }
@@ -115,7 +115,7 @@ func TestDeadWaiterAfterClockIsSetBack(t *testing.T) {
 		s := queued(t, "dead", "a")
 		s.SetTime(noon.Add(-by))
 		s.heartbeat("a")
-		require.Equal(t, []any{int64(1), "a", int64(5), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""), by)
+		require.Equal(t, []any{1, "a", 5, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""), by)
 	}
 }
 
@@ -123,8 +123,8 @@ func TestRead(t *testing.T) {
 	s, longest := newServer(t), strings.Repeat("x", 256)
 	s.put("k", longest+"and more", 0)
 	withoutGet := strings.ReplaceAll(lua.Extend, "'GET'", "'FORBIDDEN'")
-	require.Equal(t, int64(-1), s.eval(withoutGet, k, longest, 1500), "a value that only begins like the owner's")
+	require.Equal(t, -1, s.eval(withoutGet, k, longest, 1500), "a value that only begins like the owner's")
 	s.put("k", longest, 0)
-	require.Equal(t, int64(1), s.eval(withoutGet, k, longest, 1500))
-	require.Equal(t, int64(1), s.eval(strings.ReplaceAll(lua.Extend, "'GETRANGE'", "'FORBIDDEN'"), k, longest, 1500))
+	require.Equal(t, 1, s.eval(withoutGet, k, longest, 1500))
+	require.Equal(t, 1, s.eval(strings.ReplaceAll(lua.Extend, "'GETRANGE'", "'FORBIDDEN'"), k, longest, 1500))
 }

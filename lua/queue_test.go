@@ -20,75 +20,66 @@ func place(owner string, n int, most int, data string) []any {
 
 func TestWaitTakesAFreeLock(t *testing.T) {
 	s := newServer(t)
-	require.Equal(t, []any{int64(1), "0"}, s.wait(mine, 1))
+	require.Equal(t, []any{1, "0"}, s.wait(mine, 1))
 	s.requireKey("k", mine, 30*time.Second)
 	require.Equal(t, []string{"k"}, s.Keys())
 	s.FastForward(time.Second)
-	require.Equal(t, []any{int64(2), "0", int64(29000)}, s.wait(mine, 2), "a repeated call")
+	require.Equal(t, []any{2, "0", 29000}, s.wait(mine, 2), "a repeated call")
 }
 
 func TestWaitQueuesAndReleaseHandsOver(t *testing.T) {
-	s := newServer(t)
-	s.put("k", "holder/0", 10*time.Second)
-	require.Equal(t, []any{int64(0), "holder/0", int64(10000), int64(0)}, s.wait(mine, 1))
-	require.Equal(t, []any{int64(0), "holder/0", int64(10000), int64(1)}, s.wait(other, 1))
-	require.Equal(t, []any{int64(0), "holder/0", int64(10000), int64(0)}, s.wait(mine, 2), "it keeps its place")
+	s := queued(t)
+	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.wait(mine, 1))
+	require.Equal(t, []any{0, "holder/0", 10000, 1}, s.wait(other, 1))
+	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.wait(mine, 2), "it keeps its place")
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[1]))
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
-	require.Equal(t, []any{int64(1), mine, int64(2), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
+	require.Equal(t, []any{1, mine, 2, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	s.requireKey("k", mine, 2*time.Second)
-	require.Equal(t, []any{int64(2), "0", int64(2000)}, s.wait(mine, 3))
-	require.Equal(t, []any{int64(1), other, int64(1), "0"}, s.eval(lua.Release, queueKeys, mine, ""))
-	require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, other, ""))
+	require.Equal(t, []any{2, "0", 2000}, s.wait(mine, 3))
+	require.Equal(t, []any{1, other, 1, "0"}, s.eval(lua.Release, queueKeys, mine, ""))
+	require.Equal(t, 1, s.eval(lua.Release, queueKeys, other, ""))
 	require.Empty(t, s.Keys())
 }
 
 func TestHandOverPassesOverTheDead(t *testing.T) {
-	s := newServer(t)
-	start := time.Now()
-	s.SetTime(start)
-	s.put("k", "holder/0", 10*time.Second)
-	s.wait("dead/1", 1)
-	s.wait("dead/2", 1)
-	s.SetTime(start.Add(1500 * time.Millisecond))
+	s := queued(t, "dead/1", "dead/2")
+	s.SetTime(noon.Add(1500 * time.Millisecond))
 	s.wait(mine, 1)
-	s.SetTime(start.Add(2001 * time.Millisecond))
-	require.Equal(t, []any{int64(1), mine, int64(1), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
+	s.SetTime(noon.Add(2001 * time.Millisecond))
+	require.Equal(t, []any{1, mine, 1, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	require.Equal(t, []string{"k"}, s.Keys())
 }
 
 // The lock ended with its holder: whoever calls gives it to the first in the queue.
 func TestWaitAfterExpiry(t *testing.T) {
-	s := newServer(t)
-	s.put("k", "holder/0", 10*time.Second)
+	s := queued(t)
 	s.wait(mine, 7)
 	s.wait(other, 1)
 	s.Del("k")
-	require.Equal(t, []any{int64(0), mine, int64(2000), int64(0)}, s.wait(other, 2))
+	require.Equal(t, []any{0, mine, 2000, 0}, s.wait(other, 2))
 	s.requireKey("k", mine, 2*time.Second)
 }
 
-func TestHandOverDrawsATokenForWhoWantsOne(t *testing.T) {
-	s := newServer(t)
+func TestHandOverDrawsATokenOnRequest(t *testing.T) {
+	s := queued(t)
 	s.SetTime(time.Unix(7, 0))
-	s.put("k", "holder/0", 10*time.Second)
 	s.eval(lua.Wait, queueKeys, place(mine, 1, 0, "2000 1 PUBLISH c")...)
 	s.eval(lua.Wait, queueKeys, place(other, 1, 0, "1500 0 PUBLISH c")...)
-	require.Equal(t, []any{int64(1), mine, int64(1), "7000000"}, s.eval(lua.Release, queueKeys, "holder/0", "c"))
-	require.Equal(t, []any{int64(1), other, int64(1), "0"}, s.eval(lua.Release, queueKeys, mine, "c"))
+	require.Equal(t, []any{1, mine, 1, "7000000"}, s.eval(lua.Release, queueKeys, "holder/0", "c"))
+	require.Equal(t, []any{1, other, 1, "0"}, s.eval(lua.Release, queueKeys, mine, "c"))
 	s.requireKey("k", other, 1500*time.Millisecond)
 }
 
-// A counter that is no number is the trouble of those who want a token.
+// A counter that is no number fails only the waiters that want a token.
 func TestHandOverWithABrokenCounter(t *testing.T) {
-	s := newServer(t)
-	s.put("k", "holder/0", 10*time.Second)
+	s := queued(t)
 	s.put(fence, "x", 0)
 	s.eval(lua.Wait, queueKeys, place(mine, 1, 0, "2000 1 PUBLISH c")...)
 	s.wait(other, 1)
-	require.Equal(t, []any{int64(1), other, int64(1), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
+	require.Equal(t, []any{1, other, 1, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	reply := s.eval(lua.Wait, queueKeys, place(mine, 2, 0, "2000 1 PUBLISH c")...).([]any)
-	require.Equal(t, int64(0), reply[0])
+	require.Equal(t, 0, reply[0])
 	s.eval(lua.Release, queueKeys, mine, "")
 	s.Del("k")
 	require.Contains(t, s.eval(lua.Wait, queueKeys, place(mine, 3, 0, "2000 1 PUBLISH c")...), "not an integer")
@@ -112,79 +103,63 @@ func TestMessages(t *testing.T) {
 	s.wait(other, 1)
 	s.wait(mine, 4) // its own: {2, ...}
 	s.eval(lua.Release, queueKeys, mine, "chan-"+other)
-	select {
-	case m := <-got:
-		t.Fatalf("a message for nobody: %v", m)
-	default:
-	}
+	require.Empty(t, got, "a message for nobody")
 }
 
-// Who gives up loses his place, or passes on what he was given.
+// A waiter that gives up loses its place, or passes on what it was given.
 func TestReleaseOfAPlace(t *testing.T) {
-	s := newServer(t)
-	s.put("k", "holder/0", 10*time.Second)
-	s.wait(mine, 1)
-	s.wait(other, 1)
-	require.Equal(t, int64(-1), s.eval(lua.Release, queueKeys, mine, ""))
-	require.Equal(t, []any{int64(1), other, int64(1), "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
+	s := queued(t, mine, other)
+	require.Equal(t, -1, s.eval(lua.Release, queueKeys, mine, ""))
+	require.Equal(t, []any{1, other, 1, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
 	require.Equal(t, []string{"k"}, s.Keys())
 }
 
 func TestMostWaiters(t *testing.T) {
-	s := newServer(t)
-	start := time.Now()
-	s.SetTime(start)
-	s.put("k", "holder/0", 10*time.Second)
-	s.wait("dead/1", 1)
-	s.SetTime(start.Add(time.Second))
+	s := queued(t, "dead/1")
+	s.SetTime(noon.Add(time.Second))
 	s.wait("dead/2", 1)
-	full := []any{int64(-1), "holder/0", int64(10000)}
-	require.Equal(t, full, s.eval(lua.Wait, queueKeys, place(mine, 1, 2, "2000 0 PUBLISH c")...))
-	require.Equal(t, int64(0), s.eval(lua.Wait, queueKeys, place("dead/2", 2, 2, "2000 0 PUBLISH c")...).([]any)[0],
-		"who has a place keeps it")
-	s.SetTime(start.Add(2500 * time.Millisecond)) // the first has died
-	require.Equal(t, []any{int64(0), "holder/0", int64(10000), int64(1)},
-		s.eval(lua.Wait, queueKeys, place(mine, 1, 2, "2000 0 PUBLISH c")...))
+	full := []any{-1, "holder/0", 10000}
+	require.Equal(t, full, s.eval(lua.Wait, queueKeys, place(mine, 1, 2, rest)...))
+	require.Equal(t, 0, s.eval(lua.Wait, queueKeys, place("dead/2", 2, 2, rest)...).([]any)[0],
+		"a waiter keeps its place")
+	s.SetTime(noon.Add(2500 * time.Millisecond)) // the first has died
+	require.Equal(t, []any{0, "holder/0", 10000, 1},
+		s.eval(lua.Wait, queueKeys, place(mine, 1, 2, rest)...))
 }
 
 func TestReleaseThatKeeps(t *testing.T) {
 	s := newServer(t)
 	s.put("k", mine, 10*time.Second)
-	require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, mine, "", 60000))
+	require.Equal(t, 1, s.eval(lua.Release, queueKeys, mine, "", 60000))
 	s.requireKey("k", mine+".kept", time.Minute)
-	require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, mine, "", 50000), "a repeated one")
+	require.Equal(t, 1, s.eval(lua.Release, queueKeys, mine, "", 50000), "a repeated one")
 	s.requireKey("k", mine+".kept", time.Minute)
-	require.Equal(t, int64(-1), s.eval(lua.Release, queueKeys, mine, ""))
-	require.Equal(t, []any{int64(-1)}, s.eval(lua.Renew, k, mine, 90000))
+	require.Equal(t, -1, s.eval(lua.Release, queueKeys, mine, ""))
+	require.Equal(t, []any{-1}, s.eval(lua.Renew, k, mine, 90000))
 }
 
 // Any companion may be missing, or be something else.
 func TestBrokenCompanions(t *testing.T) {
 	for _, broken := range queueKeys[1:3] {
-		s := newServer(t)
-		s.put("k", "holder/0", 10*time.Second)
-		s.wait(mine, 1)
+		s := queued(t, mine)
 		s.Del(broken)
 		reply := s.wait(other, 1).([]any)
-		require.Equal(t, int64(0), reply[0])
+		require.Equal(t, 0, reply[0])
 		s.wait(mine, 2)
 		require.Len(t, s.eval(lua.Release, queueKeys, "holder/0", ""), 4)
 
-		s = newServer(t)
-		s.put("k", "holder/0", 10*time.Second)
+		s = queued(t)
 		s.put(broken, "a string", 0)
-		require.Contains(t, s.eval(lua.Wait, queueKeys, place(mine, 1, 0, "2000 0 PUBLISH c")...), "WRONGTYPE")
-		require.Equal(t, int64(1), s.eval(lua.Release, queueKeys, "holder/0", ""))
+		require.Contains(t, s.eval(lua.Wait, queueKeys, place(mine, 1, 0, rest)...), "WRONGTYPE")
+		require.Equal(t, 1, s.eval(lua.Release, queueKeys, "holder/0", ""))
 		s.requireKey(broken, "a string", 0)
 	}
 }
 
 // Where the queue cannot be changed the call fails, and does not go round in circles.
 func TestWaitWhenTheHeadCannotBeTaken(t *testing.T) {
-	s := newServer(t)
-	s.put("k", "holder/0", 10*time.Second)
-	s.wait(mine, 1)
+	s := queued(t, mine)
 	s.Del("k")
 	broken := strings.Replace(lua.Wait, "'ZPOPMIN'", "'ZPOPMINE'", 1)
-	require.Contains(t, s.eval(broken, queueKeys, place(other, 1, 0, "2000 0 PUBLISH c")...), "error: ")
+	require.Contains(t, s.eval(broken, queueKeys, place(other, 1, 0, rest)...), "error: ")
 }
