@@ -195,12 +195,10 @@ func (x *examination) visit(ctx context.Context, s *server) {
 	s.name = fmt.Sprintf("the server behind %T", s.c)
 	if c, ok := s.c.(singleLike); ok {
 		s.name, s.single = addressOf(c.Options().Addr), !s.cluster
+		s.secret = c.Options().Password // shards may have passwords of their own
 	}
 	x.mu.Lock()
-	s.secret = x.password
-	if c, ok := s.c.(singleLike); ok { // shards may have passwords of their own
-		s.secret = cmp.Or(s.secret, c.Options().Password)
-	}
+	s.secret = cmp.Or(x.password, s.secret)
 	x.servers = append(x.servers, s)
 	x.mu.Unlock()
 	defer func() { // go-redis calls visit on goroutines of its own

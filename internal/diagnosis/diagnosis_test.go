@@ -56,11 +56,6 @@ func TestDiagnoseASoundServer(t *testing.T) {
 func TestDiagnoseSettings(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	set := func(pairs ...string) {
-		for i := 0; i < len(pairs); i += 2 {
-			require.NoError(t, s.Admin().ConfigSet(t.Context(), pairs[i], pairs[i+1]).Err())
-		}
-	}
 	for _, c := range []struct {
 		config []string
 		check  string
@@ -78,7 +73,9 @@ func TestDiagnoseSettings(t *testing.T) {
 		{[]string{"appendfsync", "always"}, "persistence", holdfast.DiagnosisOK, "forgets no lock"},
 		{[]string{"min-replicas-to-write", "1"}, "writes", holdfast.DiagnosisBad, "NOREPLICAS"},
 	} {
-		set(c.config...)
+		for pair := range slices.Chunk(c.config, 2) {
+			require.NoError(t, s.Admin().ConfigSet(t.Context(), pair[0], pair[1]).Err())
+		}
 		d := diagnosed(t, s.Client())
 		requireFinding(t, d, c.check, c.level, c.part)
 		if c.check == "writes" {
@@ -171,8 +168,7 @@ func TestDiagnoseWithoutAnAnswer(t *testing.T) {
 		require.ErrorIs(t, err, target)
 	}
 	p := faultproxy.New(t, s.Addr())
-	hung := redis.NewClient(&redis.Options{Addr: p.Addr(), MaxRetries: -1, ReadTimeout: -1})
-	defer func() { _ = hung.Close() }()
+	hung := s.Client(once, func(o *redis.Options) { o.Addr, o.ReadTimeout = p.Addr(), -1 })
 	p.Hang()
 	short, cancelShort := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancelShort()
@@ -191,8 +187,7 @@ func TestDiagnoseWithoutAnAnswer(t *testing.T) {
 	defer func() { _ = c.Close() }()
 	_, err = holdfast.Diagnose(t.Context(), c)
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
-	url := redis.NewClient(&redis.Options{Addr: "redis://app:hunter2@localhost:6379", MaxRetries: -1, DialerRetries: 1})
-	defer func() { _ = url.Close() }()
+	url := s.Client(once, func(o *redis.Options) { o.Addr = "redis://app:hunter2@localhost:6379" })
 	_, err = holdfast.Diagnose(t.Context(), url)
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
 	require.NotContains(t, err.Error(), "hunter2")
@@ -221,8 +216,7 @@ func TestDiagnoseOtherServers(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	p := faultproxy.New(t, s.Addr())
-	c := redis.NewClient(&redis.Options{Addr: p.Addr(), Password: "hunter2", MaxRetries: -1, Protocol: 2})
-	defer func() { _ = c.Close() }()
+	c := s.Client(once, func(o *redis.Options) { o.Addr, o.Password, o.Protocol = p.Addr(), "hunter2", 2 })
 	require.NoError(t, s.Admin().ConfigSet(t.Context(), "requirepass", "hunter2").Err())
 	answering := func(command string, do faultproxy.Action) *holdfast.Diagnosis {
 		t.Helper()
@@ -293,7 +287,7 @@ func TestDiagnoseBesideLocks(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	c := s.Client()
-	l, err := holdfast.New(c, holdfast.WithTTL(5*time.Second), holdfast.WithRenewEvery(10*time.Millisecond))
+	l, err := holdfast.New(c, holdfast.WithRenewEvery(10*time.Millisecond))
 	require.NoError(t, err)
 	defer func() { _ = l.Close() }()
 	k, err := l.Acquire(t.Context(), "k")

@@ -71,14 +71,19 @@ func (t *trial) runAcquire(ctx context.Context) error {
 
 // runRenew renews the lease of t.owner.
 func (t *trial) runRenew(ctx context.Context) error {
-	reply, err := only(renewScript.Run(ctx, t.c, []string{t.key}, t.owner, trialMillis))
-	if err != nil || reply == int64(1) {
+	reply, err := renewScript.Run(ctx, t.c, []string{t.key}, t.owner, trialMillis).Slice()
+	switch {
+	case err != nil:
 		return err
+	case len(reply) != 1:
+		return &replyError{reply}
+	case reply[0] == int64(1):
+		return nil
 	}
-	if text, ok := reply.(string); ok {
+	if text, ok := reply[0].(string); ok {
 		return refusal.Reply(text)
 	}
-	return &replyError{reply}
+	return &replyError{reply[0]}
 }
 
 // runWait puts t.next into the queue.
@@ -119,16 +124,4 @@ func (t *trial) runFence(ctx context.Context) error {
 // runNote records a wait under the field "1".
 func (t *trial) runNote(ctx context.Context) error {
 	return noteScript.Run(ctx, t.c, []string{t.waitsKey()}, "1", "{}", trialMillis).Err()
-}
-
-// only returns the one reply of a script for many locks that was given one.
-func only(cmd *redis.Cmd) (any, error) {
-	reply, err := cmd.Slice()
-	if err != nil {
-		return nil, err
-	}
-	if len(reply) != 1 {
-		return nil, &replyError{reply}
-	}
-	return reply[0], nil
 }
