@@ -2,7 +2,6 @@
 package zktest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -203,27 +202,18 @@ func Addrs(members []*Member) (all []string) {
 	return all
 }
 
-// command returns the command that runs the server. Disks are not waited for, which makes tests
+// Start starts the process, after Kill with the data that it had. Disks are not waited for, which makes tests
 // shorter: no machine loses its memory in them.
-func (m *Member) command() (*exec.Cmd, error) {
+func (m *Member) Start() error {
 	log, err := os.OpenFile(m.dir+"/log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	cmd := exec.Command("java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx128m",
 		"-Dzookeeper.forceSync=no", "-Dznode.container.checkIntervalMs=1000", "-cp", m.class, serverMain, m.dir+"/zoo.cfg")
 	cmd.Stdout, cmd.Stderr = log, log
-	return cmd, nil
-}
-
-// Start starts the process, after Kill with the data that it had.
-func (m *Member) Start() error {
-	cmd, err := m.command()
-	if err != nil {
-		return err
-	}
 	end, err := redistest.StartProcess(cmd)
-	_ = cmd.Stdout.(io.Closer).Close() // the process has its own
+	_ = log.Close() // the process has its own
 	if err != nil {
 		return err
 	}
@@ -257,23 +247,17 @@ func (m *Member) signal(send func(*os.Process) error) error {
 
 // Mode is "leader", "follower" or "standalone"; "" if the server does not serve.
 func (m *Member) Mode() string {
-	answer := m.ask("srvr")
-	_, mode, _ := bytes.Cut(answer, []byte("Mode: "))
-	mode, _, _ = bytes.Cut(mode, []byte("\n"))
-	return string(mode)
-}
-
-// ask sends a command of four letters.
-func (m *Member) ask(text string) []byte {
 	conn, err := net.DialTimeout("tcp", m.Addr(), time.Second)
 	if err != nil {
-		return nil
+		return ""
 	}
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
-	_, _ = io.WriteString(conn, text)
+	_, _ = io.WriteString(conn, "srvr")
 	answer, _ := io.ReadAll(conn)
-	return answer
+	_, mode, _ := strings.Cut(string(answer), "Mode: ")
+	mode, _, _ = strings.Cut(mode, "\n")
+	return mode
 }
 
 // Leader returns the member that leads, and the others.

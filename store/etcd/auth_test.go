@@ -14,13 +14,14 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 const tokenLife = 2 * time.Second // without use, with SHORT_TOKENS; 5 minutes by default
 
 // secure turns authentication on, with a user "service" for these prefixes. It returns a client of root.
 func (x *cluster) secure(prefixes ...string) *clientv3.Client {
-	admin, ctx := x.client(), x.t.Context()
+	admin, ctx := x.admin, x.t.Context()
 	must := func(_ any, err error) { require.NoError(x.t, err) }
 	for _, user := range []string{"root", "service"} {
 		must(admin.UserAdd(ctx, user, "pass"))
@@ -52,14 +53,7 @@ func TestRights(t *testing.T) {
 	c := x.client(as("service"))
 	l, other := x.locker(c, holdfast.WithTTL(2*time.Second), holdfast.WithPrefix("locks/")), x.locker(c, holdfast.WithPrefix("locks/"))
 	k := take(t, l, "k")
-	got := make(chan error, 1)
-	go func() { // ends when it has had the lock
-		next, err := other.Acquire(context.Background(), "k", holdfast.WithWait(patience))
-		if err == nil {
-			err = next.Release()
-		}
-		got <- err
-	}()
+	got := storetest.StartWaiter(t, other, "k")
 	time.Sleep(3 * time.Second)
 	require.NoError(t, k.Extend(ctx, 10*time.Second))
 	require.NoError(t, k.Err())
@@ -86,11 +80,7 @@ func TestRefusedRenewals(t *testing.T) {
 	k := take(t, l, "b/k")
 	_, err := admin.RoleRevokePermission(ctx, "service", "a/", clientv3.GetPrefixRangeEnd("a/"))
 	require.NoError(t, err)
-	until := k.ValidUntil()
-	redistest.Eventually(t, patience, "it is renewed", func() bool {
-		require.NoError(t, k.Err())
-		return k.ValidUntil().After(until.Add(2 * time.Second))
-	})
+	storetest.AwaitRenewal(t, k.ValidUntil().Add(2*time.Second), k)
 	require.NoError(t, k.Release())
 }
 
@@ -102,15 +92,13 @@ func TestTokenOfRenewals(t *testing.T) {
 	x.secure("k")
 	l := x.locker(x.client(as("service")), holdfast.WithTTL(10*time.Second))
 	for _, pause := range []time.Duration{time.Second, tokenLife + 2*time.Second, 0} { // the first opens the stream, after the second
-		k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(patience))
-		require.NoError(t, err)
-		require.NoError(t, k.Release())
+		require.NoError(t, storetest.Acquire(t, l, "k").Release())
 		time.Sleep(pause)
 	}
 }
 
-// One who waits for long keeps the stream of watches open, whose token expires, or is a JWT from before a change
-// of users. Others who wait are told all the same, and do not have to ask again and again.
+// A long wait keeps the stream of watches open, whose token expires, or is a JWT from before a change
+// of users. Other waiters are notified all the same, and do not have to ask again and again.
 func TestTokenOfWatches(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
@@ -119,9 +107,9 @@ func TestTokenOfWatches(t *testing.T) {
 	for name, env := range map[string]string{"simple": "SHORT_TOKENS=1", "JWT": "AUTH_TOKEN=jwt,sign-method=HS256,priv-key=" + secret} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			x, f, ttl := start(t, 1, env), newFaults(), 20*time.Second
-			admin := x.secure("k")
-			c := f.client(x, as("service"))
+			x, ttl := start(t, 1, env), 20*time.Second
+			f, admin := x.faults(), x.secure("k")
+			c := f.client(as("service"))
 			l, other := x.locker(c, holdfast.WithTTL(ttl)), x.locker(c, holdfast.WithTTL(ttl))
 			take(t, l, "k-long")
 			k := take(t, l, "k")
@@ -131,8 +119,7 @@ func TestTokenOfWatches(t *testing.T) {
 			_, err := admin.UserAdd(t.Context(), "another", "pass")
 			require.NoError(t, err)
 			require.NoError(t, k.Extend(t.Context(), ttl))
-			asked := f.inject(1000, func(req any) bool { _, ok := req.(*pb.TxnRequest); return ok },
-				func(ctx context.Context, send func(context.Context) error) error { return send(ctx) })
+			asked := f.inject(1000, func(req any) bool { _, ok := req.(*pb.TxnRequest); return ok }, pass)
 			_, err = other.Acquire(t.Context(), "k", holdfast.WithWait(2*time.Second))
 			require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 			require.Less(t, asked.hits.Load(), int32(15))

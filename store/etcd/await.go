@@ -26,7 +26,7 @@ const (
 
 // Await puts the key of r.Owner behind those that are there, and waits for its turn.
 // It watches the one directly before it alone: a release wakes one waiter, however many there are.
-// Only the first who waits for a place of a limit watches all.
+// Only the first waiter for a place of a limit watches all.
 func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 	return s.attempt(r, func(x *attempt) error { return x.await(ctx) })
 }
@@ -198,7 +198,7 @@ func (x *attempt) watch(ctx context.Context, key string, revision int64) *watch 
 	x.group.Start(func() { // ends with ctx, or the key
 		defer close(w.gone)
 		for resp := range x.client.Watch(ctx, key, opts...) {
-			if isStaleAuth(resp.Err()) { // that of the stream, which those keep open who have long waited
+			if isStaleAuth(resp.Err()) { // that of the stream, which older waiters keep open
 				x.watchStream.CompareAndSwap(watchStream, watchStream+1)
 				break
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 const leaderTTL = 3 * time.Second
@@ -53,7 +54,7 @@ func benchNextLeader(b *testing.B, x *cluster, lead election, dies bool) {
 }
 
 func leadByLock(c *clientv3.Client, key string, work func()) error {
-	l, err := New(c, quiet, holdfast.WithTTL(leaderTTL))
+	l, err := New(c, storetest.Quiet, holdfast.WithTTL(leaderTTL))
 	if err != nil {
 		return err
 	}

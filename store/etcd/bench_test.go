@@ -2,8 +2,11 @@ package etcd
 
 import (
 	"context"
+	"sync"
+	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
@@ -19,54 +22,33 @@ func BenchmarkCycle(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
 			k, err := l.TryAcquire(context.Background(), "k")
-			if err != nil {
-				b.Fatal(err)
-			}
-			if err := k.Release(); err != nil {
-				b.Fatal(err)
-			}
+			require.NoError(b, err)
+			require.NoError(b, k.Release())
 		}
 	})
 	b.Run("concurrency", func(b *testing.B) {
-		session, err := concurrency.NewSession(x.client())
-		require.NoError(b, err)
-		defer session.Close()
+		session := x.session()
 		b.ReportAllocs()
 		for b.Loop() {
 			m := concurrency.NewMutex(session, "m")
-			if err := m.TryLock(context.Background()); err != nil {
-				b.Fatal(err)
-			}
-			if err := m.Unlock(context.Background()); err != nil {
-				b.Fatal(err)
-			}
+			require.NoError(b, m.TryLock(context.Background()))
+			require.NoError(b, m.Unlock(context.Background()))
 		}
 	})
 }
 
 // BenchmarkHandOver lets eight compete, each with a client of its own: the time from one holder to the next.
 func BenchmarkHandOver(b *testing.B) {
-	const waiters = 8
 	x := start(b, 1)
 	b.Run("holdfast", func(b *testing.B) {
-		var lockers []*holdfast.Locker
-		for range waiters {
-			lockers = append(lockers, x.locker(x.client()))
-		}
-		compete8(b, waiters, func(i int) error {
-			return lockers[i].Do(context.Background(), "k", func(context.Context) error { return nil })
+		newLocker := func() *holdfast.Locker { return x.locker(x.client()) }
+		compete(b, newLocker, func(l *holdfast.Locker) error {
+			return l.Do(context.Background(), "k", func(context.Context) error { return nil })
 		})
 	})
 	b.Run("concurrency", func(b *testing.B) {
-		var sessions []*concurrency.Session
-		for range waiters {
-			s, err := concurrency.NewSession(x.client())
-			require.NoError(b, err)
-			defer s.Close()
-			sessions = append(sessions, s)
-		}
-		compete8(b, waiters, func(i int) error {
-			m := concurrency.NewMutex(sessions[i], "m")
+		compete(b, x.session, func(s *concurrency.Session) error {
+			m := concurrency.NewMutex(s, "m")
 			if err := m.Lock(context.Background()); err != nil {
 				return err
 			}
@@ -75,30 +57,28 @@ func BenchmarkHandOver(b *testing.B) {
 	})
 }
 
-// compete8 lets n goroutines do b.N rounds together.
-func compete8(b *testing.B, n int, round func(i int) error) {
-	rounds := make(chan bool, b.N)
-	for range b.N {
-		rounds <- true
+func (x *cluster) session() *concurrency.Session {
+	s, err := concurrency.NewSession(x.client())
+	require.NoError(x.t, err)
+	x.t.Cleanup(func() { _ = s.Close() })
+	return s
+}
+
+// compete lets eight clients do b.N rounds together.
+func compete[C any](b *testing.B, connect func() C, round func(C) error) {
+	var clients [8]C
+	for i := range clients {
+		clients[i] = connect()
 	}
-	close(rounds)
-	done := make(chan error, n)
+	var rounds atomic.Int64
+	var wg sync.WaitGroup
 	b.ResetTimer()
-	for i := range n {
-		go func() { // ends with the rounds
-			var err error
-			for range rounds {
-				if err = round(i); err != nil {
-					break
-				}
+	for _, c := range clients {
+		wg.Go(func() { // ends with the rounds
+			for !b.Failed() && rounds.Add(1) <= int64(b.N) {
+				assert.NoError(b, round(c))
 			}
-			done <- err
-		}()
+		})
 	}
-	for range n {
-		if err := <-done; err != nil {
-			b.Error(err)
-		}
-	}
-	b.StopTimer()
+	wg.Wait()
 }

@@ -10,7 +10,7 @@
 //
 // What it adds to package concurrency of the etcd client: the context of a lock ends before the
 // lease can, by the holder's own clock, whatever the network does, so the work stops in time; a cap on the
-// hold; fixed leases, WithMinHold, limits for those who wait; errors that tell "somebody has it" from
+// hold; fixed leases, WithMinHold, limits for waiters; errors that tell "somebody has it" from
 // "nobody knows"; and a lock whose request or reply was lost is given back, or found to be had.
 // What it does not do: no lock stops a paused process between its last check and its write. Only the
 // resource can, by the token: see package fencing. WithReplicas, fencing.ClockFloor and what is said
@@ -20,7 +20,7 @@
 //
 // etcd counts leases in seconds, and keeps none for less than one and a half elections, 2 s by default.
 // So when a holder dies, its lock is free after WithTTL rounded up to that, and up to a second more, or
-// after a whole TTL from the end of an election. Who was next in the queue and has died too costs the
+// after a whole TTL from the end of an election. A next waiter that has died too costs the
 // others the same once more. Validity counts from the TTL that was asked for.
 //
 // Each lock that is held has a lease of its own, which the Locker renews, over a few streams, and not
@@ -30,12 +30,12 @@
 //
 // A leader that stood still for longer than a lease, as when its machine was moved, and was deposed meanwhile, ends
 // leases that its successor has renewed (seen with etcd 3.7.4). So after each election every lock gets a new lease with its
-// next renewal, which costs three writes, and only that counts. Who uses leases otherwise, package concurrency
+// next renewal, which costs three writes, and only that counts. Other users of leases, package concurrency
 // included, can lose a key half a second after its renewal was confirmed.
 //
 // # For operators
 //
-// Who holds a lock or waits for it has a key: the name of the lock with its prefix, "~/", the holder's name
+// Each holder and waiter has a key: the name of the lock with its prefix, "~/", the holder's name
 // and a unique part. The first that was created is the holder's, and its create revision is the token. ("~" in a
 // name is written "~0".) The value tells the kind of lock and a leader's announcement, and the token where that is
 // another one. All readers and places of a limit hold whose value says "granted".
@@ -44,7 +44,7 @@
 //	etcdctl get --prefix 'locks/' --keys-only                            # all locks
 //	etcdctl del 'locks/order:42~/web-1-4711-9f3c/6f1c8a52-…'             # take it away
 //
-// Who loses a lock that way hears of it at its next renewal, after a third of the TTL at the latest, while
+// A holder that loses a lock that way hears of it at its next renewal, after a third of the TTL at the latest, while
 // the next one has it at once: stop the holder first, or rely on tokens. A value that begins with "left" is that of a lock which
 // WithMinHold keeps, for nobody.
 //

@@ -67,8 +67,7 @@ func (e *repeatedError) Unwrap() error { return e.error }
 
 // codeOf returns the code of a client's error. known says that it is one of etcd's own.
 func codeOf(err error) (code codes.Code, known bool) {
-	var e rpctypes.EtcdError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		return e.Code(), true
 	}
 	return status.Code(err), false

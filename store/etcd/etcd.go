@@ -29,7 +29,7 @@ func New(client *clientv3.Client, opts ...holdfast.Option) (*holdfast.Locker, er
 
 // store is a holdfast.Store on etcd.
 //
-// Invariant: who holds an exclusive lock is the one whose key has the lowest create revision of all keys
+// Invariant: the holder of an exclusive lock is the one whose key has the lowest create revision of all keys
 // of that lock. Revisions only grow, so a key that comes later never gets before one that is
 // there; the holder changes only when its key goes. So the create revision is the token, too:
 // whoever has the lock next had a greater one all along, or gets a greater one. Package queue has
@@ -66,6 +66,7 @@ type store struct {
 func newStore(client *clientv3.Client) *store {
 	s := &store{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
 	s.base, s.cancel = context.WithCancel(client.Ctx())
+	s.leases.claims = make(map[string]*claim)
 	for i := range s.renewers {
 		s.renewers[i].store = s
 	}

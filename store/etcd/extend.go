@@ -82,7 +82,7 @@ func (s *store) replaceLease(ctx context.Context, l holdfast.Lease, x lease, con
 }
 
 // move puts the key with value and the lease x, if the condition is true. Its create revision, and so its place
-// before all who wait, stays. So does its value, if value is "".
+// before all waiters, stays. So does its value, if value is "".
 func (s *store) move(ctx context.Context, owner string, n names, value string, x lease, condition clientv3.Cmp) (*clientv3.TxnResponse, error) {
 	opts := []clientv3.OpOption{clientv3.WithLease(x.id), clientv3.WithPrevKV()}
 	if value == "" {

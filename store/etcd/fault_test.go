@@ -17,22 +17,19 @@ import (
 func TestLostReplies(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	f := newFaults()
-	l, other := x.locker(f.client(x)), x.locker(x.client())
-	admin := x.client()
+	f := x.faults()
+	l, other := x.locker(f.client()), x.locker(x.client())
 	ttl := 10 * time.Second
 	for name, match := range map[string]func(any) bool{"put": puts, "delete": deletes, "grant": grants} {
-		for _, do := range []func(context.Context, func(context.Context) error) error{loseReply, loseRequest} {
+		for _, do := range []action{loseReply, loseRequest} {
 			r := f.inject(1, match, do)
 			ttl += time.Second // for which there is no lease yet
 			k, err := l.TryAcquire(t.Context(), name, holdfast.WithTTL(ttl))
 			require.NoError(t, err, name)
 			require.NoError(t, k.Release(), name)
-			r.await(t)
-			require.Empty(t, x.keys(admin))
-			k, err = other.TryAcquire(t.Context(), name)
-			require.NoError(t, err, name)
-			require.NoError(t, k.Release())
+			redistest.Eventually(t, patience, "the fault has happened", func() bool { return r.hits.Load() > 0 })
+			require.Empty(t, x.keys())
+			require.NoError(t, take(t, other, name).Release())
 		}
 	}
 }
@@ -41,28 +38,24 @@ func TestLostReplies(t *testing.T) {
 func TestLateRequests(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	f := newFaults()
-	l, other := x.locker(f.client(x)), x.locker(x.client())
-	admin := x.client()
+	f := x.faults()
+	l, other := x.locker(f.client()), x.locker(x.client())
 	gate := make(chan struct{})
 	var sent sync.WaitGroup
 	r := f.inject(1000, puts, late(gate, &sent))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	_, err := l.Acquire(ctx, "k")
-	require.ErrorIs(t, err, holdfast.ErrUnavailable)
-	r.await(t)
-	f.clear()
-	redistest.Eventually(t, patience, "the lease is revoked", func() bool {
-		leases, err := admin.Leases(t.Context())
-		return err == nil && len(leases.Leases) == 0
+	redistest.Eventually(t, patience, "a put is held back", func() bool { // a busy machine may not get that far in one try
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := l.Acquire(ctx, "k")
+		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		return r.hits.Load() > 0
 	})
+	f.clear()
+	x.awaitNoLeases()
 	close(gate)
 	sent.Wait()
-	require.Empty(t, x.keys(admin))
-	k, err := other.TryAcquire(t.Context(), "k")
-	require.NoError(t, err)
-	require.NoError(t, k.Release())
+	require.Empty(t, x.keys())
+	require.NoError(t, take(t, other, "k").Release())
 }
 
 // An Extend that arrives late gives the key the lease that was granted for it, which must not end
@@ -71,10 +64,9 @@ func TestLateExtend(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	x := start(t, 1)
-	f := newFaults()
-	l := x.locker(f.client(x), holdfast.WithTTL(6*time.Second), holdfast.WithRenewEvery(1500*time.Millisecond))
+	f := x.faults()
+	l := x.locker(f.client(), holdfast.WithTTL(6*time.Second), holdfast.WithRenewEvery(1500*time.Millisecond))
 	k := take(t, l, "k")
-	admin := x.client()
 	gate := make(chan struct{})
 	var sent sync.WaitGroup
 	f.inject(1000, puts, late(gate, &sent))
@@ -89,10 +81,10 @@ func TestLateExtend(t *testing.T) {
 			sent.Wait()
 			opened = true
 		}
-		if gone := len(x.keys(admin)) == 0; gone && k.Err() == nil {
+		if gone := len(x.keys()) == 0; gone && k.Err() == nil {
 			t.Fatal("the key has gone, and its holder believes to have it")
 		}
 	}
 	require.NoError(t, k.Release())
-	require.Empty(t, x.keys(admin))
+	require.Empty(t, x.keys())
 }

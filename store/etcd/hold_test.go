@@ -2,7 +2,6 @@ package etcd
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -14,45 +13,8 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
-
-// take takes a lock that must be free. It is released at the end of the test.
-func take(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
-	t.Helper()
-	for {
-		k, err := l.TryAcquire(t.Context(), key, opts...)
-		if err == nil || !errors.Is(err, holdfast.ErrUnavailable) { // else a busy machine has not answered in time
-			require.NoError(t, err)
-			context.AfterFunc(t.Context(), func() { _ = k.Release() })
-			return k
-		}
-	}
-}
-
-// lossOf waits until k is lost, and returns how.
-func lossOf(t testing.TB, k *holdfast.Lock) *holdfast.LostError {
-	t.Helper()
-	select {
-	case <-k.Context().Done():
-	case <-time.After(patience):
-		t.Fatal("it is not lost")
-	}
-	var lost *holdfast.LostError
-	require.ErrorAs(t, context.Cause(k.Context()), &lost)
-	return lost
-}
-
-// leaseOf returns the lease of k's key, and its length in seconds.
-func leaseOf(t testing.TB, c *clientv3.Client, k *holdfast.Lock) (id clientv3.LeaseID, secs int64) {
-	t.Helper()
-	resp, err := c.Get(t.Context(), namesOf(holdfast.Lease{Key: k.Key(), Owner: k.Owner()}).own)
-	require.NoError(t, err)
-	require.Len(t, resp.Kvs, 1)
-	id = clientv3.LeaseID(resp.Kvs[0].Lease)
-	ttl, err := c.TimeToLive(t.Context(), id)
-	require.NoError(t, err)
-	return id, ttl.GrantedTTL
-}
 
 // A client without connections, for programs that have an etcd in them, does as well.
 func TestInsideServer(t *testing.T) {
@@ -60,15 +22,14 @@ func TestInsideServer(t *testing.T) {
 	defer stop()
 	c := v3client.New(e.Server)
 	defer c.Close()
-	l, err := New(c, quiet, holdfast.WithTTL(time.Minute), holdfast.WithRenewEvery(10*time.Millisecond))
+	l, err := New(c, storetest.Quiet, holdfast.WithTTL(time.Minute), holdfast.WithRenewEvery(10*time.Millisecond))
 	require.NoError(t, err)
 	defer l.Close()
 	k := take(t, l, "k")
-	until := k.ValidUntil()
-	redistest.Eventually(t, patience, "it is renewed", func() bool { return k.ValidUntil().After(until) })
+	storetest.AwaitRenewal(t, k.ValidUntil(), k)
 	_, err = c.Delete(t.Context(), "", clientv3.WithPrefix())
 	require.NoError(t, err)
-	require.Equal(t, holdfast.LostGone, lossOf(t, k).Reason)
+	require.Equal(t, holdfast.LostGone, storetest.AwaitLoss(t, k).Reason)
 }
 
 // What an operator does to a lock is a definite answer: it ends at the next renewal.
@@ -77,36 +38,26 @@ func TestTakenAway(t *testing.T) {
 	x := start(t, 1)
 	c := x.client()
 	l := x.locker(c, holdfast.WithTTL(time.Minute), holdfast.WithRenewEvery(50*time.Millisecond))
-	for name, take := range map[string]func(k *holdfast.Lock){
-		"delete": func(k *holdfast.Lock) {
-			_, err := c.Delete(t.Context(), namesOf(holdfast.Lease{Key: k.Key(), Owner: k.Owner()}).own)
-			require.NoError(t, err)
-		},
-		"revoke": func(k *holdfast.Lock) {
-			id, _ := leaseOf(t, c, k)
-			_, err := c.Revoke(t.Context(), id)
-			require.NoError(t, err)
-		},
+	for name, takeAway := range map[string]func(k *holdfast.Lock) (any, error){
+		"delete": func(k *holdfast.Lock) (any, error) { return c.Delete(t.Context(), keyOf(k)) },
+		"revoke": func(k *holdfast.Lock) (any, error) { return c.Revoke(t.Context(), x.leaseOf(keyOf(k)).ID) },
 	} {
-		k, err := l.Acquire(t.Context(), name)
+		k, other := take(t, l, name), x.locker(x.client())
+		_, err := takeAway(k)
 		require.NoError(t, err)
-		other := x.locker(x.client())
-		take(k)
-		require.Equal(t, holdfast.LostGone, lossOf(t, k).Reason)
+		require.Equal(t, holdfast.LostGone, storetest.AwaitLoss(t, k).Reason)
 		require.ErrorIs(t, k.Release(), holdfast.ErrLost)
-		k, err = other.TryAcquire(t.Context(), name)
-		require.NoError(t, err)
-		require.NoError(t, k.Release())
+		require.NoError(t, take(t, other, name).Release())
 	}
 }
 
-// Who cannot be reached any more loses the lock by its own clock, before the key can go; and
+// A holder that is cut off loses the lock by its own clock, before the key can go; and
 // the next one has a greater token.
 func TestPartition(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	f := newFaults()
-	l := x.locker(f.client(x), holdfast.WithTTL(2*time.Second), holdfast.WithFencing())
+	f := x.faults()
+	l := x.locker(f.client(), holdfast.WithTTL(2*time.Second), holdfast.WithFencing())
 	other := x.locker(x.client(), holdfast.WithTTL(2*time.Second), holdfast.WithFencing())
 	k := take(t, l, "k")
 	var wg sync.WaitGroup
@@ -115,17 +66,12 @@ func TestPartition(t *testing.T) {
 		if !assert.NoError(t, err) {
 			return
 		}
-		if k.Context().Err() == nil {
-			t.Error("two have the lock")
-		}
-		if next.Token() <= k.Token() {
-			t.Error("a token went back")
-		}
+		assert.Error(t, k.Context().Err(), "two have the lock")
+		assert.Greater(t, next.Token(), k.Token())
 		_ = next.Release()
 	})
-	heal := f.hang("")
-	t.Cleanup(heal)
-	require.Equal(t, holdfast.LostExpired, lossOf(t, k).Reason)
+	heal := f.network.Hang(t)
+	require.Equal(t, holdfast.LostExpired, storetest.AwaitLoss(t, k).Reason)
 	wg.Wait()
 	heal()
 	require.ErrorIs(t, k.Release(), holdfast.ErrLost)
@@ -138,24 +84,18 @@ func TestExtend(t *testing.T) {
 	c := x.client()
 	l, other := x.locker(c, holdfast.WithTTL(5*time.Second), holdfast.WithFencing()), x.locker(c)
 	k := take(t, l, "k")
-	_, secs := leaseOf(t, c, k)
-	require.EqualValues(t, 5, secs)
+	require.EqualValues(t, 5, x.leaseOf(keyOf(k)).GrantedTTL)
 	for _, ttl := range []time.Duration{time.Minute, 3500 * time.Millisecond, 3 * time.Second, 30 * time.Second} {
 		require.NoError(t, k.Extend(t.Context(), ttl))
-		_, secs := leaseOf(t, c, k)
-		require.EqualValues(t, seconds(ttl), secs)
-		_, err := other.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.EqualValues(t, seconds(ttl), x.leaseOf(keyOf(k)).GrantedTTL)
+		storetest.RequireHeld(t, other, "k")
 		time.Sleep(200 * time.Millisecond)
 		require.NoError(t, k.Err())
 	}
 	require.NoError(t, k.Release())
 	require.ErrorIs(t, k.Extend(t.Context(), time.Minute), holdfast.ErrNotHeld)
 	require.NoError(t, l.Close())
-	redistest.Eventually(t, patience, "no lease is left", func() bool {
-		leases, err := c.Leases(t.Context())
-		return err == nil && len(leases.Leases) == 0
-	})
+	x.awaitNoLeases()
 }
 
 // With WithMinHold the key stays after Release, for nobody.
@@ -163,28 +103,25 @@ func TestMinHold(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	x := start(t, 1)
-	c := x.client()
-	l := x.locker(c)
+	l := x.locker(x.client())
 	k := take(t, l, "k", holdfast.WithMinHold(2*time.Second))
 	start := time.Now()
 	require.NoError(t, k.Release())
 	require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
-	_, err := l.TryAcquire(t.Context(), "k")
-	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
-	k, err = l.Acquire(t.Context(), "k", holdfast.WithWait(patience))
-	require.NoError(t, err)
+	storetest.RequireHeld(t, l, "k")
+	k = storetest.Acquire(t, l, "k")
 	require.Greater(t, time.Since(start), 2*time.Second)
 	require.NoError(t, k.Release())
-	require.Empty(t, x.keys(c))
+	require.Empty(t, x.keys())
 
-	f := newFaults() // the answer to the release is lost
-	l = x.locker(f.client(x))
+	f := x.faults() // the answer to the release is lost
+	l = x.locker(f.client())
 	k = take(t, l, "k", holdfast.WithMinHold(4*time.Second))
 	f.inject(1, puts, loseReply)
 	require.NoError(t, k.Release())
 	require.NoError(t, l.Close()) // which revokes the leases that nobody needs
-	require.Len(t, x.keys(c), 1)
-	redistest.Eventually(t, patience, "it ends by itself", func() bool { return len(x.keys(c)) == 0 })
+	require.Len(t, x.keys(), 1)
+	x.awaitKeys(0, "it ends by itself")
 }
 
 // An Extend changes the lease of a key while renewals of the old one are under way. That is no loss.

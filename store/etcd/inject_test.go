@@ -2,11 +2,9 @@ package etcd
 
 import (
 	"context"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -14,40 +12,43 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 // faults lose and delay the requests of a client, and cut or hang its connections. The client
 // and the servers are real.
 type faults struct {
+	cluster *cluster
+	network storetest.Network // in the order of the members
+
 	mu    sync.Mutex
 	rules []*rule
-	conns map[*conn]bool
-	hangs map[string]chan struct{} // by address; closed when it goes on. "": all
 }
 
-func newFaults() *faults {
-	return &faults{conns: map[*conn]bool{}, hangs: map[string]chan struct{}{}}
+func (x *cluster) faults() *faults {
+	return &faults{cluster: x, network: storetest.NewNetwork(x.t, x.hosts()...)}
 }
 
 // client returns a client whose requests go through f.
-func (f *faults) client(x *cluster, opts ...func(*clientv3.Config)) *clientv3.Client {
-	return x.client(append(opts, func(cfg *clientv3.Config) {
-		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(f.intercept), grpc.WithContextDialer(f.dial))
+func (f *faults) client(opts ...func(*clientv3.Config)) *clientv3.Client {
+	return f.cluster.client(append(opts, at(f.network.Addrs()...), func(cfg *clientv3.Config) {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(f.intercept))
 	})...)
 }
+
+// action decides what becomes of a request.
+type action func(ctx context.Context, send func(context.Context) error) error
 
 // rule is one fault.
 type rule struct {
 	match func(req any) bool
-	left  int                                                               // requests that it is still for
-	do    func(ctx context.Context, send func(context.Context) error) error // nil: it is sent
-	alter func(reply any)                                                   // nil: the reply stays
+	left  int // requests that it is still for
+	do    action
 	hits  atomic.Int32
 }
 
 // inject adds a rule for the next n requests that match.
-func (f *faults) inject(n int, match func(any) bool, do func(context.Context, func(context.Context) error) error) *rule {
+func (f *faults) inject(n int, match func(any) bool, do action) *rule {
 	r := &rule{match: match, left: n, do: do}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -60,11 +61,6 @@ func (f *faults) clear() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.rules = nil
-}
-
-func (r *rule) await(t testing.TB) {
-	t.Helper()
-	redistest.Eventually(t, patience, "the fault has happened", func() bool { return r.hits.Load() > 0 })
 }
 
 func (f *faults) intercept(
@@ -80,15 +76,11 @@ func (f *faults) intercept(
 	r.left--
 	f.mu.Unlock()
 	defer r.hits.Add(1)
-	if r.do == nil {
-		err := invoke(ctx, method, req, reply, cc, opts...)
-		if err == nil {
-			r.alter(reply)
-		}
-		return err
-	}
 	return r.do(ctx, func(ctx context.Context) error { return invoke(ctx, method, req, reply, cc, opts...) })
 }
+
+// pass sends it, for a rule that only counts.
+func pass(ctx context.Context, send func(context.Context) error) error { return send(ctx) }
 
 // loseReply lets the server do it, and nobody hear of it.
 func loseReply(ctx context.Context, send func(context.Context) error) error {
@@ -102,7 +94,7 @@ func loseRequest(context.Context, func(context.Context) error) error {
 }
 
 // late sends it only when gate is closed, long after the client has given it up.
-func late(gate <-chan struct{}, done *sync.WaitGroup) func(context.Context, func(context.Context) error) error {
+func late(gate <-chan struct{}, done *sync.WaitGroup) action {
 	return func(ctx context.Context, send func(context.Context) error) error {
 		done.Go(func() { // ended by gate
 			<-gate
@@ -124,83 +116,3 @@ func deletes(req any) bool {
 }
 
 func grants(req any) bool { _, ok := req.(*pb.LeaseGrantRequest); return ok }
-
-// conn is a connection that can hang: what is written to it arrives nowhere, and nothing comes.
-type conn struct {
-	net.Conn
-	f    *faults
-	addr string
-}
-
-func (f *faults) dial(ctx context.Context, addr string) (net.Conn, error) {
-	if err := f.wait(ctx, addr); err != nil {
-		return nil, err
-	}
-	var d net.Dialer
-	c, err := d.DialContext(ctx, "tcp", addr)
-	if err != nil {
-		return nil, err
-	}
-	k := &conn{c, f, addr}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.conns[k] = true
-	return k, nil
-}
-
-// wait waits until addr does not hang.
-func (f *faults) wait(ctx context.Context, addr string) error {
-	for {
-		f.mu.Lock()
-		hang := f.hangs[addr]
-		if hang == nil {
-			hang = f.hangs[""]
-		}
-		f.mu.Unlock()
-		if hang == nil {
-			return nil
-		}
-		select {
-		case <-hang:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// hang makes the connections to addr hang, "" means all, until the function that it returns is called.
-func (f *faults) hang(addr string) (heal func()) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	gate := make(chan struct{})
-	f.hangs[addr] = gate
-	return sync.OnceFunc(func() {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		delete(f.hangs, addr)
-		close(gate)
-	})
-}
-
-// cut closes all connections.
-func (f *faults) cut() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for c := range f.conns {
-		_ = c.Conn.Close()
-	}
-	clear(f.conns)
-}
-
-func (c *conn) Write(b []byte) (int, error) {
-	if err := c.f.wait(context.Background(), c.addr); err != nil {
-		return 0, err
-	}
-	return c.Conn.Write(b)
-}
-
-func (c *conn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	_ = c.f.wait(context.Background(), c.addr) // what has come is not seen before it goes on
-	return n, err
-}

@@ -10,19 +10,18 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/kindtest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 func TestKinds(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	c := x.client()
-	l := x.locker(c, holdfast.WithFencing())
-	kindtest.Cases(t, l, func() int { return len(x.keys(c)) })
+	l := x.locker(x.client(), holdfast.WithFencing())
+	kindtest.Cases(t, l, func() int { return len(x.keys()) })
 
 	t.Run("WithMinHold keeps one place", func(t *testing.T) {
 		for slot := range 2 {
-			k, err := l.Acquire(t.Context(), "rate", holdfast.WithLimit(2), holdfast.WithMinHold(5*time.Minute), holdfast.WithWait(patience))
-			require.NoError(t, err)
+			k := storetest.Acquire(t, l, "rate", holdfast.WithLimit(2), holdfast.WithMinHold(5*time.Minute))
 			require.Equal(t, slot, k.Slot())
 			require.NoError(t, k.Extend(t.Context(), time.Minute))
 			require.NoError(t, k.Release())
@@ -35,10 +34,10 @@ func TestKinds(t *testing.T) {
 // The latest tick stays, with one lease, also when replies are lost.
 func TestTickRecord(t *testing.T) {
 	t.Parallel()
-	x, f := start(t, 1), newFaults()
-	s := x.locker(f.client(x)).Store().(*store)
-	spare := f.inject(1000, grants, nil)
-	spare.alter = func(any) {}
+	x := start(t, 1)
+	f := x.faults()
+	s := x.locker(f.client()).Store().(*store)
+	spare := f.inject(1000, grants, pass)
 	ticks := []int64{1, 3, 2}
 	for _, tick := range ticks {
 		f.inject(1, puts, loseReply)
@@ -56,10 +55,11 @@ func TestTickRecord(t *testing.T) {
 func TestRandomKinds(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
-	x, f := start(t, 1), newFaults()
+	x := start(t, 1)
+	f := x.faults()
 	var lockers []*holdfast.Locker
 	for range 3 {
-		lockers = append(lockers, x.locker(f.client(x), holdfast.WithTTL(2*time.Second), holdfast.WithFencing()))
+		lockers = append(lockers, x.locker(f.client(), holdfast.WithTTL(2*time.Second), holdfast.WithFencing()))
 	}
 	kindtest.Random(t, lockers, 4*time.Second, func() {
 		f.clear()

@@ -3,17 +3,13 @@ package etcd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"log/slog"
-	"math/rand/v2"
-	"net"
 	"net/url"
 	"os"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -26,6 +22,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 func TestMain(m *testing.M) {
@@ -34,16 +31,14 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// patience is for what must come at some time, on any machine.
-const patience = time.Minute
-
-var quiet = holdfast.WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil)))
+const patience = storetest.Patience
 
 // cluster is an etcd cluster of child processes, which can be killed and stopped. The shortest lease is 1 s on
 // one member, and 2 s on several: these may be silent for a second before the others elect, as on a busy machine.
 type cluster struct {
 	t       testing.TB
 	members []*member
+	admin   *clientv3.Client // for the test's own requests
 }
 
 type member struct {
@@ -84,12 +79,20 @@ func startBehind(t testing.TB, n int, known func(peer string) string, env ...str
 	for _, m := range x.members {
 		m.ready()
 	}
+	x.admin = x.client()
 	return x
 }
 
 func (m *member) start() {
 	m.t.Helper()
 	m.Process = redistest.Child(m.t, "member", m.env...)
+}
+
+// restart starts a member that was killed, and waits for it.
+func (m *member) restart() {
+	m.t.Helper()
+	m.start()
+	m.ready()
 }
 
 // ready waits until the member knows a leader.
@@ -146,33 +149,28 @@ func Serve() (e *embed.Etcd, stop func()) {
 	}
 }
 
-var hosts sync.Map // that were given to members, some of which have yet to listen
+// freeHost returns an address that nobody listens on.
+func freeHost(t testing.TB) string { return fmt.Sprint("127.0.0.1:", redistest.FreePort(t)) }
 
-// freeHost returns an address that nobody listens on, below those that outgoing connections get.
-func freeHost(t testing.TB) string {
-	for range 1000 {
-		host := fmt.Sprint("127.0.0.1:", 12000+rand.IntN(8000))
-		if _, given := hosts.LoadOrStore(host, true); given {
-			continue
-		}
-		if l, err := net.Listen("tcp", host); err == nil {
-			_ = l.Close()
-			return host
-		}
+// hosts returns the addresses of all members.
+func (x *cluster) hosts() (all []string) {
+	for _, m := range x.members {
+		all = append(all, m.host)
 	}
-	t.Fatal("no free port")
-	return ""
+	return all
+}
+
+// at lets a client connect to other addresses than those of the members.
+func at(endpoints ...string) func(*clientv3.Config) {
+	return func(cfg *clientv3.Config) { cfg.Endpoints = endpoints }
 }
 
 // client returns a client of all members.
 func (x *cluster) client(opts ...func(*clientv3.Config)) *clientv3.Client {
 	x.t.Helper()
-	cfg := clientv3.Config{Logger: zap.NewNop()}
+	cfg := clientv3.Config{Endpoints: x.hosts(), Logger: zap.NewNop()}
 	for _, o := range opts {
 		o(&cfg)
-	}
-	for _, m := range x.members {
-		cfg.Endpoints = append(cfg.Endpoints, m.host)
 	}
 	c, err := clientv3.New(cfg)
 	require.NoError(x.t, err)
@@ -183,18 +181,59 @@ func (x *cluster) client(opts ...func(*clientv3.Config)) *clientv3.Client {
 // locker returns a Locker on a client, closed at the end of the test.
 func (x *cluster) locker(c *clientv3.Client, opts ...holdfast.Option) *holdfast.Locker {
 	x.t.Helper()
-	l, err := New(c, append([]holdfast.Option{quiet}, opts...)...)
+	l, err := New(c, append([]holdfast.Option{storetest.Quiet}, opts...)...)
 	require.NoError(x.t, err)
 	x.t.Cleanup(func() { _ = l.Close() })
 	return l
 }
 
 // keys returns all keys, in the order of their creation.
-func (x *cluster) keys(c *clientv3.Client) (keys []string) {
-	resp, err := c.Get(context.Background(), "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
+func (x *cluster) keys() (keys []string) {
+	resp, err := x.admin.Get(context.Background(), "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
 	require.NoError(x.t, err)
 	for _, kv := range resp.Kvs {
 		keys = append(keys, string(kv.Key))
 	}
 	return keys
+}
+
+func (x *cluster) awaitKeys(n int, what string) {
+	x.t.Helper()
+	redistest.Eventually(x.t, patience, what, func() bool { return len(x.keys()) == n })
+}
+
+func (x *cluster) awaitNoLeases() {
+	x.t.Helper()
+	redistest.Eventually(x.t, patience, "no lease is left", func() bool {
+		leases, err := x.admin.Leases(x.t.Context())
+		return err == nil && len(leases.Leases) == 0
+	})
+}
+
+// leaseOf returns the lease of a key.
+func (x *cluster) leaseOf(key string) *clientv3.LeaseTimeToLiveResponse {
+	x.t.Helper()
+	resp, err := x.admin.Get(x.t.Context(), key)
+	require.NoError(x.t, err)
+	require.Len(x.t, resp.Kvs, 1)
+	lease, err := x.admin.TimeToLive(x.t.Context(), clientv3.LeaseID(resp.Kvs[0].Lease))
+	require.NoError(x.t, err)
+	return lease
+}
+
+func keyOf(k *holdfast.Lock) string {
+	return namesOf(holdfast.Lease{Key: k.Key(), Owner: k.Owner()}).own
+}
+
+// take takes a lock that must be free. It is released at the end of the test.
+func take(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
+	t.Helper()
+	for {
+		k, err := l.TryAcquire(t.Context(), key, opts...)
+		if !errors.Is(err, holdfast.ErrUnavailable) { // else a busy machine has not answered in time
+			require.NoError(t, err)
+			context.AfterFunc(t.Context(), func() { _ = k.Release() })
+			return k
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -52,11 +53,11 @@ func expiry(sent clock.Instant, secs int64) clock.Instant {
 //
 // It is a help, not the truth: which lease a key has is read from the key.
 type leases struct {
-	mu     sync.Mutex
-	claims map[string]*claim // by owner
-	most   int               // claims before those are looked for whose lease has long ended
-	spares []lease           // without keys
-	over   bool              // no more of those are wanted
+	mu      sync.Mutex
+	claims  map[string]*claim // by owner
+	sweepAt int               // number of claims at which those are dropped whose lease has long ended
+	spares  []lease           // without keys
+	closed  bool              // no more of those are wanted
 }
 
 // claim is what is known of one acquisition.
@@ -113,17 +114,12 @@ func (l *leases) add(owner string, x lease) (c claim, added bool) {
 	if c := l.claims[owner]; c != nil {
 		return *c, false
 	}
-	if len(l.claims) >= max(l.most, minSweep) {
+	if len(l.claims) >= max(l.sweepAt, minSweep) {
 		now := clock.Now()
-		for owner, c := range l.claims {
-			if max(c.until, c.alive).Add(time.Duration(c.secs)*time.Second+time.Minute) < now {
-				delete(l.claims, owner)
-			}
-		}
-		l.most = 2 * len(l.claims)
-	}
-	if l.claims == nil {
-		l.claims = make(map[string]*claim)
+		maps.DeleteFunc(l.claims, func(_ string, c *claim) bool {
+			return max(c.until, c.alive).Add(time.Duration(c.secs)*time.Second+time.Minute) < now
+		})
+		l.sweepAt = 2 * len(l.claims)
 	}
 	l.claims[owner] = &claim{lease: x}
 	return claim{lease: x}, true
@@ -167,7 +163,7 @@ func (l *leases) hasSpare(secs int64) bool {
 func (l *leases) keep(x lease) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.over || len(l.spares) >= maxSpares || x.secs > maxSpareTTL {
+	if l.closed || len(l.spares) >= maxSpares || x.secs > maxSpareTTL {
 		return false
 	}
 	l.spares = append(l.spares, x)
@@ -178,7 +174,7 @@ func (l *leases) keep(x lease) bool {
 func (l *leases) drain(last bool) (all []lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.over = l.over || last
+	l.closed = l.closed || last
 	all, l.spares = l.spares, nil
 	return all
 }

@@ -21,7 +21,7 @@ const separator = "~/"
 
 // names are the keys of one acquisition.
 type names struct {
-	lock string // what the keys of all who hold this lock or wait for it begin with
+	lock string // what the keys of all holders and waiters of this lock begin with
 	own  string
 }
 

@@ -147,10 +147,8 @@ func requestTimeout(ctx context.Context) time.Duration {
 
 // sleep pauses, unless ctx ends.
 func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 	}
 }

@@ -1,7 +1,6 @@
 package etcd
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"net"
@@ -20,6 +19,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 // lines is a log.
@@ -97,8 +97,8 @@ func TestGRPCProxy(t *testing.T) {
 	const ttl = 12 * time.Second
 	x, log := start(t, 1), make(lines, 100)
 	link := faultproxy.NewStream(t, x.members[0].host)
-	proxy := &cluster{t, []*member{{host: redistest.Child(t, "proxy", "MEMBER="+x.members[0].host, "RENEWALS="+link.Addr()).ReadLine(patience)}}}
-	admin, l := x.client(), x.locker(proxy.client(), log.option())
+	proxy := at(redistest.Child(t, "proxy", "MEMBER="+x.members[0].host, "RENEWALS="+link.Addr()).ReadLine(patience))
+	l := x.locker(x.client(proxy), log.option())
 	k := take(t, l, "k", holdfast.WithTTL(ttl), holdfast.WithoutRenewal())
 	require.NoError(t, k.Extend(t.Context(), ttl))
 
@@ -113,16 +113,13 @@ func TestGRPCProxy(t *testing.T) {
 	})
 	sent := time.Now()
 	require.NoError(t, k.Extend(t.Context(), ttl))
-	id, _ := leaseOf(t, admin, k)
-	left, err := admin.TimeToLive(t.Context(), id)
-	require.NoError(t, err)
+	left := x.leaseOf(keyOf(k))
 	require.GreaterOrEqual(t, time.Since(sent)+time.Duration(left.TTL+1)*time.Second, ttl)
 	require.Len(t, log, 1)
 	require.Contains(t, <-log, "gRPC proxy")
 
-	other, done := x.locker(proxy.client()), make(chan error, 1)
-	go func() { done <- other.Do(t.Context(), "k", context.Cause) }() // ends with the test
-	redistest.Eventually(t, patience, "the other waits", func() bool { return len(x.keys(admin)) == 2 })
+	done := storetest.StartWaiter(t, x.locker(x.client(proxy)), "k")
+	x.awaitKeys(2, "the other waits")
 	require.NoError(t, k.Release())
 	require.NoError(t, <-done)
 }

@@ -20,31 +20,25 @@ func TestStore(t *testing.T) {
 		return
 	}
 	x := start(t, 1)
-	admin := x.client()
-	f := newFaults()
+	f := x.faults()
 	holdfasttest.TestStore(t, holdfasttest.Foundation{
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			l, err := New(f.client(x), opts...)
+			l, err := New(f.client(), opts...)
 			require.NoError(t, err)
 			return l
 		},
-		Cut: func(t *testing.T) func() {
-			heal := f.hang("")
-			t.Cleanup(heal)
-			return heal
-		},
+		Cut: f.network.Hang,
 		Failover: func(t *testing.T) {
 			m := x.members[0]
 			m.Kill()
-			m.start()
-			m.ready()
+			m.restart()
 		},
 		Forget: func(t *testing.T, key string) {
-			_, err := admin.Delete(t.Context(), namesOf(holdfast.Lease{Key: key}).lock, clientv3.WithPrefix())
+			_, err := x.admin.Delete(t.Context(), namesOf(holdfast.Lease{Key: key}).lock, clientv3.WithPrefix())
 			require.NoError(t, err)
 		},
 		Left: func(*testing.T) []string {
-			return slices.DeleteFunc(x.keys(admin), func(key string) bool { return strings.HasSuffix(key, "~tick") })
+			return slices.DeleteFunc(x.keys(), func(key string) bool { return strings.HasSuffix(key, "~tick") })
 		},
 	})
 }

@@ -67,11 +67,9 @@ func (s *store) termOf(ctx context.Context, sent clock.Instant, took time.Durati
 	if took > resendAfter { // There was no leader, presumably. Members take half a second to know the next one's term, and a
 		resendAfter = 0 // new lease may be sooner there.
 	}
-	timer := time.NewTimer(resendAfter)
-	defer timer.Stop()
 	select {
 	case <-asked:
-	case <-timer.C:
+	case <-time.After(resendAfter):
 	}
 	return term
 }

@@ -61,10 +61,8 @@ func (g *Group) Wait(limit time.Duration) {
 	}
 	idle := g.idle
 	g.mu.Unlock()
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
 	select {
 	case <-idle:
-	case <-timer.C:
+	case <-time.After(limit):
 	}
 }

@@ -77,8 +77,8 @@ func (q Queue) Grants() (changes []Entry) {
 	return changes
 }
 
-// WaitsForAny reports whether the waiter at position i must look again when any holder goes: it is the first who
-// waits for a place. Every other waiter looks again when the entry before it changes or goes.
+// WaitsForAny reports whether the waiter at position i must look again when any holder goes: it is the first
+// waiter for a place. Every other waiter looks again when the entry before it changes or goes.
 func (q Queue) WaitsForAny(i int) bool {
 	return i > 0 && q[i].Limit > 0 && q[i-1].Limit > 0 && q[i-1].Granted
 }

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -54,10 +55,7 @@ func TestShare(t *testing.T) {
 	require.Len(t, changes, 2, "one that is deleted leaves a gap")
 	require.True(t, changes[0].Opaque)
 
-	var writers []string
-	for range 3 * maxChanges {
-		writers = append(writers, writer)
-	}
+	writers := slices.Repeat([]string{writer}, 3*maxChanges)
 	for q := of(writers...); !q[0].Shared; {
 		changes := q.Share(true)
 		require.LessOrEqual(t, len(changes), maxChanges)

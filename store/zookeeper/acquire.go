@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-go/holdfast/store/queue"
 )
 
-// Acquire takes the lock if it is the turn of its owner. Whoever waits keeps the place, see
+// Acquire takes the lock if it is the turn of its owner. A waiter keeps its place, see
 // Await; nobody else gets one.
 func (s *store) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	start := clock.Now()
@@ -76,7 +76,7 @@ func (s *store) connected(ctx context.Context, ttl time.Duration) (*connection, 
 	return c, c.checkTTL(ttl)
 }
 
-// standIfFree is stand for one who does not wait: without a node it gets one only when there is room.
+// standIfFree is stand for a caller that does not wait: without a node it gets one only when there is room.
 // The server may be behind the others, so it looks twice before it believes that there is none.
 func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error) {
 	var first bool

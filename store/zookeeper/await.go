@@ -11,8 +11,8 @@ import (
 )
 
 // Await takes a place at the end of the queue, or keeps the one that the owner has, and returns
-// when it is its turn. It watches only the one before: of many who wait, one wakes. Only the first who
-// waits for a place of a limit watches all.
+// when it is its turn. It watches only the one before: of many waiters, one wakes. Only the first
+// waiter for a place of a limit watches all.
 func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 	defer s.awaited(r.Lease)
 	for {
@@ -115,7 +115,7 @@ func (p *place) watch(c *connection, path string) (<-chan struct{}, error) {
 }
 
 // shareWatch notes that event tells when a node has changed. The client keeps a watch until it fires, also over
-// connections, and when nobody waits for it any more: so all who wait for a node share one.
+// connections, and when nobody waits for it any more: so all waiters for a node share one.
 func (s *store) shareWatch(path string, event <-chan zk.Event) <-chan struct{} {
 	gone := make(chan struct{})
 	s.mu.Lock()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
 )
 
@@ -38,7 +39,7 @@ func BenchmarkHandOver(b *testing.B) {
 	servers := server(b)
 	lockers := [2]*holdfast.Locker{locker(b, servers, zookeeper.WithRoot("/bench")), locker(b, servers, zookeeper.WithRoot("/bench"))}
 	look := client(b, servers)
-	k := acquire(b, lockers[0], "k")
+	k := storetest.Acquire(b, lockers[0], "k")
 	for i := 1; b.Loop(); i++ {
 		next := make(chan *holdfast.Lock, 1)
 		go func() { // ends when the lock is released

@@ -41,7 +41,7 @@ type connection struct {
 	timeout time.Duration
 
 	// early says that the client has not named its watches yet, and held has the requests that wait for that. The
-	// client reads for it, without a lock, what the answers to these would write. Both belong to who writes.
+	// client reads for it, without a lock, what the answers to these would write. Both belong to the writer.
 	early bool
 	held  []byte
 

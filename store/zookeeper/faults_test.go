@@ -5,19 +5,17 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
 )
 
@@ -49,16 +47,12 @@ func TestCutOffMember(t *testing.T) {
 		})
 	}
 	ready.Wait()
-	for _, p := range proxies {
-		p.Hold(true, true)
-	}
+	heal := storetest.Network(proxies).Hang(t)
 	close(cutOff)
 	wg.Wait()
 	_, _, err := c.Exists("/")
 	require.NoError(t, err, "the member that is cut off still answers")
-	for _, p := range proxies {
-		p.Hold(false, false)
-	}
+	heal()
 }
 
 // An ensemble that has lost all its data serves those who have known it before: their locks are lost.
@@ -66,15 +60,15 @@ func TestLostData(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	m := zktest.Start(t, 1)[0]
-	l := locker(t, zktest.Addrs([]*zktest.Member{m}), brief)
-	k := acquire(t, l, "k")
+	l := locker(t, []string{m.Addr()}, brief)
+	k := storetest.Acquire(t, l, "k")
 	for range 20 {
-		_ = acquire(t, l, "other").Release() // so that there are transactions that the servers forget
+		_ = storetest.Acquire(t, l, "other").Release() // so that there are transactions that the servers forget
 	}
 	m.Kill()
 	require.NoError(t, m.Forget())
 	require.NoError(t, m.Start())
-	require.NoError(t, acquire(t, l, "k").Release())
+	require.NoError(t, storetest.Acquire(t, l, "k").Release())
 	require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 }
 
@@ -97,118 +91,50 @@ func TestCloseCutOff(t *testing.T) {
 	p := faultproxy.NewStream(t, server(t)[0])
 	for _, cut := range []func(){func() { p.Hold(true, true) }, p.CutAll} {
 		l := locker(t, []string{p.Addr()}, zookeeper.WithRoot("/close"), brief)
-		acquire(t, l, "k")
+		storetest.Acquire(t, l, "k")
 		cut()
-		closed := make(chan struct{})
-		go func() { // ends with Close
-			defer close(closed)
-			_ = l.Close()
-		}()
-		select {
-		case <-closed:
-		case <-time.After(patience):
-			t.Error("Close waits")
-		}
+		closed := make(chan error, 1)
+		go func() { closed <- l.Close() }() // ends with Close
+		redistest.Eventually(t, patience, "Close returns", func() bool { return len(closed) > 0 })
 		p.Hold(false, false)
 	}
 }
 
-// watched is a lock whose holders are compared.
-type watched struct {
-	mu     sync.Mutex
-	holder *holdfast.Lock
-	latest fencing.Token
-}
-
-// enter is called by each new holder.
-func (w *watched) enter(k *holdfast.Lock) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	before := w.holder
-	if k.Err() != nil {
-		return nil // it was lost before it began
-	}
-	if before != nil && before.Err() == nil {
-		return fmt.Errorf("%q and %q have %q", before.Owner(), k.Owner(), k.Key())
-	}
-	if k.Token() <= w.latest {
-		return fmt.Errorf("token %d after %d", k.Token(), w.latest)
-	}
-	w.holder, w.latest = k, k.Token()
-	return nil
-}
-
-func (w *watched) leave(k *holdfast.Lock) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.holder == k {
-		w.holder = nil
-	}
-}
-
-// clients of servers, each by proxies of its own, which can be cut off.
-const clients = 4
-
-// contest lets many compete for a few locks while trouble goes on: no two have a lock, tokens grow, and in the end
-// nothing is in the way.
-func contest(t *testing.T, servers []string, root string, length time.Duration, trouble func(proxies []*faultproxy.Stream)) {
-	const keys, leastGrants = 6, 50
+// contest runs a storetest.Contest of clients that have a network each. In the end nothing is left.
+func contest(t *testing.T, servers []string, root string, length time.Duration, fault func(storetest.Network)) {
+	keys := []string{"0", "1", "2", "3", "4", "5"}
 	var lockers []*holdfast.Locker
-	var proxies [clients][]*faultproxy.Stream
-	for i := range clients {
-		var own []string
-		for _, server := range servers {
-			p := faultproxy.NewStream(t, server)
-			proxies[i], own = append(proxies[i], p), append(own, p.Addr())
-		}
-		lockers = append(lockers, locker(t, own, zookeeper.WithRoot(root), holdfast.WithFencing(), brief))
+	var networks [4]storetest.Network
+	for i := range networks {
+		networks[i] = storetest.NewNetwork(t, servers...)
+		lockers = append(lockers, locker(t, networks[i].Addrs(), zookeeper.WithRoot(root), holdfast.WithFencing(), brief))
 	}
-	locks := make([]watched, keys)
-	var wg sync.WaitGroup
-	var got, lost atomic.Int64
-	end := time.Now().Add(length)
-	goesOn := func() bool { // a busy machine needs longer
-		return time.Now().Before(end) || got.Load() < leastGrants && time.Now().Before(end.Add(patience))
-	}
-	for i := range 3 * clients {
-		wg.Go(func() { // ends with the time, or the wait after it
-			for goesOn() {
-				n := rand.N(keys)
-				k, err := lockers[i%clients].Acquire(t.Context(), fmt.Sprint(n), holdfast.WithWait(rand.N(2*ttl)))
-				if err != nil {
-					continue
-				}
-				got.Add(1)
-				assert.NoError(t, locks[n].enter(k))
-				hold := rand.N(50 * time.Millisecond)
-				if rand.N(20) == 0 {
-					hold = rand.N(2 * ttl)
-				}
-				select {
-				case <-k.Context().Done():
-					lost.Add(1)
-				case <-time.After(hold):
-				}
-				locks[n].leave(k)
-				_ = k.Release() // which may not get through
-			}
-		})
-	}
-	for goesOn() {
-		trouble(proxies[rand.N(clients)])
-	}
-	wg.Wait()
-	t.Logf("%d grants, %d losses", got.Load(), lost.Load())
-	require.Positive(t, got.Load())
+	storetest.Contest{
+		Lockers: lockers, Workers: 3, Keys: keys, MaxWait: 2 * ttl, Length: length, MinGrants: 50,
+		Work:  randomWork,
+		Fault: func() { fault(networks[rand.N(len(networks))]) },
+	}.Run(t)
 	c := client(t, servers)
-	for i := range keys {
-		require.NoError(t, acquire(t, lockers[0], fmt.Sprint(i)).Release())
-		redistest.Eventually(t, patience, "nothing is left", func() bool { return len(nodes(t, c, fmt.Sprint(root, "/", i))) == 0 })
+	for _, key := range keys {
+		require.NoError(t, storetest.Acquire(t, lockers[0], key).Release())
+		redistest.Eventually(t, patience, "nothing is left", func() bool { return len(nodes(t, c, root+"/"+key)) == 0 })
+	}
+}
+
+// randomWork holds a lock briefly, and sometimes for longer than its lease.
+func randomWork(k *holdfast.Lock) {
+	hold := rand.N(50 * time.Millisecond)
+	if rand.N(20) == 0 {
+		hold = rand.N(2 * ttl)
+	}
+	select {
+	case <-k.Context().Done():
+	case <-time.After(hold):
 	}
 }
 
 // cutOff cuts a client off for some time below most, one way or both, and breaks some of its connections.
-func cutOff(proxies []*faultproxy.Stream, most time.Duration) {
+func cutOff(proxies storetest.Network, most time.Duration) {
 	for _, p := range proxies {
 		p.Hold(rand.N(2) == 0, rand.N(2) == 0)
 	}
@@ -223,7 +149,7 @@ func cutOff(proxies []*faultproxy.Stream, most time.Duration) {
 
 // Clients are cut off, again and again.
 func testRandomCuts(t *testing.T, servers []string, root string) {
-	contest(t, servers, root, ttl, func(proxies []*faultproxy.Stream) {
+	contest(t, servers, root, ttl, func(proxies storetest.Network) {
 		time.Sleep(rand.N(ttl / 10))
 		cutOff(proxies, ttl/4)
 	})
@@ -234,7 +160,7 @@ func TestRandomFaults(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	members := zktest.Start(t, 3)
-	contest(t, zktest.Addrs(members), "/faults", 8*time.Second, func(proxies []*faultproxy.Stream) {
+	contest(t, zktest.Addrs(members), "/faults", 8*time.Second, func(proxies storetest.Network) {
 		time.Sleep(rand.N(500 * time.Millisecond))
 		m := members[rand.N(len(members))]
 		switch rand.N(5) {

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 // Waiters keep their order when the server has no more sequence numbers.
@@ -38,7 +39,7 @@ func TestSequenceOverflow(t *testing.T) {
 
 	const waiters = 8
 	c = client(t, servers)
-	k := acquire(t, locker(t, servers), "k")
+	k := storetest.Acquire(t, locker(t, servers), "k")
 	for _, name := range []string{"a,1,-2147483648", "b,1,-2147483647"} { // as overlapping requests get
 		_, err := c.Create("/holdfast/k/"+name, nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll))
 		require.NoError(t, err)
@@ -52,10 +53,7 @@ func TestSequenceOverflow(t *testing.T) {
 		})
 	}
 	require.NoError(t, k.Release())
-	_, err := locker(t, servers).TryAcquire(t.Context(), "k")
-	var held *holdfast.HeldError
-	require.ErrorAs(t, err, &held)
-	require.Equal(t, "a", held.Holder)
+	require.Equal(t, "a", storetest.RequireHeld(t, locker(t, servers), "k"))
 	c.Close()
 	for i := range waiters {
 		require.NoError(t, <-done)

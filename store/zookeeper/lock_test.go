@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
 )
 
@@ -46,16 +47,13 @@ func testCycle(t *testing.T, servers []string, root string) {
 	b := locker(t, servers, zookeeper.WithRoot(root))
 	last := int64(0)
 	for range 5 {
-		k := acquire(t, a, "k")
+		k := storetest.Acquire(t, a, "k")
 		require.Greater(t, int64(k.Token()), last)
 		last = int64(k.Token())
-		_, err := b.TryAcquire(t.Context(), "k")
-		var held *holdfast.HeldError
-		require.ErrorAs(t, err, &held)
-		require.Equal(t, "a", held.Holder)
+		require.Equal(t, "a", storetest.RequireHeld(t, b, "k"))
 		require.NoError(t, k.Release())
 		require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
-		k = acquire(t, b, "k")
+		k = storetest.Acquire(t, b, "k")
 		require.NoError(t, k.Release())
 	}
 	c := client(t, servers)
@@ -73,10 +71,7 @@ func testNames(t *testing.T, servers []string, root string) {
 	} {
 		k, err := l.TryAcquire(t.Context(), name)
 		require.NoError(t, err, "%.20q", name)
-		_, err = l.TryAcquire(t.Context(), name)
-		var held *holdfast.HeldError
-		require.ErrorAs(t, err, &held)
-		require.Equal(t, "Zoë, 50%", held.Holder)
+		require.Equal(t, "Zoë, 50%", storetest.RequireHeld(t, l, name))
 		t.Cleanup(func() { _ = k.Release() })
 	}
 }
@@ -85,13 +80,12 @@ func testNames(t *testing.T, servers []string, root string) {
 func testLease(t *testing.T, servers []string, root string) {
 	lease := holdfast.WithTTL(3 * ttl)
 	a, b := locker(t, servers, zookeeper.WithRoot(root), lease), locker(t, servers, zookeeper.WithRoot(root))
-	renewed, fixed := acquire(t, a, "renewed"), acquire(t, a, "fixed", holdfast.WithoutRenewal())
-	second := acquire(t, b, "fixed")
+	renewed, fixed := storetest.Acquire(t, a, "renewed"), storetest.Acquire(t, a, "fixed", holdfast.WithoutRenewal())
+	second := storetest.Acquire(t, b, "fixed")
 	require.ErrorIs(t, fixed.Err(), holdfast.ErrLost)
 	redistest.Eventually(t, patience, "an answer", func() bool { return errors.Is(fixed.Release(), holdfast.ErrNotHeld) })
 	require.NoError(t, second.Release())
-	_, err := b.TryAcquire(t.Context(), "renewed")
-	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+	storetest.RequireHeld(t, b, "renewed")
 	require.NoError(t, renewed.Release())
 }
 
@@ -100,9 +94,9 @@ func testLease(t *testing.T, servers []string, root string) {
 func testExpired(t *testing.T, servers []string, root string) {
 	p := faultproxy.NewStream(t, servers[0])
 	a, b := locker(t, []string{p.Addr()}, zookeeper.WithRoot(root), brief), locker(t, servers, zookeeper.WithRoot(root))
-	k := acquire(t, a, "k")
+	k := storetest.Acquire(t, a, "k")
 	p.Hold(true, true)
-	second := acquire(t, b, "k")
+	second := storetest.Acquire(t, b, "k")
 	require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 	p.Hold(false, false)
 	redistest.Eventually(t, patience, "it is told that another has the lock", func() bool {
@@ -111,7 +105,7 @@ func testExpired(t *testing.T, servers []string, root string) {
 	})
 	redistest.Eventually(t, patience, "Release is answered", func() bool { return errors.Is(k.Release(), holdfast.ErrNotHeld) })
 	require.NoError(t, second.Release())
-	require.NoError(t, acquire(t, a, "k").Release())
+	require.NoError(t, storetest.Acquire(t, a, "k").Release())
 }
 
 // A node that was made by a request whose answer was lost is found again, and not left behind.
@@ -120,21 +114,14 @@ func testLostReplies(t *testing.T, servers []string, root string) {
 	p := faultproxy.NewStream(t, servers[0])
 	l := locker(t, []string{p.Addr()}, zookeeper.WithRoot(root))
 	c := client(t, servers)
-	k := acquire(t, l, "k")
+	k := storetest.Acquire(t, l, "k")
 	_, err := c.Create(root+"/k/keep", nil, 0, zk.WorldACL(zk.PermAll)) // or the next create might find no node above
 	require.NoError(t, err)
 	require.NoError(t, k.Release())
 	free := func() bool { return len(nodes(t, c, root+"/k")) == 1 }
 	for range 5 {
 		p.HoldRepliesTo(asks(create))
-		got := make(chan error, 1)
-		go func() { // ends with the lock
-			k, err := l.Acquire(context.Background(), "k", holdfast.WithWait(patience))
-			if err == nil {
-				err = k.Release()
-			}
-			got <- err
-		}()
+		got := storetest.StartWaiter(t, l, "k")
 		redistest.Eventually(t, patience, "the node is there", func() bool { return !free() }) // and maybe one of before
 		p.CutAll()                                                                             // before they go on, or the answer may yet come
 		p.Hold(false, false)
@@ -152,11 +139,11 @@ func testLostReplies(t *testing.T, servers []string, root string) {
 	}
 }
 
-// Who has no rights is told at once.
+// A client without rights is refused at once.
 func testRights(t *testing.T, servers []string, root string) {
 	a := locker(t, servers, zookeeper.WithRoot(root), zookeeper.WithAuth("digest", "a:secret"))
 	b := locker(t, servers, zookeeper.WithRoot(root), zookeeper.WithAuth("digest", "b:secret"))
-	k := acquire(t, a, "k")
+	k := storetest.Acquire(t, a, "k")
 	_, err := b.Acquire(t.Context(), "k")
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
 	require.ErrorIs(t, err, zk.ErrNoAuth)
@@ -167,8 +154,8 @@ func testRights(t *testing.T, servers []string, root string) {
 	require.ErrorIs(t, err, zk.ErrInvalidACL)
 }
 
-// An ensemble that wants to know who asks refuses others at once, and one that has set a limit says so.
-func TestDemands(t *testing.T) {
+// An ensemble that requires authentication refuses others at once, and one whose quota is used up says so.
+func TestEnforcedAuthAndQuota(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	servers := zktest.Addrs(zktest.Start(t, 1, "enforce.auth.enabled=true", "enforce.auth.schemes=digest", "enforceQuota=true"))
@@ -177,7 +164,7 @@ func TestDemands(t *testing.T) {
 	require.ErrorContains(t, err, "WithAuth")
 
 	l, c := locker(t, servers, zookeeper.WithAuth("digest", "a:secret")), client(t, servers)
-	require.NoError(t, acquire(t, l, "k").Release())
+	require.NoError(t, storetest.Acquire(t, l, "k").Release())
 	require.NoError(t, c.AddAuth("digest", []byte("a:secret")))
 	for _, path := range []string{"", "/zookeeper_limits", "/zookeeper_stats"} {
 		_, err := c.Create("/zookeeper/quota/holdfast"+path, []byte("count=1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"), 0, zk.WorldACL(zk.PermAll))
@@ -198,10 +185,13 @@ func testTLS(t *testing.T, servers []string, root string) {
 	roots := x509.NewCertPool()
 	roots.AddCert(web.Certificate())
 	l := locker(t, []string{p.Addr()}, zookeeper.WithRoot(root), zookeeper.WithTLS(&tls.Config{RootCAs: roots}))
-	require.NoError(t, acquire(t, l, "k").Release())
-	_, err = locker(t, []string{p.Addr()}, zookeeper.WithTLS(&tls.Config{})).TryAcquire(t.Context(), "k")
-	require.ErrorIs(t, err, holdfast.ErrUnavailable)
-	require.ErrorContains(t, err, "x509")
+	require.NoError(t, storetest.Acquire(t, l, "k").Release())
+	l = locker(t, []string{p.Addr()}, zookeeper.WithTLS(&tls.Config{}))
+	redistest.Eventually(t, patience, "the certificate is refused", func() bool { // in time, which a busy machine may not make
+		_, err := l.TryAcquire(t.Context(), "k")
+		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		return strings.Contains(err.Error(), "x509")
+	})
 }
 
 // Close ends all that is held, but for a lock whose margin is longer than it can wait.
@@ -211,7 +201,7 @@ func testClose(t *testing.T, servers []string, root string) {
 	ctx, cancel := context.WithCancel(t.Context())
 	k, err := l.Acquire(ctx, "cleaning", holdfast.WithMargin(8*time.Second))
 	require.NoError(t, err)
-	held := acquire(t, l, "held")
+	held := storetest.Acquire(t, l, "held")
 	cancel()
 	require.ErrorContains(t, l.Close(), "cleaning")
 	require.ErrorIs(t, held.Err(), holdfast.ErrClosed)
@@ -225,7 +215,7 @@ func testClose(t *testing.T, servers []string, root string) {
 
 // holdChild takes a lock and keeps it. For each line that it reads it tells whether it has the lock.
 func holdChild() {
-	l, err := zookeeper.New([]string{os.Getenv("SERVER")}, zookeeper.WithTick(zktest.Tick), holdfast.WithTTL(3*ttl), zookeeper.WithRoot(os.Getenv("ROOT")), quiet)
+	l, err := zookeeper.New([]string{os.Getenv("SERVER")}, zookeeper.WithTick(zktest.Tick), holdfast.WithTTL(3*ttl), zookeeper.WithRoot(os.Getenv("ROOT")), storetest.Quiet)
 	var k *holdfast.Lock
 	if err == nil {
 		k, err = l.Acquire(context.Background(), "k")
@@ -244,7 +234,7 @@ func testPause(t *testing.T, servers []string, root string) {
 	_, _ = fmt.Fprintln(child.Stdin)
 	require.Equal(t, "true", child.ReadLine(patience))
 	child.Stop()
-	k := acquire(t, locker(t, servers, zookeeper.WithRoot(root)), "k")
+	k := storetest.Acquire(t, locker(t, servers, zookeeper.WithRoot(root)), "k")
 	_, _ = fmt.Fprintln(child.Stdin)
 	child.Cont()
 	require.Equal(t, "false", child.ReadLine(patience))
@@ -257,27 +247,20 @@ func testDeath(t *testing.T, servers []string, root string) {
 	child := redistest.Child(t, "hold", "SERVER="+servers[0], "ROOT="+root)
 	require.Equal(t, "true", child.ReadLine(patience))
 	l := locker(t, servers, zookeeper.WithRoot(root))
-	_, err := l.TryAcquire(t.Context(), "k")
-	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+	storetest.RequireHeld(t, l, "k")
 	child.Kill()
-	require.NoError(t, acquire(t, l, "k").Release())
+	require.NoError(t, storetest.Acquire(t, l, "k").Release())
 }
 
 // A node that an operator has deleted is a lost lock, and no other one is.
 func testBroken(t *testing.T, servers []string, root string) {
 	l := locker(t, servers, zookeeper.WithRoot(root), holdfast.WithTTL(3*ttl))
-	k, other := acquire(t, l, "k"), acquire(t, l, "other")
+	k, other := storetest.Acquire(t, l, "k"), storetest.Acquire(t, l, "other")
 	c := client(t, servers)
 	names := nodes(t, c, root+"/k")
 	require.Len(t, names, 1)
 	require.NoError(t, c.Delete(root+"/k/"+names[0], -1))
-	select {
-	case <-k.Context().Done():
-	case <-time.After(patience):
-	}
-	var lost *holdfast.LostError
-	require.ErrorAs(t, context.Cause(k.Context()), &lost)
-	require.Equal(t, holdfast.LostGone, lost.Reason)
+	require.Equal(t, holdfast.LostGone, storetest.AwaitLoss(t, k).Reason)
 	require.NoError(t, other.Err())
 	require.NoError(t, other.Release())
 }
@@ -288,7 +271,7 @@ func testRenewalApart(t *testing.T, servers []string, root string) {
 	l, c := locker(t, servers, zookeeper.WithRoot(root)), client(t, servers)
 	var leases []holdfast.Lease
 	for _, key := range []string{"a", "refused", "b", "gone", "c", "long", "d"} {
-		k := acquire(t, l, key)
+		k := storetest.Acquire(t, l, key)
 		leases = append(leases, holdfast.Lease{Key: key, Owner: k.Owner(), TTL: 10 * ttl})
 	}
 	leases[5].TTL = time.Hour

@@ -12,7 +12,7 @@ import (
 // place is what one owner has, or may have, in the queue of a lock: an ephemeral node with a
 // number. The first in the queue has the lock, and those behind it that have a grant, see package queue.
 //
-// Who makes requests about it has its turn. So an owner has one node at most, also when an
+// Requests about it are made in turns. So an owner has one node at most, also when an
 // attempt was given up whose request is still under way.
 type place struct {
 	s    *store
@@ -146,7 +146,7 @@ func (p *place) expireIfUnset(until clock.Instant) {
 	}
 }
 
-// neverExpire lets the place last without end, for one who waits.
+// neverExpire lets the place last without end, for a waiter.
 func (p *place) neverExpire() {
 	p.locked(func() {
 		p.stopTimer()

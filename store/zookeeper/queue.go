@@ -47,13 +47,9 @@ func (p *place) sync(c *connection) error {
 	return c.send(false, func(client *zk.Conn) error { _, err := client.Sync(p.parent()); return err })
 }
 
-// queue returns those who stand in the queue, in order. Their lock's node may be gone: then nobody does.
+// queue returns the holders and waiters, in order; none if the lock's node is gone.
 func (p *place) queue(c *connection) (queue []ticket, err error) {
-	var names []string
-	err = c.send(false, func(client *zk.Conn) (err error) {
-		names, _, err = client.Children(p.parent())
-		return err
-	})
+	names, err := c.children(p.parent())
 	if p.noParent = errors.Is(err, zk.ErrNoNode); p.noParent {
 		return nil, nil
 	}
@@ -90,6 +86,15 @@ func (c *connection) czxid(path string) (int64, error) {
 		return 0, err
 	}
 	return stat.Czxid, nil
+}
+
+// children lists the nodes below a node.
+func (c *connection) children(path string) (names []string, err error) {
+	err = c.send(false, func(client *zk.Conn) (err error) {
+		names, _, err = client.Children(path)
+		return err
+	})
+	return names, err
 }
 
 // get reads a node.

@@ -1,7 +1,9 @@
 package zookeeper_test
 
 import (
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -9,9 +11,9 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/holdfasttest"
-	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
 )
 
@@ -23,31 +25,18 @@ func TestStore(t *testing.T) {
 	}
 	const unit = 1200 * time.Millisecond
 	members := zktest.Start(t, 3)
-	var proxies []*faultproxy.Stream
-	var servers []string
-	for _, m := range members {
-		proxies = append(proxies, faultproxy.NewStream(t, m.Addr()))
-		servers = append(servers, proxies[len(proxies)-1].Addr())
-	}
+	network := storetest.NewNetwork(t, zktest.Addrs(members)...)
+	warmUp(t, network.Addrs(), 2*unit)
 	c := client(t, zktest.Addrs(members))
 	path := func(key string) string { return "/holdfast/" + strings.ReplaceAll(key, "'", "%27") }
 	holdfasttest.TestStore(t, holdfasttest.Foundation{
 		TTL: unit,
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			l, err := zookeeper.New(servers, append([]holdfast.Option{zookeeper.WithTick(zktest.Tick), zookeeper.WithLongestTTL(4 * unit)}, opts...)...)
+			l, err := zookeeper.New(network.Addrs(), append([]holdfast.Option{zookeeper.WithTick(zktest.Tick), zookeeper.WithLongestTTL(4 * unit)}, opts...)...)
 			require.NoError(t, err)
 			return l
 		},
-		Cut: func(*testing.T) func() {
-			for _, p := range proxies {
-				p.Hold(true, true)
-			}
-			return func() {
-				for _, p := range proxies {
-					p.Hold(false, false)
-				}
-			}
-		},
+		Cut: network.Hang,
 		Failover: func(t *testing.T) {
 			first, others := zktest.Leader(t, members)
 			first.Kill()
@@ -68,4 +57,22 @@ func TestStore(t *testing.T) {
 			return left
 		},
 	})
+}
+
+// warmUp waits until the ensemble serves a burst of locks within limit. A JVM that has just started, beside those of
+// other tests, is too slow for the short leases of the suite.
+func warmUp(t *testing.T, servers []string, limit time.Duration) {
+	l := locker(t, servers, zookeeper.WithRoot("/warm-up"))
+	defer l.Close()
+	for end := time.Now().Add(patience); time.Now().Before(end); { // then the machine is just slow, which is no fault
+		start := time.Now()
+		var wg sync.WaitGroup
+		for i := range 200 {
+			wg.Go(func() { <-storetest.StartWaiter(t, l, strconv.Itoa(i)) }) // ends with its lock
+		}
+		wg.Wait()
+		if time.Since(start) < limit {
+			return
+		}
+	}
 }

@@ -89,11 +89,7 @@ func (c *connection) readTick(path string, now time.Time) (tick time.Time, stat 
 // sweepTicks looks at a few records and deletes those that have expired: nodes with a TTL are off by default. Each new
 // record causes a sweep, so expired ones do not pile up. What fails is left to the next.
 func (s *store) sweepTicks(c *connection, now time.Time) {
-	var names []string
-	_ = c.send(false, func(client *zk.Conn) (err error) {
-		names, _, err = client.Children(s.root + ticksNode)
-		return err
-	})
+	names, _ := c.children(s.root + ticksNode)
 	for _, i := range rand.Perm(len(names))[:min(len(names), sweepSize)] {
 		path := s.root + ticksNode + "/" + names[i]
 		if tick, stat, _ := c.readTick(path, now); stat != nil && tick.IsZero() {

@@ -3,7 +3,6 @@ package zookeeper
 import (
 	"context"
 	"encoding/binary"
-	"log/slog"
 	"reflect"
 	"strconv"
 	"sync"
@@ -17,21 +16,26 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
+	"github.com/holdfast-go/holdfast/store/internal/storetest"
 )
 
 // CommonServer returns the address of a server that all tests share. TestMain sets it.
 var CommonServer func(testing.TB) []string
 
-// The client keeps what watches a node until that goes. Those who wait in vain for a lock that is held for
+// newLocker returns a Locker that is closed with t, and its store.
+func newLocker(t *testing.T, servers []string, opts ...holdfast.Option) (*holdfast.Locker, *store) {
+	l, err := New(servers, append(opts, WithTick(zktest.Tick), storetest.Quiet)...)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	return l, l.Store().(*store)
+}
+
+// The client keeps what watches a node until that goes. Waiters that give up on a lock that is held for
 // days leave nothing behind.
 func TestWatchesAreShared(t *testing.T) {
 	t.Parallel()
-	s := &store{servers: CommonServer(t)}
-	l, err := holdfast.NewWithStore(s, WithTick(zktest.Tick), WithRoot("/shared"), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
-	require.NoError(t, err)
-	defer func() { _ = l.Close() }() // it is only tidied up
-	k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
-	require.NoError(t, err)
+	l, s := newLocker(t, CommonServer(t), WithRoot("/shared"))
+	k := storetest.Acquire(t, l, "k")
 	for range 30 {
 		_, err := l.Acquire(t.Context(), "k", holdfast.WithWait(100*time.Millisecond))
 		require.Error(t, err)
@@ -62,12 +66,8 @@ func TestWatchesComeFirst(t *testing.T) {
 		}
 		return false
 	})
-	s := &store{servers: []string{p.Addr()}}
-	l, err := holdfast.NewWithStore(s, WithTick(zktest.Tick), WithRoot("/first"), holdfast.WithTTL(20*time.Second), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
-	require.NoError(t, err)
-	defer func() { _ = l.Close() }() // it is only tidied up
-	k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute))
-	require.NoError(t, err)
+	l, s := newLocker(t, []string{p.Addr()}, WithRoot("/first"), holdfast.WithTTL(20*time.Second))
+	k := storetest.Acquire(t, l, "k")
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -105,18 +105,14 @@ func TestRecordsEnd(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	p := faultproxy.NewStream(t, CommonServer(t)[0])
-	s := &store{servers: []string{p.Addr()}}
-	l, err := holdfast.NewWithStore(s, WithTick(zktest.Tick), WithRoot("/records"), holdfast.WithTTL(2*time.Second), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
-	require.NoError(t, err)
-	defer func() { _ = l.Close() }() // it is only tidied up
+	l, s := newLocker(t, []string{p.Addr()}, WithRoot("/records"), holdfast.WithTTL(2*time.Second))
 	records := func() int {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return len(s.places)
 	}
 	redistest.Eventually(t, time.Minute, "there was an outage that it did not notice before", func() bool {
-		k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Minute)) // so that there is a connection
-		require.NoError(t, err)
+		k := storetest.Acquire(t, l, "k") // so that there is a connection
 		_ = k.Release()
 		p.Hold(true, true)
 		defer p.Hold(false, false)
