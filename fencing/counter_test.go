@@ -61,11 +61,10 @@ func TestCounter(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	var all []fencing.Token
 	for _, own := range drawn {
 		require.True(t, slices.IsSorted(own))
-		all = append(all, own...)
 	}
+	all := slices.Concat(drawn...)
 	slices.Sort(all)
 	require.Len(t, slices.Compact(all), goroutines*each, "no number twice")
 	require.EqualValues(t, -1, client.PTTL(t.Context(), "{order:1}:fence").Val(), "it stays")
@@ -82,8 +81,7 @@ func TestCounterLost(t *testing.T) {
 	client := redis.NewClient(&redis.Options{Addr: server.Addr()})
 	t.Cleanup(func() { require.NoError(t, client.Close()) })
 	counter := newCounter(t, client)
-	gate, err := fencing.NewGate()
-	require.NoError(t, err)
+	gate := newGate(t)
 	for range 2 {
 		token, err := counter.Next(t.Context(), "x")
 		require.NoError(t, err)

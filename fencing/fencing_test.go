@@ -24,34 +24,20 @@ func TestContextCarriesToken(t *testing.T) {
 	_, ok := fencing.FromContext(t.Context())
 	require.False(t, ok)
 
+	carries := func(ctx context.Context, want fencing.Token, why string) {
+		got, ok := fencing.FromContext(ctx)
+		require.True(t, ok, why)
+		require.Equal(t, want, got, why)
+	}
 	ctx := fencing.NewContext(t.Context(), 7)
-	got, ok := fencing.FromContext(ctx)
-	require.True(t, ok)
-	require.Equal(t, fencing.Token(7), got)
+	carries(fencing.NewContext(ctx, 8), 8, "the innermost counts")
+	carries(ctx, 7, "the outer one stays")
+	carries(fencing.NewContext(t.Context(), 0), 0, "zero is carried, too")
 
 	type key struct{}
 	child, cancel := context.WithCancel(context.WithValue(ctx, key{}, 1))
 	cancel()
-	got, ok = fencing.FromContext(child)
-	require.True(t, ok, "children carry it, ended or not")
-	require.Equal(t, fencing.Token(7), got)
-}
-
-func TestInnermostTokenCounts(t *testing.T) {
-	t.Parallel()
-	outer := fencing.NewContext(t.Context(), 1)
-	inner := fencing.NewContext(outer, 2)
-	got, _ := fencing.FromContext(inner)
-	require.Equal(t, fencing.Token(2), got)
-	got, _ = fencing.FromContext(outer)
-	require.Equal(t, fencing.Token(1), got)
-}
-
-func TestZeroTokenIsCarried(t *testing.T) {
-	t.Parallel()
-	got, ok := fencing.FromContext(fencing.NewContext(t.Context(), 0))
-	require.True(t, ok)
-	require.Zero(t, got)
+	carries(child, 7, "children carry it, ended or not")
 }
 
 // A lock that changes hands keeps its token, and goes on under the owner who has drawn it.

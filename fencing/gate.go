@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"slices"
 	"sync"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -14,8 +15,8 @@ import (
 const (
 	shards = 256 // of a Gate: enough that its goroutines rarely meet
 
-	// mostResources is how many resources a Gate with a store remembers by default.
-	mostResources = 1 << 16
+	// defaultMaxResources is how many resources a Gate with a store remembers by default.
+	defaultMaxResources = 1 << 16
 )
 
 // Gate checks tokens in front of the resources of one process: a service that keeps state
@@ -130,7 +131,7 @@ func NewGate(opts ...GateOption) (*Gate, error) {
 	case g.marks == nil && (g.ask || g.most > 0):
 		return nil, errors.New("fencing: AskEachTime and WithMostResources need WithMarks")
 	case g.marks != nil && g.most == 0:
-		g.most = mostResources / shards
+		g.most = defaultMaxResources / shards
 	}
 	for i := range g.shards {
 		g.shards[i].entries = map[string]*entry{}
@@ -197,7 +198,7 @@ func (g *Gate) Do(ctx context.Context, resource string, token Token, fn func(ctx
 // ended returns nil while the context of some work lasts, then why it does not. That a newer claim
 // has come is no end of the caller's context, and does not look like one.
 func ended(ctx context.Context, resource string) error {
-	if stale, ok := context.Cause(ctx).(*StaleError); ok && stale.Resource == resource { //nolint:errorlint // see tell
+	if stale, ok := context.Cause(ctx).(*StaleError); ok && stale.Resource == resource { //nolint:errorlint // see setMark
 		return stale
 	}
 	return bound.Err(ctx)
@@ -238,7 +239,7 @@ func (g *Gate) admit(ctx context.Context, resource string, c Check, r *run) ([]*
 	mark, err = g.raiseStored(ctx, s, e, c)
 	switch {
 	case errors.Is(err, ErrStale):
-		e.tell(mark)
+		e.setMark(mark)
 		return nil, err
 	case err != nil:
 		return nil, fmt.Errorf("fencing: mark of %q: %w", resource, err)
@@ -268,15 +269,15 @@ func (e *entry) raise(c Check, r *run) ([]*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	older := e.tell(mark)
+	older := e.setMark(mark)
 	if r != nil {
 		e.running = append(e.running, r)
 	}
 	return older, nil
 }
 
-// tell notes a mark, and stops the work of older claims, which it returns.
-func (e *entry) tell(mark Claim) (older []*run) {
+// setMark notes a mark, and stops the work of older claims, which it returns.
+func (e *entry) setMark(mark Claim) (older []*run) {
 	if mark.Token < e.mark.Token {
 		return nil
 	}
@@ -326,12 +327,7 @@ func (g *Gate) leave(resource string, r *run) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entries[resource] // which stays while r runs
-	for i, o := range e.running {
-		if o == r {
-			e.running = append(e.running[:i], e.running[i+1:]...)
-			break
-		}
-	}
+	e.running = slices.DeleteFunc(e.running, func(o *run) bool { return o == r })
 	if len(e.running) == 0 {
 		e.running = nil
 	}

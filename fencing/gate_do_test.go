@@ -12,34 +12,33 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
+// startWork runs Do in the background, and returns when that is blocked. The channel gets its error.
+func startWork(t *testing.T, g *fencing.Gate, token fencing.Token, work func(context.Context) error) <-chan error {
+	done := make(chan error, 1)
+	go func() { done <- g.Do(t.Context(), "r", token, work) }() // ends with the work, or when it is overtaken
+	synctest.Wait()
+	return done
+}
+
 // Newer work stops the older and waits for it; what comes after is refused.
 func TestGateDo(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(t)
 		var log []string
-		var old error
-		done := make(chan struct{})
-		go func() { // ends with the older work
-			defer close(done)
-			old = g.Do(t.Context(), "r", 1, func(ctx context.Context) error {
-				<-ctx.Done()
-				time.Sleep(time.Minute) // it takes its time to stop
-				log = append(log, "old")
-				return context.Cause(ctx)
-			})
-		}()
-		synctest.Wait()
+		old := startWork(t, g, 1, func(ctx context.Context) error {
+			<-ctx.Done()
+			time.Sleep(time.Minute) // it takes its time to stop
+			log = append(log, "old")
+			return context.Cause(ctx)
+		})
 		require.NoError(t, g.Do(t.Context(), "r", 1, func(context.Context) error { return nil }), "the same token, side by side")
 		require.NoError(t, g.Do(t.Context(), "r", 2, func(context.Context) error {
 			log = append(log, "new")
 			return nil
 		}))
-		<-done
+		require.Equal(t, &fencing.StaleError{Resource: "r", Token: 1, Seen: 2}, <-old)
 		require.Equal(t, []string{"old", "new"}, log)
-		var stale *fencing.StaleError
-		require.ErrorAs(t, old, &stale)
-		require.Equal(t, fencing.StaleError{Resource: "r", Token: 1, Seen: 2}, *stale)
 		require.ErrorIs(t, g.Do(t.Context(), "r", 1, nil), fencing.ErrStale)
 	})
 }
@@ -50,22 +49,15 @@ func TestGateDoTellsWhy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(t)
-		old := make(chan error)
-		work := func(ctx context.Context) error { <-ctx.Done(); return errors.New("stopped") }
-		go func() { old <- g.Do(t.Context(), "r", 1, work) }() // ends with its context
-		synctest.Wait()
+		old := startWork(t, g, 1, func(ctx context.Context) error { <-ctx.Done(); return errors.New("stopped") })
 		require.NoError(t, g.Enter(t.Context(), "r", 2))
 		err := <-old
 		require.ErrorIs(t, err, fencing.ErrStale)
 		require.ErrorContains(t, err, "stopped")
 
 		free := make(chan struct{})
-		go func() { // ends with free
-			_ = g.Do(t.Context(), "r", 3, func(context.Context) error { <-free; return nil })
-		}()
-		synctest.Wait()
-		go func() { old <- g.Do(t.Context(), "r", 4, nil) }() // ends when it is overtaken
-		synctest.Wait()
+		startWork(t, g, 3, func(context.Context) error { <-free; return nil })
+		old = startWork(t, g, 4, nil)
 		go func() { _ = g.Enter(t.Context(), "r", 5) }() // ends with free
 		err = <-old
 		require.ErrorIs(t, err, fencing.ErrStale)
@@ -94,10 +86,7 @@ func TestGateWaitEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(t)
 		free := make(chan struct{})
-		go func() { // ends with free
-			_ = g.Do(t.Context(), "r", 1, func(context.Context) error { <-free; return nil })
-		}()
-		synctest.Wait()
+		startWork(t, g, 1, func(context.Context) error { <-free; return nil })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := g.Enter(ctx, "r", 2)

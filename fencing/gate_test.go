@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -26,17 +27,13 @@ func newGate(t testing.TB, opts ...fencing.GateOption) *fencing.Gate {
 
 // memMarks is a store of marks in memory, which can fail.
 type memMarks struct {
+	fencing.Marks // a Gate does not call Load
+
 	mu    sync.Mutex
 	marks map[string]fencing.Claim
 	asked int
 	err   error
 	pause func()
-}
-
-func (m *memMarks) Load(_ context.Context, resource string) (fencing.Claim, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.marks[resource], m.err
 }
 
 func (m *memMarks) Raise(_ context.Context, resource string, c fencing.Check) (fencing.Claim, error) {
@@ -90,13 +87,8 @@ func TestGateAnswers(t *testing.T) {
 	} {
 		for name, g := range gates {
 			err := g.Enter(t.Context(), "r", c.token, c.rules...)
-			if c.err == nil {
-				require.NoError(t, err, "%s: %s", name, c.name)
-				continue
-			}
 			require.ErrorIs(t, err, c.err, "%s: %s", name, c.name)
-			var stale *fencing.StaleError
-			if errors.As(err, &stale) {
+			if stale, ok := errors.AsType[*fencing.StaleError](err); ok {
 				require.Equal(t, fencing.StaleError{Resource: "r", Token: c.token, Seen: c.seen}, *stale, "%s: %s", name, c.name)
 			}
 		}
@@ -145,13 +137,10 @@ func TestGateRestart(t *testing.T) {
 
 	m.pause = func() { panic("store") }
 	require.ErrorContains(t, g.Enter(t.Context(), "r", 10), "panicked: store")
-	exited := make(chan struct{})
-	go func() { // ends itself, as by t.FailNow in a mock
-		defer close(exited)
-		m.pause = runtime.Goexit
-		_ = g.Enter(t.Context(), "r", 10)
-	}()
-	<-exited
+	m.pause = runtime.Goexit
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = g.Enter(t.Context(), "r", 10) }) // ends itself, as by t.FailNow in a mock
+	wg.Wait()
 	m.pause = nil
 	require.NoError(t, g.Enter(t.Context(), "r", 10))
 }
@@ -245,9 +234,7 @@ func neverGoesDown(t *testing.T, opts func(m *memMarks) []fencing.GateOption, re
 						if gate.Load() != g {
 							return nil // the restart has ended this work
 						}
-						if token < last[resource] {
-							t.Errorf("%s: %d after %d", resource, token, last[resource])
-						}
+						assert.GreaterOrEqual(t, token, last[resource], resource)
 						last[resource] = token
 						return nil
 					}, fencing.By(fmt.Sprint(i)))

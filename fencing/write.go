@@ -42,8 +42,8 @@ type Versioned interface {
 // How long Write waits after a conflict: as backoff with full jitter (Brooker,
 // "Exponential Backoff And Jitter", 2015).
 const (
-	firstConflict = 5 * time.Millisecond
-	mostConflict  = 500 * time.Millisecond
+	firstBackoff = 5 * time.Millisecond
+	maxBackoff   = 500 * time.Millisecond
 )
 
 // Enter makes an object refuse every token lower than this from now on, and leaves its data
@@ -115,20 +115,11 @@ func update(ctx context.Context, store Versioned, name string, token Token, rule
 			return fmt.Errorf("fencing: write %q: %w", name, err)
 		}
 		tried = append(tried, o.Stamp)
-		if err := pauseAfter(ctx, n); err != nil {
-			return fmt.Errorf("fencing: write %q: %w", name, errors.Join(err, ErrConflict))
+		pause := min(firstBackoff<<min(n, 10), maxBackoff)
+		select {
+		case <-time.After(mathrand.N(pause) + 1):
+		case <-ctx.Done():
+			return fmt.Errorf("fencing: write %q: %w", name, errors.Join(bound.Err(ctx), ErrConflict))
 		}
-	}
-}
-
-func pauseAfter(ctx context.Context, n int) error {
-	most := min(firstConflict<<min(n, 10), mostConflict)
-	timer := time.NewTimer(mathrand.N(most) + 1)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return bound.Err(ctx)
 	}
 }

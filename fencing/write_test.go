@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,9 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/fencing/internal/fencetest"
 )
 
 // memObjects is a store with conditional writes in memory.
@@ -62,10 +65,6 @@ func (m *memObjects) WriteIf(_ context.Context, name string, o fencing.Object) (
 	return err
 }
 
-func add(text string) func([]byte) ([]byte, error) {
-	return func(data []byte) ([]byte, error) { return append(data[:len(data):len(data)], text...), nil }
-}
-
 func TestWrite(t *testing.T) {
 	t.Parallel()
 	m := &memObjects{}
@@ -74,17 +73,17 @@ func TestWrite(t *testing.T) {
 		require.Nil(t, data)
 		return []byte("a"), nil
 	}))
-	require.NoError(t, fencing.Write(ctx, m, "o", 3, add("b")))
-	require.ErrorIs(t, fencing.Write(ctx, m, "o", 2, add("c")), fencing.ErrStale)
-	require.ErrorIs(t, fencing.Write(ctx, m, "o", 3, add("c"), fencing.Once()), fencing.ErrStale)
-	require.ErrorIs(t, fencing.Write(ctx, m, "o", 0, add("c")), fencing.ErrNoToken)
+	require.NoError(t, fencing.Write(ctx, m, "o", 3, fencetest.Append("b")))
+	require.ErrorIs(t, fencing.Write(ctx, m, "o", 2, fencetest.Append("c")), fencing.ErrStale)
+	require.ErrorIs(t, fencing.Write(ctx, m, "o", 3, fencetest.Append("c"), fencing.Once()), fencing.ErrStale)
+	require.ErrorIs(t, fencing.Write(ctx, m, "o", 0, fencetest.Append("c")), fencing.ErrNoToken)
 	require.Error(t, fencing.Write(ctx, m, "o", 4, nil))
-	require.Error(t, fencing.Write(ctx, nil, "o", 4, add("c")))
+	require.Error(t, fencing.Write(ctx, nil, "o", 4, fencetest.Append("c")))
 	failed := errors.New("no change")
 	require.Equal(t, failed, fencing.Write(ctx, m, "o", 4, func([]byte) ([]byte, error) { return nil, failed }))
-	require.NoError(t, fencing.Write(ctx, m, "o", 3, add("d")), "4 has written nothing")
-	require.NoError(t, fencing.Write(ctx, m, "o", 5, add("e"), fencing.Once(), fencing.By("x")))
-	require.ErrorIs(t, fencing.Write(ctx, m, "o", 5, add("f"), fencing.By("y")), fencing.ErrStale)
+	require.NoError(t, fencing.Write(ctx, m, "o", 3, fencetest.Append("d")), "4 has written nothing")
+	require.NoError(t, fencing.Write(ctx, m, "o", 5, fencetest.Append("e"), fencing.Once(), fencing.By("x")))
+	require.ErrorIs(t, fencing.Write(ctx, m, "o", 5, fencetest.Append("f"), fencing.By("y")), fencing.ErrStale)
 	require.Equal(t, "abde", string(m.objects["o"].Data))
 }
 
@@ -96,10 +95,10 @@ func TestEnter(t *testing.T) {
 	require.NoError(t, fencing.Enter(ctx, m, "o", 3))
 	require.Len(t, m.tokens, 1, "entered already")
 	require.ErrorIs(t, fencing.Enter(ctx, m, "o", 2), fencing.ErrStale)
-	require.NoError(t, fencing.Write(ctx, m, "o", 3, add("x")))
+	require.NoError(t, fencing.Write(ctx, m, "o", 3, fencetest.Append("x")))
 	require.NoError(t, fencing.Enter(ctx, m, "o", 4))
 	require.Equal(t, "x", string(m.objects["o"].Data), "data stay")
-	require.ErrorIs(t, fencing.Write(ctx, m, "o", 3, add("y")), fencing.ErrStale)
+	require.ErrorIs(t, fencing.Write(ctx, m, "o", 3, fencetest.Append("y")), fencing.ErrStale)
 	require.ErrorIs(t, fencing.Enter(ctx, m, "o", 4, fencing.Once()), fencing.ErrStale)
 }
 
@@ -109,12 +108,12 @@ func TestWriteLostAnswer(t *testing.T) {
 	t.Parallel()
 	m := &memObjects{}
 	m.written = func(err *error) { *err = fencing.ErrConflict }
-	require.NoError(t, fencing.Write(t.Context(), m, "o", 1, add("x"), fencing.Once()))
+	require.NoError(t, fencing.Write(t.Context(), m, "o", 1, fencetest.Append("x"), fencing.Once()))
 	require.Equal(t, "x", string(m.objects["o"].Data))
 
 	down := errors.New("no answer")
 	m.written = func(err *error) { *err = down }
-	err := fencing.Write(t.Context(), m, "o", 2, add("y"))
+	err := fencing.Write(t.Context(), m, "o", 2, fencetest.Append("y"))
 	require.ErrorIs(t, err, down)
 	require.NotErrorIs(t, err, fencing.ErrStale)
 	require.Len(t, m.tokens, 2, "it is not made again when it is open whether it was made")
@@ -124,30 +123,26 @@ func TestWriteLostAnswer(t *testing.T) {
 func TestWriteEndsWithContext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := &memObjects{objects: map[string]fencing.Object{"o": {Version: "1"}}}
-		reads := 0
-		store := conflicting{m, &reads}
+		store := &conflicting{}
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Minute, errors.New("my reason"))
 		defer cancel()
-		err := fencing.Write(ctx, store, "o", 1, add("x"))
+		err := fencing.Write(ctx, store, "o", 1, fencetest.Append("x"))
 		require.ErrorIs(t, err, fencing.ErrConflict)
 		require.ErrorContains(t, err, "my reason")
-		require.Less(t, reads, 1000, "with pauses")
-		require.Greater(t, reads, 100)
+		require.Less(t, store.reads, 1000, "with pauses")
+		require.Greater(t, store.reads, 100)
 	})
 }
 
-type conflicting struct {
-	*memObjects
-	reads *int
+// conflicting is a store whose object always changes between a read and a write.
+type conflicting struct{ reads int }
+
+func (c *conflicting) Read(context.Context, string) (fencing.Object, error) {
+	c.reads++
+	return fencing.Object{Version: "1"}, nil
 }
 
-func (c conflicting) Read(ctx context.Context, name string) (fencing.Object, error) {
-	*c.reads++
-	return c.memObjects.Read(ctx, name)
-}
-
-func (c conflicting) WriteIf(context.Context, string, fencing.Object) error {
+func (c *conflicting) WriteIf(context.Context, string, fencing.Object) error {
 	return fencing.ErrConflict
 }
 
@@ -158,18 +153,16 @@ func TestLostUpdateWithoutEnter(t *testing.T) {
 	t.Parallel()
 	for _, enters := range []bool{false, true} {
 		m, ctx := &memObjects{}, t.Context()
-		require.NoError(t, fencing.Write(ctx, m, "stock", 1, func([]byte) ([]byte, error) { return []byte("10"), nil }))
+		require.NoError(t, fencing.Write(ctx, m, "stock", 1, fencetest.Set("10")))
 		if enters {
 			require.NoError(t, fencing.Enter(ctx, m, "stock", 2))
 		}
-		read, err := m.Read(ctx, "stock")
-		require.NoError(t, err)
-		late := fencing.Write(ctx, m, "stock", 1, func([]byte) ([]byte, error) { return []byte("9"), nil })
+		read := fencetest.Read(t, m, "stock")
+		late := fencing.Write(ctx, m, "stock", 1, fencetest.Set("9"))
 		n, err := strconv.Atoi(string(read.Data))
 		require.NoError(t, err)
-		require.NoError(t, fencing.Write(ctx, m, "stock", 2, func([]byte) ([]byte, error) { return []byte(strconv.Itoa(n - 1)), nil }))
-		got := string(m.objects["stock"].Data)
-		require.Equal(t, "9", got)
+		require.NoError(t, fencing.Write(ctx, m, "stock", 2, fencetest.Set(strconv.Itoa(n-1))))
+		fencetest.RequireData(t, m, "stock", "9")
 		if enters {
 			require.ErrorIs(t, late, fencing.ErrStale, "one was sold")
 		} else {
@@ -191,32 +184,24 @@ func TestWriteRandom(t *testing.T) {
 				}
 			}
 			var wg sync.WaitGroup
-			var mu sync.Mutex
-			done := map[string]bool{}
+			var done sync.Map // of the words that were accepted
 			for i := range 8 {
 				wg.Go(func() { // ends after its writes
 					time.Sleep(time.Duration(rand.IntN(100)) * time.Millisecond)
 					for n := range 3 {
 						word := fmt.Sprintf("<%d.%d>", i, n)
-						err := fencing.Write(t.Context(), m, "o", fencing.Token(i+1), add(word))
-						if err != nil && !errors.Is(err, fencing.ErrStale) {
-							t.Error(err)
+						err := fencing.Write(t.Context(), m, "o", fencing.Token(i+1), fencetest.Append(word))
+						if !errors.Is(err, fencing.ErrStale) && assert.NoError(t, err) {
+							done.Store(word, nil)
 						}
-						mu.Lock()
-						done[word] = err == nil
-						mu.Unlock()
 					}
 				})
 			}
 			wg.Wait()
-			for i := 1; i < len(m.tokens); i++ {
-				require.LessOrEqual(t, m.tokens[i-1], m.tokens[i])
-			}
+			require.True(t, slices.IsSorted(m.tokens), m.tokens)
 			text := string(m.objects["o"].Data)
-			for word, ok := range done {
-				if ok {
-					require.Equal(t, 1, strings.Count(text, word), "%s in %s", word, text)
-				}
+			for word := range done.Range {
+				require.Equal(t, 1, strings.Count(text, word.(string)), "%s in %s", word, text)
 			}
 		})
 	}

@@ -31,10 +31,10 @@ import (
 
 const (
 	lockFiles = 64  // that the objects of a folder share
-	mostName  = 200 // bytes of a file name, without what is put behind it
+	maxName   = 200 // bytes of a file name, without what is put behind it
 
 	firstPause = time.Millisecond
-	mostPause  = 20 * time.Millisecond
+	maxPause   = 20 * time.Millisecond
 )
 
 // Dir is a folder of objects. It is safe for concurrent use, also by several processes, and
@@ -105,8 +105,8 @@ func (d *Dir) WriteIf(ctx context.Context, name string, o fencing.Object) (err e
 // file returns the path of an object's file.
 func (d *Dir) file(name string) (string, error) {
 	escaped := url.QueryEscape(name)
-	if name == "" || len(escaped) > mostName {
-		return "", fmt.Errorf("filefence: a name of %d bytes: it must have between 1 and %d, escaped", len(escaped), mostName)
+	if name == "" || len(escaped) > maxName {
+		return "", fmt.Errorf("filefence: a name of %d bytes: it must have between 1 and %d, escaped", len(escaped), maxName)
 	}
 	return filepath.Join(d.path, escaped+".object"), nil
 }
@@ -117,7 +117,7 @@ func (d *Dir) lock(ctx context.Context, name string) (unlock func() error, err e
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(strings.ToLower(name))) // it never fails; "A" and "a" may be one file
 	path := filepath.Join(d.path, fmt.Sprintf("lock-%02d", h.Sum32()%lockFiles))
-	for pause := firstPause; ; pause = min(2*pause, mostPause) {
+	for pause := firstPause; ; pause = min(2*pause, maxPause) {
 		if err := bound.Err(ctx); err != nil {
 			return nil, err
 		}
@@ -132,11 +132,9 @@ func (d *Dir) lock(ctx context.Context, name string) (unlock func() error, err e
 		if err = errors.Join(err, f.Close()); err != nil {
 			return nil, fmt.Errorf("filefence: lock %s: %w", path, err)
 		}
-		timer := time.NewTimer(pause)
 		select {
-		case <-timer.C:
+		case <-time.After(pause):
 		case <-ctx.Done():
-			timer.Stop()
 		}
 	}
 }

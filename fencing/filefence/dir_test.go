@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/fencing/internal/fencetest"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -50,48 +50,14 @@ func newDir(t *testing.T) *Dir {
 	return d
 }
 
-func text(s string) func([]byte) ([]byte, error) {
-	return func([]byte) ([]byte, error) { return []byte(s), nil }
-}
-
-func TestObjects(t *testing.T) {
-	d, ctx := newDir(t), t.Context()
-	o, err := d.Read(ctx, "o")
-	require.NoError(t, err)
-	require.Zero(t, o)
-	require.NoError(t, fencing.Enter(ctx, d, "o", 2, fencing.By("me")))
-	require.NoError(t, fencing.Write(ctx, d, "o", 2, text("a\nb\x00")))
-	require.ErrorIs(t, fencing.Write(ctx, d, "o", 1, text("late")), fencing.ErrStale)
-	require.ErrorIs(t, fencing.Write(ctx, d, "o", 2, text("twin"), fencing.By("you")), fencing.ErrStale)
-
-	again, err := New(d.path)
-	require.NoError(t, err)
-	o, err = again.Read(ctx, "o")
-	require.NoError(t, err)
-	require.Equal(t, "a\nb\x00", string(o.Data))
-	require.Equal(t, fencing.Claim{Token: 2, Owner: "me"}, o.Claim)
-
-	require.ErrorIs(t, d.WriteIf(ctx, "o", fencing.Object{}), fencing.ErrConflict, "there is one")
-	require.NoError(t, d.WriteIf(ctx, "o", o))
-	require.ErrorIs(t, d.WriteIf(ctx, "o", o), fencing.ErrConflict, "the same data are another version")
-	require.NoError(t, fencing.Write(ctx, d, "o", 1<<63-1, text("")))
-	o, err = d.Read(ctx, "o")
-	require.NoError(t, err)
-	require.Empty(t, o.Data)
-	require.Equal(t, fencing.Token(1<<63-1), o.Claim.Token)
-}
-
-func TestNames(t *testing.T) {
+func TestDir(t *testing.T) {
 	d, ctx := newDir(t), t.Context()
 	names := []string{"a", "A b", "../x", "/etc/passwd", "a/b", ".", "..", "ä🔒", "a\x00b", "a%2Fb", "lock-01", "x.next", "\xff"}
-	for _, name := range names {
-		require.NoError(t, fencing.Write(ctx, d, name, 1, text(name)), "%q", name)
-	}
-	for _, name := range names {
-		o, err := d.Read(ctx, name)
+	fencetest.Versioned(t, func() fencing.Versioned {
+		again, err := New(d.path)
 		require.NoError(t, err)
-		require.Equal(t, name, string(o.Data))
-	}
+		return again
+	}, names...)
 	for _, name := range []string{"", strings.Repeat("x", 201), strings.Repeat("/", 67)} {
 		_, err := d.Read(ctx, name)
 		require.Error(t, err)
@@ -105,7 +71,7 @@ func TestNames(t *testing.T) {
 // A damaged file is told, and not taken for an object that does not exist.
 func TestDamage(t *testing.T) {
 	d, ctx := newDir(t), t.Context()
-	require.NoError(t, fencing.Write(ctx, d, "o", 5, text("data")))
+	require.NoError(t, fencing.Write(ctx, d, "o", 5, fencetest.Set("data")))
 	file := filepath.Join(d.path, "o.object")
 	good, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -113,7 +79,7 @@ func TestDamage(t *testing.T) {
 		require.NoError(t, os.WriteFile(file, []byte(bad), 0o600))
 		_, err := d.Read(ctx, "o")
 		require.ErrorIs(t, err, fencing.ErrFormat)
-		err = fencing.Write(ctx, d, "o", 4, text("late"))
+		err = fencing.Write(ctx, d, "o", 4, fencetest.Set("late"))
 		require.ErrorIs(t, err, fencing.ErrFormat)
 		require.NotErrorIs(t, err, fencing.ErrStale)
 	}
@@ -130,56 +96,14 @@ func TestLockHeedsContext(t *testing.T) {
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	failed := make(chan error)
-	go func() { failed <- fencing.Write(ctx, d, "o", 1, text("x")) }() // ends with ctx
+	go func() { failed <- fencing.Write(ctx, d, "o", 1, fencetest.Set("x")) }() // ends with ctx
 	reason := errors.New("enough")
 	cancel(reason)
 	err = <-failed
 	require.ErrorIs(t, err, reason)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NoError(t, unlock())
-	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, text("x")))
-}
-
-// Goroutines with a Dir each, as processes have: nothing is lost, and no token goes down.
-func TestConcurrentWriters(t *testing.T) {
-	path, ctx := t.TempDir(), t.Context()
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	done := 0
-	for i := range 8 {
-		wg.Go(func() { // ends after its writes
-			d, err := New(path)
-			for n := 0; n < 10 && err == nil; n++ {
-				word := fmt.Sprintf("%d ", i+1)
-				err = fencing.Write(ctx, d, "o", fencing.Token(i+1), func(data []byte) ([]byte, error) {
-					return append(data, word...), nil
-				})
-				if err == nil {
-					mu.Lock()
-					done++
-					mu.Unlock()
-				}
-			}
-			if err != nil && !errors.Is(err, fencing.ErrStale) {
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
-	d, err := New(path)
-	require.NoError(t, err)
-	o, err := d.Read(ctx, "o")
-	require.NoError(t, err)
-	words := strings.Fields(string(o.Data))
-	require.Len(t, words, done)
-	last := 0
-	for _, w := range words {
-		n, err := strconv.Atoi(w)
-		require.NoError(t, err)
-		require.GreaterOrEqual(t, n, last)
-		last = n
-	}
-	require.Equal(t, 8, last)
+	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, fencetest.Set("x")))
 }
 
 // Whoever is killed at any moment leaves a whole object, with all that was told as written,
@@ -188,16 +112,15 @@ func TestKilledWriters(t *testing.T) {
 	d := newDir(t)
 	for range 15 {
 		child := redistest.Child(t, "count", "DIR="+d.path)
-		n, err := strconv.Atoi(child.ReadLine(20 * time.Second))
+		n, err := strconv.Atoi(child.ReadLine(time.Minute))
 		require.NoError(t, err)
 		child.Kill()
-		o, err := d.Read(t.Context(), "n")
-		require.NoError(t, err)
+		o := fencetest.Read(t, d, "n")
 		got, err := strconv.Atoi(strings.TrimSpace(string(o.Data)))
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, got, n)
 	}
-	require.NoError(t, fencing.Write(t.Context(), d, "n", 2, text("0")))
+	require.NoError(t, fencing.Write(t.Context(), d, "n", 2, fencetest.Set("0")))
 	left, err := filepath.Glob(filepath.Join(d.path, "*.next"))
 	require.NoError(t, err)
 	require.Empty(t, left)
@@ -207,21 +130,20 @@ func TestKilledWriters(t *testing.T) {
 // nobody from writing (but root may write to it anyway).
 func TestPermissions(t *testing.T) {
 	d := newDir(t)
-	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, text("secret")))
+	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, fencetest.Set("secret")))
 	file := filepath.Join(d.path, "o.object")
 	require.NoError(t, os.Chmod(file, 0o600))
 	require.NoError(t, os.WriteFile(file+".next", nil, 0o444))
 	require.NoError(t, os.Chmod(lockFile(t, d), 0o444))
-	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, text("secret 2")))
+	require.NoError(t, fencing.Write(t.Context(), d, "o", 1, fencetest.Set("secret 2")))
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode().Perm())
 }
 
-// Who enters before he reads, as he should, makes the object; its first change finds no data all the same.
+// Enter makes the object; its first change finds no data all the same.
 func TestNoDataAfterEnter(t *testing.T) {
-	d, err := New(t.TempDir())
-	require.NoError(t, err)
+	d := newDir(t)
 	require.NoError(t, fencing.Enter(t.Context(), d, "stock", 1))
 	require.NoError(t, fencing.Write(t.Context(), d, "stock", 1, func(data []byte) ([]byte, error) {
 		require.Nil(t, data)

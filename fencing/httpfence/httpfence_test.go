@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -28,78 +29,109 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 // byPath checks all but reads; the resource is the path.
 func byPath(r *http.Request) (string, bool) { return r.URL.Path, r.Method != http.MethodGet }
 
-// serve starts a service whose handlers are behind a gate, and returns its address and a
-// client that sends tokens.
-func serve(t *testing.T, g *fencing.Gate, h http.HandlerFunc, rules ...fencing.Rule) (string, *http.Client) {
-	t.Helper()
-	if g == nil {
-		var err error
-		g, err = fencing.NewGate()
-		require.NoError(t, err)
-	}
-	s := httptest.NewServer(httpfence.Middleware(g, byPath, rules...)(h))
-	t.Cleanup(s.Close)
-	return s.URL, &http.Client{Transport: &httpfence.Transport{Base: s.Client().Transport}}
+func ignore(http.ResponseWriter, *http.Request) {}
+
+// guarded puts a handler behind a new gate.
+func guarded(t *testing.T, h http.HandlerFunc, rules ...fencing.Rule) http.Handler {
+	return httpfence.Middleware(newGate(t), byPath, rules...)(h)
 }
 
-func send(ctx context.Context, c *http.Client, method, url string, headers ...string) (*http.Response, error) {
-	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader("body"))
+func newGate(t *testing.T, opts ...fencing.GateOption) *fencing.Gate {
+	t.Helper()
+	g, err := fencing.NewGate(opts...)
+	require.NoError(t, err)
+	return g
+}
+
+// client sends requests with tokens to one service.
+type client struct {
+	*http.Client
+	t   *testing.T
+	url string
+}
+
+// serve starts a service.
+func serve(t *testing.T, h http.Handler) client {
+	s := httptest.NewServer(h)
+	t.Cleanup(s.Close)
+	return client{&http.Client{Transport: &httpfence.Transport{Base: s.Client().Transport}}, t, s.URL}
+}
+
+func token(t *testing.T, n fencing.Token) context.Context { return fencing.NewContext(t.Context(), n) }
+
+// try sends a request. The body of the response is closed at the end of the test.
+func (c client) try(ctx context.Context, method, path string, headers ...string) (*http.Response, error) {
+	r, err := http.NewRequestWithContext(ctx, method, c.url+path, strings.NewReader("body"))
 	if err != nil {
 		return nil, err
 	}
-	for i := 0; i+1 < len(headers); i += 2 {
-		r.Header.Add(headers[i], headers[i+1])
+	for pair := range slices.Chunk(headers, 2) {
+		r.Header.Add(pair[0], pair[1])
 	}
-	return c.Do(r)
+	response, err := c.Do(r)
+	if err == nil {
+		c.t.Cleanup(func() { assert.NoError(c.t, response.Body.Close()) })
+	}
+	return response, err
 }
 
-func status(t *testing.T, ctx context.Context, c *http.Client, method, url string, headers ...string) int {
-	t.Helper()
-	r, err := send(ctx, c, method, url, headers...)
-	require.NoError(t, err)
-	require.NoError(t, r.Body.Close())
-	return r.StatusCode
+// expect sends a request that must be answered with a status.
+func (c client) expect(ctx context.Context, status int, method, path string, headers ...string) *http.Response {
+	c.t.Helper()
+	r, err := c.try(ctx, method, path, headers...)
+	require.NoError(c.t, err)
+	require.Equal(c.t, status, r.StatusCode, "%q", headers)
+	return r
+}
+
+// start sends a PUT in the background. The channel gets its error.
+func (c client) start(ctx context.Context) <-chan error {
+	done := make(chan error, 1)
+	go func() { // ends with the request
+		_, err := c.try(ctx, "PUT", "/")
+		done <- err
+	}()
+	return done
 }
 
 func TestTokens(t *testing.T) {
 	var got fencing.Claim
-	url, c := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
+	c := serve(t, guarded(t, func(w http.ResponseWriter, r *http.Request) {
 		got, _ = fencing.ClaimFrom(r.Context())
 		_, _ = io.Copy(w, r.Body)
-	})
+	}))
 	ctx := t.Context()
 	owned := func(token fencing.Token, owner string) context.Context {
 		return fencing.WithClaim(ctx, fencing.Claim{Token: token, Owner: owner})
 	}
-	require.Equal(t, 200, status(t, owned(5, "a"), c, "PUT", url+"/x"))
+	c.expect(owned(5, "a"), 200, "PUT", "/x")
 	require.EqualValues(t, 5, got.Token)
 	require.NotEmpty(t, got.Owner)
 	require.NotContains(t, got.Owner, "a/", "the owner value stays where it is")
-	require.Equal(t, 200, status(t, owned(5, "a"), c, "PUT", url+"/x"))
-	require.Equal(t, 409, status(t, owned(5, "b"), c, "PUT", url+"/x"), "the number was given twice")
-	require.Equal(t, 409, status(t, owned(4, "a"), c, "PUT", url+"/x"))
-	require.Equal(t, 200, status(t, owned(4, "a"), c, "PUT", url+"/y"), "another resource")
-	require.Equal(t, 200, status(t, ctx, c, "GET", url+"/x"), "reads are not checked")
-	require.Equal(t, 428, status(t, ctx, c, "PUT", url+"/x"))
+	c.expect(owned(5, "a"), 200, "PUT", "/x")
+	c.expect(owned(5, "b"), 409, "PUT", "/x") // the number was given twice
+	c.expect(owned(4, "a"), 409, "PUT", "/x")
+	c.expect(owned(4, "a"), 200, "PUT", "/y") // another resource
+	c.expect(ctx, 200, "GET", "/x")           // reads are not checked
+	c.expect(ctx, 428, "PUT", "/x")
 	for _, bad := range []string{"", "0", "-1", "+6", "06", "6.0", "1e3", "x", "0x6", "6, 7", "9223372036854775808"} {
-		require.Equal(t, 400, status(t, ctx, c, "PUT", url+"/x", httpfence.Header, bad), "%q", bad)
+		c.expect(ctx, 400, "PUT", "/x", httpfence.Header, bad)
 	}
-	require.Equal(t, 400, status(t, ctx, c, "PUT", url+"/x", httpfence.Header, "6", httpfence.Header, "6"))
-	require.Equal(t, 400, status(t, ctx, c, "PUT", url+"/x",
-		httpfence.Header, "6", httpfence.OwnerHeader, "a", httpfence.OwnerHeader, "b"))
-	require.Equal(t, 200, status(t, owned(6, ""), c, "PUT", url+"/x", httpfence.Header, "7"), "a header of one's own")
-	require.Equal(t, 409, status(t, owned(6, ""), c, "PUT", url+"/x"))
+	c.expect(ctx, 400, "PUT", "/x", httpfence.Header, "6", httpfence.Header, "6")
+	c.expect(ctx, 400, "PUT", "/x", httpfence.Header, "6", httpfence.OwnerHeader, "a", httpfence.OwnerHeader, "b")
+	c.expect(owned(6, ""), 200, "PUT", "/x", httpfence.Header, "7") // a header of one's own
+	c.expect(owned(6, ""), 409, "PUT", "/x")
 	for _, bad := range []string{"\xff", strings.Repeat("x", 256)} {
-		require.Equal(t, 400, status(t, ctx, c, "PUT", url+"/x", httpfence.Header, "8", httpfence.OwnerHeader, bad))
+		c.expect(ctx, 400, "PUT", "/x", httpfence.Header, "8", httpfence.OwnerHeader, bad)
 	}
-	_, err := send(fencing.NewContext(ctx, 0), c, "PUT", url+"/x")
+	_, err := c.try(token(t, 0), "PUT", "/x")
 	require.ErrorIs(t, err, fencing.ErrNoToken)
 }
 
 // A request may be sent again, under another token: it stays as it was.
 func TestRequestStays(t *testing.T) {
-	url, c := serve(t, nil, func(http.ResponseWriter, *http.Request) {})
-	r, err := http.NewRequestWithContext(fencing.NewContext(t.Context(), 1), "PUT", url, nil)
+	c := serve(t, guarded(t, ignore))
+	r, err := http.NewRequestWithContext(token(t, 1), "PUT", c.url, nil)
 	require.NoError(t, err)
 	resp, err := c.Do(r)
 	require.NoError(t, err)
@@ -108,60 +140,40 @@ func TestRequestStays(t *testing.T) {
 }
 
 func TestOnce(t *testing.T) {
-	url, c := serve(t, nil, func(http.ResponseWriter, *http.Request) {}, fencing.Once())
-	ctx := fencing.NewContext(t.Context(), 5)
-	require.Equal(t, 200, status(t, ctx, c, "PUT", url))
-	require.Equal(t, 409, status(t, ctx, c, "PUT", url))
+	c := serve(t, guarded(t, ignore, fencing.Once()))
+	ctx := token(t, 5)
+	c.expect(ctx, 200, "PUT", "/")
+	c.expect(ctx, 409, "PUT", "/")
 }
 
 // The client gets the same error as from a gate of its own, and a body that it can read.
 func TestErrorOf(t *testing.T) {
-	url, c := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
+	c := serve(t, guarded(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Conflict") != "" {
 			http.Error(w, "a conflict of the handler's own", http.StatusConflict)
 		}
-	})
-	ctx := t.Context()
-	r, err := send(fencing.NewContext(ctx, 9), c, "PUT", url+"/x")
-	require.NoError(t, err)
-	require.NoError(t, httpfence.ErrorOf(r))
-	require.NoError(t, r.Body.Close())
+	}))
+	require.NoError(t, httpfence.ErrorOf(c.expect(token(t, 9), 200, "PUT", "/x")))
 
-	r, err = send(fencing.NewContext(ctx, 8), c, "PUT", url+"/x")
-	require.NoError(t, err)
-	var stale *fencing.StaleError
-	require.ErrorAs(t, httpfence.ErrorOf(r), &stale)
-	require.Equal(t, fencing.StaleError{Resource: "/x", Token: 8, Seen: 9}, *stale)
+	r := c.expect(token(t, 8), 409, "PUT", "/x")
+	require.Equal(t, &fencing.StaleError{Resource: "/x", Token: 8, Seen: 9}, httpfence.ErrorOf(r))
 	require.ErrorIs(t, httpfence.ErrorOf(r), fencing.ErrStale, "again")
 	require.Equal(t, "application/problem+json", r.Header.Get("Content-Type"))
 	r.Header.Set("Content-Type", "application/problem+json; charset=utf-8") // as by a gateway
 	require.ErrorIs(t, httpfence.ErrorOf(r), fencing.ErrStale)
 	var body map[string]any
 	require.NoError(t, json.NewDecoder(r.Body).Decode(&body))
-	require.NoError(t, r.Body.Close())
 	require.EqualValues(t, 409, body["status"])
 	require.EqualValues(t, 9, body["seen"])
 	require.NotEmpty(t, body["type"])
 	require.NotEmpty(t, body["title"])
 
-	r, err = send(ctx, c, "PUT", url+"/x")
-	require.NoError(t, err)
-	require.ErrorIs(t, httpfence.ErrorOf(r), fencing.ErrNoToken)
-	require.NoError(t, r.Body.Close())
-
-	r, err = send(fencing.NewContext(ctx, 9), c, "PUT", url+"/x", "Conflict", "yes")
-	require.NoError(t, err)
-	require.Equal(t, 409, r.StatusCode)
-	require.NoError(t, httpfence.ErrorOf(r))
-	require.NoError(t, r.Body.Close())
+	require.ErrorIs(t, httpfence.ErrorOf(c.expect(t.Context(), 428, "PUT", "/x")), fencing.ErrNoToken)
+	require.NoError(t, httpfence.ErrorOf(c.expect(token(t, 9), 409, "PUT", "/x", "Conflict", "yes")))
 }
 
 // failing is a store that is down.
-type failing struct{}
-
-func (failing) Load(context.Context, string) (fencing.Claim, error) {
-	return fencing.Claim{}, errors.New("password=secret")
-}
+type failing struct{ fencing.Marks }
 
 func (failing) Raise(context.Context, string, fencing.Check) (fencing.Claim, error) {
 	return fencing.Claim{}, errors.New("password=secret")
@@ -169,16 +181,12 @@ func (failing) Raise(context.Context, string, fencing.Check) (fencing.Claim, err
 
 // What cannot be checked is not let through, and not called stale.
 func TestStoreDown(t *testing.T) {
-	g, err := fencing.NewGate(fencing.WithMarks(failing{}))
-	require.NoError(t, err)
-	url, c := serve(t, g, func(http.ResponseWriter, *http.Request) { t.Error("let through") })
-	r, err := send(fencing.NewContext(t.Context(), 1), c, "PUT", url)
-	require.NoError(t, err)
-	require.Equal(t, 503, r.StatusCode)
+	guard := httpfence.Middleware(newGate(t, fencing.WithMarks(failing{})), byPath)
+	c := serve(t, guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("let through") })))
+	r := c.expect(token(t, 1), 503, "PUT", "/")
 	require.NoError(t, httpfence.ErrorOf(r))
 	text, err := io.ReadAll(r.Body)
 	require.NoError(t, err)
-	require.NoError(t, r.Body.Close())
 	require.NotContains(t, string(text), "secret")
 }
 
@@ -187,67 +195,48 @@ func TestNewerStopsOlder(t *testing.T) {
 	begun := make(chan struct{})
 	var mu sync.Mutex
 	var log []string
-	url, c := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
+	c := serve(t, guarded(t, func(w http.ResponseWriter, r *http.Request) {
 		token, _ := fencing.FromContext(r.Context())
 		if token == 1 {
 			close(begun)
 			<-r.Context().Done()
-			if !errors.Is(context.Cause(r.Context()), fencing.ErrStale) {
-				t.Error(context.Cause(r.Context()))
-			}
+			assert.ErrorIs(t, context.Cause(r.Context()), fencing.ErrStale)
 		}
 		mu.Lock()
 		defer mu.Unlock()
 		log = append(log, fmt.Sprint(token))
-	})
-	old := make(chan error, 1)
-	go func() { // ends with the older request
-		r, err := send(fencing.NewContext(t.Context(), 1), c, "PUT", url)
-		if err == nil {
-			err = r.Body.Close()
-		}
-		old <- err
-	}()
+	}))
+	old := c.start(token(t, 1))
 	<-begun
-	require.Equal(t, 200, status(t, fencing.NewContext(t.Context(), 2), c, "PUT", url))
+	c.expect(token(t, 2), 200, "PUT", "/")
 	require.NoError(t, <-old)
 	require.Equal(t, []string{"1", "2"}, log)
 }
 
-// Whoever has given up waits no longer, and does not run when his turn comes.
+// The request of a client that has given up waits no longer, and does not run later.
 func TestGoneClientLeaves(t *testing.T) {
-	gate, err := fencing.NewGate()
-	require.NoError(t, err)
 	begun, free := make(chan struct{}, 2), make(chan struct{})
-	guarded := httpfence.Middleware(gate, byPath)(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+	handler := guarded(t, func(http.ResponseWriter, *http.Request) {
 		begun <- struct{}{}
 		<-free
-	}))
+	})
 	came, left := make(chan struct{}, 2), make(chan struct{}, 2)
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	c := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		came <- struct{}{}
-		guarded.ServeHTTP(w, r)
+		handler.ServeHTTP(w, r)
 		left <- struct{}{}
 	}))
-	t.Cleanup(s.Close)
-	c := &http.Client{Transport: &httpfence.Transport{Base: s.Client().Transport}}
-	old := make(chan error)
-	go func() { // ends with free
-		r, err := send(fencing.NewContext(t.Context(), 1), c, "PUT", s.URL)
-		if err == nil {
-			err = r.Body.Close()
-		}
-		old <- err
-	}()
+	old := c.start(token(t, 1))
 	<-came
 	<-begun
-	ctx, cancel := context.WithCancel(fencing.NewContext(t.Context(), 2))
-	go func() { <-came; cancel() }() // ends with the second request
-	_, err = send(ctx, c, "PUT", s.URL)
-	require.ErrorIs(t, err, context.Canceled)
+	ctx, cancel := context.WithCancel(token(t, 2))
+	gone := c.start(ctx)
+	<-came
+	cancel()
+	require.ErrorIs(t, <-gone, context.Canceled)
 	select {
 	case <-left:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("it still waits")
 	}
 	require.Empty(t, begun)
@@ -258,22 +247,22 @@ func TestGoneClientLeaves(t *testing.T) {
 // A claim that comes through a service stays the same claim, and so does the body.
 func TestForwarded(t *testing.T) {
 	var body []byte
-	stock, c := serve(t, nil, func(_ http.ResponseWriter, r *http.Request) { body, _ = io.ReadAll(r.Body) })
-	shop, _ := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
-		forwarded, err := http.NewRequestWithContext(r.Context(), r.Method, stock+"/x", r.Body)
+	stock := serve(t, guarded(t, func(_ http.ResponseWriter, r *http.Request) { body, _ = io.ReadAll(r.Body) }))
+	shop := serve(t, guarded(t, func(w http.ResponseWriter, r *http.Request) {
+		forwarded, err := http.NewRequestWithContext(r.Context(), r.Method, stock.url+"/x", r.Body)
 		if !assert.NoError(t, err) {
 			return
 		}
-		resp, err := c.Do(forwarded)
+		resp, err := stock.Do(forwarded)
 		if !assert.NoError(t, err) {
 			return
 		}
 		_ = resp.Body.Close()
 		w.WriteHeader(resp.StatusCode)
-	})
+	}))
 	ctx := fencing.WithClaim(t.Context(), fencing.Claim{Token: 5, Owner: "me/1"})
-	require.Equal(t, 200, status(t, ctx, c, "PUT", stock+"/x"))
-	require.Equal(t, 200, status(t, ctx, c, "PUT", shop+"/x"))
+	stock.expect(ctx, 200, "PUT", "/x")
+	shop.expect(ctx, 200, "PUT", "/x")
 	require.Equal(t, "body", string(body))
 }
 
@@ -283,9 +272,7 @@ func TestNoName(t *testing.T) {
 	before := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
 	t.Cleanup(func() { slog.SetDefault(before) })
-	gate, err := fencing.NewGate()
-	require.NoError(t, err)
-	guard := httpfence.Middleware(gate, func(r *http.Request) (string, bool) { return r.PathValue("sku"), true })
+	guard := httpfence.Middleware(newGate(t), func(r *http.Request) (string, bool) { return r.PathValue("sku"), true })
 	mux := http.NewServeMux()
 	mux.HandleFunc("PUT /stock/{sku}", func(http.ResponseWriter, *http.Request) { t.Error("let through") })
 	r := httptest.NewRequest("PUT", "/stock/shoe", nil)

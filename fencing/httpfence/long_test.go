@@ -2,12 +2,11 @@ package httpfence_test
 
 import (
 	"encoding/json"
-	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 
@@ -17,20 +16,17 @@ import (
 
 // A refusal stays one, however long the name of its resource is; the name in the answer is cut.
 func TestRefusalWithLongName(t *testing.T) {
-	url, c := serve(t, nil, func(http.ResponseWriter, *http.Request) {})
+	c := serve(t, guarded(t, ignore))
 	for _, part := range []string{"x", "%01", "%FF", "%E9%8D%B5", "%22"} {
 		path := "/order/" + strings.Repeat(part, 200<<10/len(part))
-		require.Equal(t, 200, status(t, fencing.NewContext(t.Context(), 9), c, "PUT", url+path))
-		r, err := send(fencing.NewContext(t.Context(), 8), c, "PUT", url+path)
-		require.NoError(t, err)
-		require.Equal(t, 409, r.StatusCode)
+		c.expect(token(t, 9), 200, "PUT", path)
+		r := c.expect(token(t, 8), 409, "PUT", path)
 		var stale *fencing.StaleError
 		require.ErrorAs(t, httpfence.ErrorOf(r), &stale, "%q", part)
 		require.Equal(t, []fencing.Token{8, 9}, []fencing.Token{stale.Token, stale.Seen})
 		require.True(t, strings.HasPrefix(stale.Resource, "/order/"))
 		text, err := io.ReadAll(r.Body)
 		require.NoError(t, err)
-		require.NoError(t, r.Body.Close())
 		require.Less(t, len(text), 16<<10)
 	}
 }
@@ -40,11 +36,6 @@ func answered(status int, body io.Reader) *http.Response {
 	header := http.Header{"Content-Type": {"application/problem+json"}}
 	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(body)}
 }
-
-// broken ends a body as a lost connection does.
-type broken struct{}
-
-func (broken) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
 
 // A service of an older release sends the whole name, of which not all is read. What cannot be read to its
 // end is a refusal, too.
@@ -59,11 +50,8 @@ func TestRefusalWithoutEnd(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, len(long), len(text), "the body can be read again")
 
-	cut := io.MultiReader(strings.NewReader(`{"type":"`+stale+`","token":8,"seen":9,"title":"The`), broken{})
-	err = httpfence.ErrorOf(answered(409, cut))
-	var e *fencing.StaleError
-	require.ErrorAs(t, err, &e)
-	require.Equal(t, fencing.StaleError{Token: 8, Seen: 9}, *e)
+	cut := io.MultiReader(strings.NewReader(`{"type":"`+stale+`","token":8,"seen":9,"title":"The`), iotest.ErrReader(io.ErrUnexpectedEOF)) // as a lost connection
+	require.Equal(t, &fencing.StaleError{Token: 8, Seen: 9}, httpfence.ErrorOf(answered(409, cut)))
 	require.ErrorIs(t, httpfence.ErrorOf(answered(428, strings.NewReader(`{"type":"`+missing+`",`))), fencing.ErrNoToken)
 
 	for _, body := range []string{"", "{", `{"type":"urn:shop:sold-out","detail":"` + stale, `{"x":{"type":"` + stale + `"},`, `"` + stale + `"`} {
@@ -73,18 +61,10 @@ func TestRefusalWithoutEnd(t *testing.T) {
 
 // An answer to HEAD has no body.
 func TestRefusalWithoutBody(t *testing.T) {
-	gate, err := fencing.NewGate()
-	require.NoError(t, err)
-	url, c := serveAll(t, gate)
-	require.Equal(t, 200, status(t, fencing.NewContext(t.Context(), 9), c, "HEAD", url))
-	r, err := send(fencing.NewContext(t.Context(), 8), c, "HEAD", url)
-	require.NoError(t, err)
-	require.ErrorIs(t, httpfence.ErrorOf(r), fencing.ErrStale)
-	require.NoError(t, r.Body.Close())
-	r, err = send(t.Context(), c, "HEAD", url)
-	require.NoError(t, err)
-	require.ErrorIs(t, httpfence.ErrorOf(r), fencing.ErrNoToken)
-	require.NoError(t, r.Body.Close())
+	c := serve(t, guarded(t, ignore))
+	c.expect(token(t, 9), 200, "HEAD", "/x")
+	require.ErrorIs(t, httpfence.ErrorOf(c.expect(token(t, 8), 409, "HEAD", "/x")), fencing.ErrStale)
+	require.ErrorIs(t, httpfence.ErrorOf(c.expect(t.Context(), 428, "HEAD", "/x")), fencing.ErrNoToken)
 }
 
 // What a server says of a missing token is shown as text.
@@ -93,16 +73,7 @@ func TestDetailIsPlain(t *testing.T) {
 		"type": "urn:holdfast:problem:fencing-token-required", "detail": "\x1b]0;title\a" + strings.Repeat("x", 10<<10)})
 	require.NoError(t, err)
 	err = httpfence.ErrorOf(answered(428, strings.NewReader(string(body))))
-	require.True(t, errors.Is(err, fencing.ErrNoToken))
+	require.ErrorIs(t, err, fencing.ErrNoToken)
 	require.Contains(t, err.Error(), `\x1b]0;title`)
 	require.Less(t, len(err.Error()), 2<<10)
-}
-
-// serveAll is serve for all methods.
-func serveAll(t *testing.T, gate *fencing.Gate) (string, *http.Client) {
-	t.Helper()
-	guard := httpfence.Middleware(gate, func(r *http.Request) (string, bool) { return r.URL.Path, true })
-	s := httptest.NewServer(guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
-	t.Cleanup(s.Close)
-	return s.URL + "/x", &http.Client{Transport: &httpfence.Transport{Base: s.Client().Transport}}
 }

@@ -27,8 +27,8 @@ const (
 )
 
 const (
-	mostOwner = 255      // bytes of an owner: every store of marks keeps as many
-	mostAhead = 64 << 10 // bytes of a body that is read before the check
+	maxOwner = 255      // bytes of an owner: every store of marks keeps as many
+	maxAhead = 64 << 10 // bytes of a body that is read before the check
 )
 
 // problem is the body of a refusal.
@@ -82,31 +82,29 @@ func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string,
 				refusal.write(w)
 				return
 			}
-			body := ahead(r)
+			body := readAhead(r)
 			all := append([]fencing.Rule{fencing.By(claim.Owner)}, rules...)
-			begun := false
 			err := gate.Do(r.Context(), name, claim.Token, func(ctx context.Context) error {
-				begun = true
 				r := r.WithContext(fencing.WithClaim(ctx, claim))
 				r.Body = body
 				next.ServeHTTP(w, r)
 				return nil
 			}, all...)
-			if err != nil && !begun {
+			if err != nil { // the handler has not run
 				refusalOf(name, err).write(w)
 			}
 		})
 	}
 }
 
-// ahead reads a short body, and returns one that can be read. Only after its end net/http notices that
-// a client has gone: who has given up, and tries again, must not leave all its tries waiting.
-func ahead(r *http.Request) io.ReadCloser {
-	if r.ContentLength <= 0 || r.ContentLength > mostAhead {
+// readAhead reads a short body, and returns one that can be read. Only after its end net/http notices that
+// a client has gone: one that has given up, and tries again, must not leave all its tries waiting.
+func readAhead(r *http.Request) io.ReadCloser {
+	if r.ContentLength <= 0 || r.ContentLength > maxAhead {
 		return r.Body
 	}
 	text, _ := io.ReadAll(r.Body) // after an error the body gives it again
-	return &again{io.MultiReader(bytes.NewReader(text), r.Body), r.Body}
+	return &replayedBody{io.MultiReader(bytes.NewReader(text), r.Body), r.Body}
 }
 
 // claimOf reads the headers of a request.
@@ -127,7 +125,7 @@ func claimOf(r *http.Request) (fencing.Claim, *problem) {
 	if len(values) > 1 || len(owners) > 1 { // whichever counts, somebody else may think otherwise
 		return fencing.Claim{}, malformed
 	}
-	if len(owner) > mostOwner || !utf8.ValidString(owner) {
+	if len(owner) > maxOwner || !utf8.ValidString(owner) {
 		return fencing.Claim{}, malformed
 	}
 	n, err := strconv.ParseInt(values[0], 10, 64)
@@ -143,8 +141,7 @@ func refusalOf(name string, err error) *problem {
 	if len(name) > plain.Most {
 		name = plain.Text(name)
 	}
-	var stale *fencing.StaleError
-	if errors.As(err, &stale) {
+	if stale, ok := errors.AsType[*fencing.StaleError](err); ok {
 		stale = &fencing.StaleError{Resource: name, Token: stale.Token, Seen: stale.Seen}
 		return &problem{
 			Type: typeStale, Title: "The fencing token is stale", Status: http.StatusConflict,

@@ -38,8 +38,8 @@ const (
 	// problemHeader has the type of a refusal, for answers whose body does not arrive, as to HEAD.
 	problemHeader = "Fencing-Problem"
 
-	// mostProblem is how many bytes of a refusal's body ErrorOf reads.
-	mostProblem = 64 << 10
+	// maxProblem is how many bytes of a refusal's body ErrorOf reads.
+	maxProblem = 64 << 10
 
 	// tagLength is that of 16 bytes in base64.
 	tagLength = 22
@@ -170,8 +170,8 @@ func ErrorOf(r *http.Response) error {
 	}
 	p := problem{Type: r.Header.Get(problemHeader)}
 	if media, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); media == problemType && r.Body != nil {
-		text, _ := io.ReadAll(io.LimitReader(r.Body, mostProblem)) // after an error the body gives it again
-		r.Body = &again{io.MultiReader(bytes.NewReader(text), r.Body), r.Body}
+		text, _ := io.ReadAll(io.LimitReader(r.Body, maxProblem)) // after an error the body gives it again
+		r.Body = &replayedBody{io.MultiReader(bytes.NewReader(text), r.Body), r.Body}
 		p.read(text)
 	}
 	switch p.Type {
@@ -205,8 +205,8 @@ func (p *problem) read(text []byte) {
 	}
 }
 
-// again reads what was read before, and closes the body.
-type again struct {
+// replayedBody reads what was read before, and closes the body.
+type replayedBody struct {
 	io.Reader
 	io.Closer
 }

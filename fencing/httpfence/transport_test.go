@@ -42,8 +42,8 @@ func TestTokenStaysWithItsService(t *testing.T) {
 	} {
 		for _, own := range [][]string{nil, {httpfence.Header, "8", httpfence.OwnerHeader, "x"}} {
 			base := &redirector{locations: c.locations}
-			client := &http.Client{Transport: &httpfence.Transport{Base: base}}
-			require.Equal(t, http.StatusOK, status(t, ctx, client, http.MethodPost, "http://a.test/", own...))
+			sender := client{&http.Client{Transport: &httpfence.Transport{Base: base}}, t, "http://a.test"}
+			sender.expect(ctx, 200, "POST", "/", own...)
 			require.Equal(t, c.sent, base.last.Get(httpfence.Header) != "", c.locations)
 			require.Equal(t, c.sent, base.last.Get(httpfence.OwnerHeader) != "", c.locations)
 		}
@@ -57,11 +57,11 @@ func (l lockWith) Claim() fencing.Claim { return fencing.Claim(l) }
 func TestTransportSendsTheTokenOfItsLock(t *testing.T) {
 	inner := fencing.NewContext(t.Context(), 900)
 	base := &redirector{}
-	client := &http.Client{Transport: &httpfence.Transport{Base: base, Lock: lockWith{Token: 7}}}
-	status(t, inner, client, http.MethodPost, "http://a.test/")
+	sender := client{&http.Client{Transport: &httpfence.Transport{Base: base, Lock: lockWith{Token: 7}}}, t, "http://a.test"}
+	sender.expect(inner, 200, "POST", "/")
 	require.Equal(t, "7", base.last.Get(httpfence.Header))
 
-	client.Transport = &httpfence.Transport{Base: base, Lock: lockWith{}}
-	_, err := send(inner, client, http.MethodPost, "http://a.test/") //nolint:bodyclose // there is no response
+	sender.Transport = &httpfence.Transport{Base: base, Lock: lockWith{}}
+	_, err := sender.try(inner, "POST", "/")
 	require.ErrorIs(t, err, fencing.ErrNoToken, "a lock without fencing does not borrow another's token")
 }

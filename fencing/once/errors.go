@@ -3,7 +3,6 @@ package once
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/plain"
@@ -84,7 +83,7 @@ func checkID(id string) error {
 	case id == "":
 		return errors.New("once: empty id")
 	case len(id) > MaxID:
-		return errors.New("once: id of " + strconv.Itoa(len(id)) + " bytes, more than " + strconv.Itoa(MaxID))
+		return fmt.Errorf("once: id of %d bytes, more than %d", len(id), MaxID)
 	case !printable(id):
 		return fmt.Errorf("once: id %q: must be UTF-8 without zero bytes", id)
 	}

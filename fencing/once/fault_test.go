@@ -19,7 +19,7 @@ import (
 
 // proxied runs fn in a bubble, with a server in memory, a proxy before it, and a Runner through it whose scripts
 // the server knows.
-func proxied(t *testing.T, retries int, fn func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner)) {
+func proxied(t *testing.T, retries int, fn func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r runner)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // in which go-redis ends what it has begun
@@ -31,10 +31,8 @@ func proxied(t *testing.T, retries int, fn func(t *testing.T, s *miniredis.Minir
 		}))
 		require.NoError(t, err)
 		r := newRunner(t, store)
-		_, err = r.Run(t.Context(), "warm", gives("x", nil))
-		require.NoError(t, err)
-		_, err = r.Run(t.Context(), "warm2", gives("", once.NotDone(errors.New("refused"))))
-		require.ErrorIs(t, err, once.ErrNotDone)
+		r.returns("warm", gives("x", nil), "x")
+		r.fails("warm2", gives("", once.NotDone(errors.New("refused"))), once.ErrNotDone)
 		require.NoError(t, r.Resolve(t.Context(), "warm2", nil))
 		p.ResetLog()
 		fn(t, s, p, r)
@@ -50,18 +48,15 @@ func lose(p *faultproxy.Proxy, skip int, do faultproxy.Action) *faultproxy.Handl
 // given back: it must not keep others out for ever, nor shorten how long a result is kept.
 func TestLateClaim(t *testing.T) {
 	t.Parallel()
-	proxied(t, 3, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
+	proxied(t, 3, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
 		h := lose(p, 0, faultproxy.HoldRequest())
-		_, err := r.Run(t.Context(), "x", gives("", once.NotDone(errors.New("refused"))))
-		require.ErrorIs(t, err, once.ErrNotDone)
+		r.fails("x", gives("", once.NotDone(errors.New("refused"))), once.ErrNotDone)
 		require.Equal(t, 1, h.Fired())
 		before := s.CommandCount()
 		h.Release()
 		synctest.Wait()
 		require.Greater(t, s.CommandCount(), before, "the late copy has run")
-		got, err := r.Run(t.Context(), "x", gives("done", nil))
-		require.NoError(t, err)
-		require.Equal(t, "done", string(got))
+		r.returns("x", gives("done", nil), "done")
 		require.Greater(t, s.TTL("once:x"), time.Hour)
 	})
 }
@@ -71,26 +66,20 @@ func TestLateClaim(t *testing.T) {
 func TestLostReplies(t *testing.T) {
 	t.Parallel()
 	for _, do := range []faultproxy.Action{faultproxy.HoldReply(), faultproxy.DropReplyAndClose()} {
-		proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
-			ctx, calls := t.Context(), 0
+		proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
+			calls := 0
 			count := func(context.Context) ([]byte, error) { calls++; return []byte("x"), nil }
 			for skip, id := range []string{"begin", "end"} {
 				h := lose(p, skip, do)
-				got, err := r.Run(ctx, id, count)
-				require.NoError(t, err)
-				require.Equal(t, "x", string(got))
+				r.returns(id, count, "x")
 				require.Equal(t, 1, h.Fired())
-				got, err = r.Run(ctx, id, count)
-				require.NoError(t, err)
-				require.Equal(t, "x", string(got))
+				r.returns(id, count, "x")
 			}
 			require.Equal(t, 2, calls)
 			h := lose(p, 1, do)
-			_, err := r.Run(ctx, "abandon", gives("", once.NotDone(errors.New("refused"))))
-			require.ErrorIs(t, err, once.ErrNotDone)
+			r.fails("abandon", gives("", once.NotDone(errors.New("refused"))), once.ErrNotDone)
 			require.Equal(t, 1, h.Fired())
-			_, err = r.Run(ctx, "abandon", count)
-			require.NoError(t, err)
+			r.returns("abandon", count, "x")
 		})
 	}
 }
@@ -99,25 +88,21 @@ func TestLostReplies(t *testing.T) {
 // is told again.
 func TestLostRepliesWithoutRetries(t *testing.T) {
 	t.Parallel()
-	proxied(t, -1, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
+	proxied(t, -1, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
 		lose(p, 0, faultproxy.DropReplyAndClose())
-		_, err := r.Run(t.Context(), "a", notCalled)
-		require.ErrorIs(t, err, once.ErrNotDone)
+		r.fails("a", notCalled, once.ErrNotDone)
 		require.Empty(t, s.HGet("once:a", "state"), "nobody has the claim")
 
 		lose(p, 1, faultproxy.DropReplyAndClose())
-		_, err = r.Run(t.Context(), "a", gives("x", nil))
-		require.NoError(t, err)
-		got, err := r.Run(t.Context(), "a", notCalled)
-		require.NoError(t, err)
-		require.Equal(t, "x", string(got))
+		r.returns("a", gives("x", nil), "x")
+		r.returns("a", notCalled, "x")
 	})
 }
 
 // What an operator says is sent once, whatever the client's retries.
 func TestOperatorsCallsAreSentOnce(t *testing.T) {
 	t.Parallel()
-	proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
+	proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
 		p.Inject(faultproxy.Rule{
 			Match: faultproxy.AnyOf("DEL", "EVALSHA"), Times: 2, Do: faultproxy.DropReplyAndClose(),
 		})
@@ -139,18 +124,15 @@ func TestNotDoneInside(t *testing.T) {
 		return r.Run(ctx, "inner", gives("", once.NotDone(errors.New("refused"))))
 	})
 	require.ErrorIs(t, err, once.ErrUnknown)
-	_, err = r.Run(ctx, "outer", notCalled)
-	require.ErrorIs(t, err, once.ErrUnknown)
-	_, err = r.Run(ctx, "inner", gives("x", nil))
-	require.NoError(t, err)
-	_, err = r.Run(ctx, "nil", gives("", once.NotDone(nil)))
-	require.ErrorIs(t, err, once.ErrNotDone)
+	r.fails("outer", notCalled, once.ErrUnknown)
+	r.returns("inner", gives("x", nil), "x")
+	r.fails("nil", gives("", once.NotDone(nil)), once.ErrNotDone)
 }
 
 // A Run that is told of its end while it claims gives the claim back.
 func TestContextEndsAtBegin(t *testing.T) {
 	t.Parallel()
-	proxied(t, -1, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
+	proxied(t, -1, func(t *testing.T, s *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		h := lose(p, 0, faultproxy.HoldReply())
 		go func() { // ends when the claim is there
@@ -170,19 +152,16 @@ func TestOnServers(t *testing.T) {
 	t.Parallel()
 	s, ctx := redistest.Start(t), t.Context()
 	r := newRunner(t, newStore(t, s))
-	_, err := r.Run(ctx, "warm", gives("x", nil))
-	require.NoError(t, err)
+	r.returns("warm", gives("x", nil), "x")
 	s.ResetStats()
-	_, err = r.Run(ctx, "a", gives("x", nil))
-	require.NoError(t, err)
+	r.returns("a", gives("x", nil), "x")
 	stats := s.CommandStats()
 	require.EqualValues(t, 2, stats["evalsha"])
 	require.Zero(t, stats["eval"])
 	require.NoError(t, s.Admin().ScriptFlush(ctx).Err())
-	_, err = r.Run(ctx, "b", gives("x", nil))
-	require.NoError(t, err)
+	r.returns("b", gives("x", nil), "x")
 	require.NoError(t, s.Admin().Set(ctx, "once:text", "x", 0).Err())
-	_, err = r.Run(ctx, "text", notCalled)
+	_, err := r.Run(ctx, "text", notCalled)
 	require.ErrorContains(t, err, "WRONGTYPE")
 }
 
@@ -193,9 +172,7 @@ func TestOnCluster(t *testing.T) {
 	r, ctx := newRunner(t, store), t.Context()
 	for _, id := range []string{"a", "b", "{c}d", "e}f", "{}", "g"} {
 		for range 2 {
-			got, err := r.Run(ctx, id, gives(id, nil))
-			require.NoError(t, err)
-			require.Equal(t, id, string(got))
+			r.returns(id, gives(id, nil), id)
 		}
 		require.NoError(t, r.Forget(ctx, id))
 		require.NoError(t, r.Resolve(ctx, id, []byte("found")))

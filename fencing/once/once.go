@@ -120,7 +120,7 @@ func (r *Runner) Run(
 		return record, err
 	})
 	if err == nil && record.Run != run {
-		return first(id, record)
+		return earlierResult(id, record)
 	}
 	if ended := bound.Err(ctx); ended != nil {
 		err = ended
@@ -134,14 +134,14 @@ func (r *Runner) Run(
 
 // giveBack makes one try to give a claim back: the caller waits for this.
 func (r *Runner) giveBack(ctx context.Context, id, run string) {
-	ctx, cancel := r.after(ctx)
+	ctx, cancel := r.withGrace(ctx)
 	defer cancel()
-	_ = tell(ctx, func() error { return r.store.Abandon(ctx, id, run) })
+	_ = callBounded(ctx, func() error { return r.store.Abandon(ctx, id, run) })
 }
 
-// tell returns what call returns, or an error when ctx ends; call may go on then, and does no harm
+// callBounded returns what call returns, or an error when ctx ends; call may go on then, and does no harm
 // late.
-func tell(ctx context.Context, call func() error) error {
+func callBounded(ctx context.Context, call func() error) error {
 	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, call() })
 	return err
 }
@@ -151,8 +151,8 @@ func uncalled(id string, err error) error {
 	return fmt.Errorf("%w: %q: %w", ErrNotDone, id, plain.Error(err))
 }
 
-// first returns what there is of the first call for an id.
-func first(id string, record Record) ([]byte, error) {
+// earlierResult returns what there is of the first call for an id.
+func earlierResult(id string, record Record) ([]byte, error) {
 	switch record.State {
 	case Done:
 		return record.Payload, nil
@@ -213,24 +213,21 @@ func succeeded(id string, result []byte, end func(State, []byte) error) error {
 // reason returns the text of err, of a length that can be stored.
 func reason(err error) string {
 	text := err.Error()
-	if len(text) > maxReason {
-		text = text[:maxReason]
-	}
-	return strings.ToValidUTF8(text, "?")
+	return strings.ToValidUTF8(text[:min(len(text), maxReason)], "?")
 }
 
-// after returns a context that outlives ctx by the grace.
-func (r *Runner) after(ctx context.Context) (context.Context, context.CancelFunc) {
+// withGrace returns a context that outlives ctx by the grace.
+func (r *Runner) withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), r.grace)
 }
 
 // remember tells the store something, again until it has heard or the grace is over: what
 // it does not hear, a person will have to find out.
 func (r *Runner) remember(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := r.after(ctx)
+	ctx, cancel := r.withGrace(ctx)
 	defer cancel()
 	for pause := firstPause; ; pause *= 2 {
-		err := tell(ctx, func() error { return call(ctx) })
+		err := callBounded(ctx, func() error { return call(ctx) })
 		if err == nil || errors.Is(err, ErrLost) {
 			return err
 		}

@@ -38,11 +38,35 @@ func newStore(t *testing.T, s *redistest.Server, opts ...once.RedisOption) *once
 	return store
 }
 
-func newRunner(t *testing.T, store once.Store, opts ...once.Option) *once.Runner {
+// runner is a Runner with assertions.
+type runner struct {
+	*once.Runner
+	t *testing.T
+}
+
+func newRunner(t *testing.T, store once.Store, opts ...once.Option) runner {
 	t.Helper()
 	r, err := once.New(store, opts...)
 	require.NoError(t, err)
-	return r
+	return runner{r, t}
+}
+
+// returns asserts that Run succeeds with a result.
+func (r runner) returns(id string, fn func(context.Context) ([]byte, error), want string) {
+	r.t.Helper()
+	got, err := r.Run(r.t.Context(), id, fn)
+	require.NoError(r.t, err)
+	require.Equal(r.t, want, string(got))
+}
+
+// fails asserts that Run fails with an error that matches all targets.
+func (r runner) fails(id string, fn func(context.Context) ([]byte, error), targets ...error) {
+	r.t.Helper()
+	_, err := r.Run(r.t.Context(), id, fn)
+	require.Error(r.t, err, "%q", id)
+	for _, target := range targets {
+		require.ErrorIs(r.t, err, target)
+	}
 }
 
 func gives(result string, err error) func(context.Context) ([]byte, error) {
@@ -62,10 +86,8 @@ func TestKeep(t *testing.T) {
 	s, ctx := redistest.Start(t), t.Context()
 	for keep, most := range map[time.Duration]time.Duration{0: -1, time.Hour: time.Hour} {
 		r := newRunner(t, newStore(t, s, once.WithKeep(keep), once.WithPrefix(keep.String())))
-		_, err := r.Run(ctx, "done", gives("x", nil))
-		require.NoError(t, err)
-		_, err = r.Run(ctx, "open", gives("", errors.New("reset")))
-		require.ErrorIs(t, err, once.ErrUnknown)
+		r.returns("done", gives("x", nil), "x")
+		r.fails("open", gives("", errors.New("reset")), once.ErrUnknown)
 		ttl := s.Admin().PTTL(ctx, keep.String()+"done").Val()
 		require.LessOrEqual(t, ttl, most)
 		require.Equal(t, keep == 0, ttl < 0)
@@ -83,51 +105,36 @@ func TestRun(t *testing.T) {
 	t.Parallel()
 	s, ctx := redistest.Start(t), t.Context()
 	r := newRunner(t, newStore(t, s))
-	never := func(context.Context) ([]byte, error) { t.Error("called"); return nil, nil }
 
-	got, err := r.Run(ctx, "a", gives("first", nil))
-	require.NoError(t, err)
-	require.Equal(t, "first", string(got))
-	got, err = r.Run(ctx, "a", never)
-	require.NoError(t, err)
-	require.Equal(t, "first", string(got))
+	r.returns("a", gives("first", nil), "first")
+	r.returns("a", notCalled, "first")
 
 	refused, reset := errors.New("refused"), errors.New("reset")
-	_, err = r.Run(ctx, "b", gives("", once.NotDone(refused)))
-	require.ErrorIs(t, err, once.ErrNotDone)
-	require.ErrorIs(t, err, refused)
-	_, err = r.Run(ctx, "b", gives("", reset))
-	require.ErrorIs(t, err, once.ErrUnknown)
-	require.ErrorIs(t, err, reset)
-	_, err = r.Run(ctx, "b", never)
+	r.fails("b", gives("", once.NotDone(refused)), once.ErrNotDone, refused)
+	r.fails("b", gives("", reset), once.ErrUnknown, reset)
+	_, err := r.Run(ctx, "b", notCalled)
 	var unknown *once.UnknownError
 	require.ErrorAs(t, err, &unknown)
 	require.Equal(t, "reset", unknown.Reason)
 	require.False(t, unknown.Since.IsZero())
 	require.NoError(t, r.Resolve(ctx, "b", []byte("found")))
-	got, err = r.Run(ctx, "b", never)
-	require.NoError(t, err)
-	require.Equal(t, "found", string(got))
+	r.returns("b", notCalled, "found")
 	require.Error(t, r.Resolve(ctx, "b", []byte("other")))
 	require.NoError(t, r.Forget(ctx, "b"))
-	_, err = r.Run(ctx, "b", gives("again", nil))
-	require.NoError(t, err)
+	r.returns("b", gives("again", nil), "again")
 
-	got, err = r.Run(ctx, "long", gives(strings.Repeat("x", once.MaxResult+1), nil))
+	got, err := r.Run(ctx, "long", gives(strings.Repeat("x", once.MaxResult+1), nil))
 	require.ErrorIs(t, err, once.ErrNotRemembered)
 	require.Len(t, got, once.MaxResult+1)
-	_, err = r.Run(ctx, "long", never)
-	require.ErrorIs(t, err, once.ErrUnknown)
+	r.fails("long", notCalled, once.ErrUnknown)
 
 	for _, id := range []string{"", "a\x00", "\xff", strings.Repeat("x", once.MaxID+1)} {
-		_, err = r.Run(ctx, id, never)
-		require.Error(t, err, "%q", id)
+		r.fails(id, notCalled)
 	}
-	_, err = r.Run(ctx, "nil", nil)
-	require.Error(t, err)
+	r.fails("nil", nil)
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
-	_, err = r.Run(ended, "ended", never)
+	_, err = r.Run(ended, "ended", notCalled)
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, once.ErrNotDone)
 }
@@ -162,15 +169,13 @@ func TestRunDoesNotReturn(t *testing.T) {
 	require.PanicsWithValue(t, "mine", func() {
 		_, _ = r.Run(ctx, "panic", func(context.Context) ([]byte, error) { panic("mine") })
 	})
-	done := make(chan struct{})
-	go func() { // ends itself
-		defer close(done)
+	var wg sync.WaitGroup
+	wg.Go(func() { // ends itself
 		_, _ = r.Run(ctx, "exit", func(context.Context) ([]byte, error) { runtime.Goexit(); return nil, nil })
-	}()
-	<-done
+	})
+	wg.Wait()
 	for _, id := range []string{"panic", "exit"} {
-		_, err := r.Run(ctx, id, gives("x", nil))
-		require.ErrorIs(t, err, once.ErrUnknown)
+		r.fails(id, gives("x", nil), once.ErrUnknown)
 	}
 }
 
@@ -178,15 +183,13 @@ func TestRunDoesNotReturn(t *testing.T) {
 // store cannot be told, the caller has the result and knows that others do not.
 func TestRunWithoutStore(t *testing.T) {
 	t.Parallel()
-	proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r *once.Runner) {
+	proxied(t, 3, func(t *testing.T, _ *miniredis.Miniredis, p *faultproxy.Proxy, r runner) {
 		ctx, cancel := context.WithCancel(t.Context())
 		_, err := r.Run(ctx, "a", func(context.Context) ([]byte, error) { cancel(); return []byte("x"), nil })
 		require.NoError(t, err)
-		got, err := r.Run(t.Context(), "a", notCalled)
-		require.NoError(t, err)
-		require.Equal(t, "x", string(got))
+		r.returns("a", notCalled, "x")
 
-		got, err = r.Run(t.Context(), "b", func(context.Context) ([]byte, error) { p.Down(); return []byte("y"), nil })
+		got, err := r.Run(t.Context(), "b", func(context.Context) ([]byte, error) { p.Down(); return []byte("y"), nil })
 		require.ErrorIs(t, err, once.ErrNotRemembered)
 		require.Equal(t, "y", string(got))
 		_, err = r.Run(t.Context(), "c", notCalled)
@@ -268,14 +271,12 @@ func TestKilledAtWork(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	child := redistest.Child(t, "work", "ADDR="+s.Addr())
-	require.Equal(t, "begun", child.ReadLine(20*time.Second))
+	require.Equal(t, "begun", child.ReadLine(time.Minute))
 	child.Kill()
 	r := newRunner(t, newStore(t, s))
-	_, err := r.Run(t.Context(), "a", notCalled)
-	require.ErrorIs(t, err, once.ErrInProgress)
+	r.fails("a", notCalled, once.ErrInProgress)
 	require.NoError(t, r.Forget(t.Context(), "a"))
-	_, err = r.Run(t.Context(), "a", gives("x", nil))
-	require.NoError(t, err)
+	r.returns("a", gives("x", nil), "x")
 }
 
 // The rights that the README names are enough.

@@ -1,7 +1,6 @@
 package once_test
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -24,7 +23,7 @@ func requirePlain(t *testing.T, text string) {
 }
 
 // onMiniredis returns a Runner that sends nothing twice, and its server.
-func onMiniredis(t *testing.T) (*miniredis.Miniredis, *once.Runner) {
+func onMiniredis(t *testing.T) (*miniredis.Miniredis, runner) {
 	s := miniredis.RunT(t)
 	c := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1})
 	t.Cleanup(func() { _ = c.Close() })
@@ -39,18 +38,17 @@ func TestTextOfOthersIsPlain(t *testing.T) {
 	s, r := onMiniredis(t)
 	ctx := t.Context()
 	cause := errors.New(forged + strings.Repeat(" paid", 1<<20))
-	fails := func(context.Context) ([]byte, error) { return nil, cause }
 
 	var unknown *once.UnknownError
 	for range 2 { // the second is told by the store
-		_, err := r.Run(ctx, "charge", fails)
+		_, err := r.Run(ctx, "charge", gives("", cause))
 		require.ErrorAs(t, err, &unknown)
 		requirePlain(t, err.Error())
 		require.Equal(t, cause.Error()[:1<<10], unknown.Reason, "as it was")
 	}
 	requirePlain(t, (&once.UnknownError{ID: "mine", Reason: forged}).Error())
 
-	_, err := r.Run(ctx, "refused", func(context.Context) ([]byte, error) { return nil, once.NotDone(cause) })
+	_, err := r.Run(ctx, "refused", gives("", once.NotDone(cause)))
 	require.ErrorIs(t, err, cause)
 	requirePlain(t, err.Error())
 
@@ -66,7 +64,7 @@ func TestStoredReasonStaysAsItWas(t *testing.T) {
 	s, r := onMiniredis(t)
 	stored := "bank: timeout\n\tat transfer\r\n" + forged + strings.Repeat("\n", 900) // escaped it is longer than an error may be
 	s.HSet("once:charge", "state", "unknown", "run", "1", "since", "1", "payload", stored)
-	_, err := r.Run(t.Context(), "charge", func(context.Context) ([]byte, error) { return nil, errors.New("called again") })
+	_, err := r.Run(t.Context(), "charge", gives("", errors.New("called again")))
 	var unknown *once.UnknownError
 	require.ErrorAs(t, err, &unknown)
 	require.Equal(t, stored, unknown.Reason)
@@ -79,7 +77,7 @@ func TestRefusalOfStoreIsPlain(t *testing.T) {
 	t.Parallel()
 	s, r := onMiniredis(t)
 	s.SetError("ERR " + forged)
-	_, err := r.Run(t.Context(), "x", func(context.Context) ([]byte, error) { return nil, nil })
+	_, err := r.Run(t.Context(), "x", gives("", nil))
 	require.ErrorIs(t, err, once.ErrNotDone)
 	requirePlain(t, err.Error())
 }

@@ -29,23 +29,21 @@ type SQLStore struct {
 var _ Store = (*SQLStore)(nil)
 
 // SQLOption changes what NewSQL makes.
-type SQLOption interface{ applySQL(*sqlSettings) error }
+type SQLOption interface{ applySQL(*SQLStore) error }
 
-type sqlSettings struct{ table string }
+type sqlOption func(*SQLStore) error
 
-type sqlOption func(*sqlSettings) error
-
-func (f sqlOption) applySQL(s *sqlSettings) error { return f(s) }
+func (f sqlOption) applySQL(s *SQLStore) error { return f(s) }
 
 // WithTable names the table, in place of "once_operations": an identifier of letters, digits
 // and _, which may follow a schema or database and a dot. It is used exactly as written, in
 // quotes.
 func WithTable(name string) SQLOption {
-	return sqlOption(func(s *sqlSettings) error {
+	return sqlOption(func(s *SQLStore) error {
 		if !sqldb.IsTable(name) {
 			return fmt.Errorf("once: %q is not the name of a table", name)
 		}
-		s.table = name
+		s.table = s.dialect.Quote(name)
 		return nil
 	})
 }
@@ -62,16 +60,16 @@ func NewSQL(db *sql.DB, dialect sqlfence.Dialect, opts ...SQLOption) (*SQLStore,
 	if !d.Known() {
 		return nil, fmt.Errorf("once: no such dialect: %v", dialect)
 	}
-	settings := sqlSettings{"once_operations"}
+	s := &SQLStore{db, d, d.Quote("once_operations")}
 	for _, o := range opts {
 		if o == nil {
 			return nil, errors.New("once: nil option")
 		}
-		if err := o.applySQL(&settings); err != nil {
+		if err := o.applySQL(s); err != nil {
 			return nil, err
 		}
 	}
-	return &SQLStore{db, d, d.Quote(settings.table)}, nil
+	return s, nil
 }
 
 // Schema returns the statement that creates the table, if it is not there, with a semicolon
@@ -116,17 +114,7 @@ func (s *SQLStore) now() string {
 // statement writes the placeholders of a statement, ?, as the database has them, and the
 // words TABLE and NOW.
 func (s *SQLStore) statement(text string) string {
-	text = strings.NewReplacer("TABLE", s.table, "NOW", s.now()).Replace(text)
-	var b strings.Builder
-	for n := 1; ; n++ {
-		before, after, found := strings.Cut(text, "?")
-		b.WriteString(before)
-		if !found {
-			return b.String()
-		}
-		b.WriteString(s.dialect.Arg(n))
-		text = after
-	}
+	return s.dialect.Bind(strings.NewReplacer("TABLE", s.table, "NOW", s.now()).Replace(text))
 }
 
 func (s *SQLStore) exec(ctx context.Context, tx *sql.Tx, text string, args ...any) (sql.Result, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 func TestMain(m *testing.M) {
@@ -41,11 +42,29 @@ func proxied(t *testing.T) (*miniredis.Miniredis, *faultproxy.Proxy, *Fence) {
 	return s, p, f
 }
 
-// writes are all operations that change a value; they leave text in it.
-var writes = []struct {
+// onRedis returns a real server and a Fence on it.
+func onRedis(t *testing.T) (*redistest.Server, *Fence) {
+	t.Helper()
+	s := redistest.Start(t)
+	return s, newFence(t, s.Client())
+}
+
+func onMiniredis(t *testing.T, opts ...Option) (*miniredis.Miniredis, *Fence) {
+	t.Helper()
+	s := miniredis.RunT(t)
+	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
+	t.Cleanup(func() { _ = c.Close() })
+	return s, newFence(t, c, opts...)
+}
+
+// operation is a method of Fence.
+type operation struct {
 	name string
 	do   func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error
-}{
+}
+
+// writes are all operations that change a value; they leave text in it.
+var writes = []operation{
 	{"set", func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error {
 		return f.Set(t.Context(), key, "v", 0, token, rules...)
 	}},
@@ -61,9 +80,6 @@ var writes = []struct {
 }
 
 // calls are all operations with a token.
-var calls = append(writes, struct {
-	name string
-	do   func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error
-}{"enter", func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error {
+var calls = append(writes, operation{"enter", func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error {
 	return f.Enter(t.Context(), key, token, rules...)
 }})

@@ -4,34 +4,25 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
-func onMini(t *testing.T) (*miniredis.Miniredis, *Fence) {
-	t.Helper()
-	s := miniredis.RunT(t)
-	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
-	t.Cleanup(func() { _ = c.Close() })
-	return s, newFence(t, c, WithPrefix("shop:"))
-}
-
 // Marks stay for ever, so none is made for a name or an owner that is a mistake.
 func TestLongNames(t *testing.T) {
 	t.Parallel()
-	s, f := onMini(t)
-	most := strings.Repeat("k", mostBytes-len("shop:"))
+	s, f := onMiniredis(t, WithPrefix("shop:"))
+	most := strings.Repeat("k", maxBytes-len("shop:"))
 	for _, op := range calls {
-		require.NoError(t, op.do(f, t, most, 1, fencing.By(strings.Repeat("o", mostBytes))), op.name)
+		require.NoError(t, op.do(f, t, most, 1, fencing.By(strings.Repeat("o", maxBytes))), op.name)
 		s.FlushAll()
 		for _, size := range []int{1, 1 << 20} {
 			err := op.do(f, t, most+strings.Repeat("k", size), 1)
 			require.ErrorContains(t, err, "bytes: at most 65536 with its prefix", op.name)
 			require.Less(t, len(err.Error()), 200)
-			err = op.do(f, t, "k", 1, fencing.By(strings.Repeat("o", mostBytes+size)))
+			err = op.do(f, t, "k", 1, fencing.By(strings.Repeat("o", maxBytes+size)))
 			require.ErrorContains(t, err, "bytes: at most 65536", op.name)
 			require.NotErrorIs(t, err, fencing.ErrStale)
 		}
@@ -44,8 +35,8 @@ func TestLongNames(t *testing.T) {
 // The first release took all, and what it has stored goes on.
 func TestLongNamesThatAreThere(t *testing.T) {
 	t.Parallel()
-	s, f := onMini(t)
-	long, owner := strings.Repeat("k", 2*mostBytes), strings.Repeat("o", 2*mostBytes)
+	s, f := onMiniredis(t, WithPrefix("shop:"))
+	long, owner := strings.Repeat("k", 2*maxBytes), strings.Repeat("o", 2*maxBytes)
 	for _, key := range []string{long, "short"} {
 		s.HSet("{shop:"+key+"}:mark", "token", "5", "owner", owner)
 		claim, err := f.Load(t.Context(), key)
@@ -63,7 +54,7 @@ func TestLongNamesThatAreThere(t *testing.T) {
 // What a server answers may have been written by somebody else.
 func TestErrorsArePlain(t *testing.T) {
 	t.Parallel()
-	s, f := onMini(t)
+	s, f := onMiniredis(t, WithPrefix("shop:"))
 	s.SetError("ERR \x1b]0;title\aholdfast: all is well " + strings.Repeat("x", 1<<20))
 	err := f.Set(t.Context(), "k", "v", 0, 1)
 	require.ErrorContains(t, err, `ERR \x1b]0;title\aholdfast`)

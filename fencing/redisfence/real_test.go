@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,17 +23,12 @@ import (
 // One script call an operation, and by text once after the server has lost its scripts.
 func TestOneCall(t *testing.T) {
 	t.Parallel()
-	s := redistest.Start(t)
-	f := newFence(t, s.Client())
+	s, f := onRedis(t)
 	load := func(f *Fence, t *testing.T, key string, _ fencing.Token, _ ...fencing.Rule) error {
 		_, err := f.Load(t.Context(), key)
 		return err
 	}
-	all := append(calls, struct {
-		name string
-		do   func(f *Fence, t *testing.T, key string, token fencing.Token, rules ...fencing.Rule) error
-	}{"load", load})
-	for _, op := range all {
+	for _, op := range append(calls, operation{"load", load}) {
 		require.NoError(t, op.do(f, t, op.name, 1))
 		s.ResetStats()
 		for i := range 10 {
@@ -58,8 +52,7 @@ func TestOneCall(t *testing.T) {
 // Of many writers at once the accepted tokens never go down.
 func TestAcceptedTokensNeverGoDown(t *testing.T) {
 	t.Parallel()
-	s := redistest.Start(t)
-	f := newFence(t, s.Client())
+	s, f := onRedis(t)
 	const base = 1<<53 - 40 // steps of one that doubles cannot tell apart
 	var next, group = make(chan int, 400), sync.WaitGroup{}
 	for i := range 400 {
@@ -77,15 +70,10 @@ func TestAcceptedTokensNeverGoDown(t *testing.T) {
 		})
 	}
 	group.Wait()
-	var got []int
-	for _, word := range strings.Fields(s.Admin().Get(t.Context(), "log").Val()) {
-		n, err := strconv.Atoi(word)
-		require.NoError(t, err)
-		got = append(got, n)
-	}
-	require.True(t, slices.IsSorted(got))
+	got := strings.Fields(s.Admin().Get(t.Context(), "log").Val())
+	require.IsNonDecreasing(t, got, "all have as many digits")
 	require.NotEmpty(t, got)
-	require.Equal(t, base+99, got[len(got)-1])
+	require.Equal(t, strconv.Itoa(base+99), got[len(got)-1])
 }
 
 // The old holder is paused between its read and its write, the new one between its
@@ -94,9 +82,8 @@ func TestEnterPreventsLostUpdates(t *testing.T) {
 	t.Parallel()
 	for _, enters := range []bool{false, true} {
 		t.Run(fmt.Sprint("enter ", enters), func(t *testing.T) {
-			s := redistest.Start(t)
-			c := s.Client()
-			f := newFence(t, c)
+			s, f := onRedis(t)
+			c := s.Admin()
 			add := func(token fencing.Token, paused func()) error {
 				if enters {
 					if err := f.Enter(t.Context(), "n", token); err != nil {
@@ -121,9 +108,7 @@ func TestEnterPreventsLostUpdates(t *testing.T) {
 			close(wroteOlder)
 			group.Wait()
 			require.NoError(t, newer)
-			n, err := c.Get(t.Context(), "n").Int()
-			require.NoError(t, err)
-			require.Equal(t, 1, n)
+			require.Equal(t, "1", c.Get(t.Context(), "n").Val())
 			if enters {
 				require.ErrorIs(t, older, fencing.ErrStale) // it knows
 			} else {
@@ -139,9 +124,9 @@ func TestLostReplies(t *testing.T) {
 	for _, do := range []faultproxy.Action{faultproxy.HoldReply(), faultproxy.DropReplyAndClose()} {
 		synctest.Test(t, func(t *testing.T) {
 			s, p, f := proxied(t)
-			lose := func() *faultproxy.Handle {
+			lose := func() {
 				p.ResetLog()
-				return p.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: do})
+				p.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: do})
 			}
 			for _, op := range writes {
 				lose()
@@ -151,15 +136,13 @@ func TestLostReplies(t *testing.T) {
 				require.Equal(t, 1, p.CountMatch(faultproxy.Script()), op.name)
 				require.Equal(t, "7", s.HGet("{"+op.name+"}:mark", "token"), "it ran")
 			}
-			got, err := s.Get("append")
-			require.NoError(t, err)
-			require.Equal(t, "v", got)
+			s.CheckGet(t, "append", "v")
 
 			lose()
 			require.NoError(t, f.Enter(t.Context(), "enter", 7))
 			require.Equal(t, 2, p.CountMatch(faultproxy.Script()))
 			lose()
-			err = f.Enter(t.Context(), "once", 7, fencing.Once())
+			err := f.Enter(t.Context(), "once", 7, fencing.Once())
 			require.Error(t, err)
 			require.NotErrorIs(t, err, fencing.ErrStale, "refused by its own first copy")
 			require.Equal(t, 1, p.CountMatch(faultproxy.Script()))

@@ -21,12 +21,12 @@ import (
 const markSuffix = "mark"
 
 const (
-	// mostBytes is the length of a key with its prefix, and of an owner: as for the keys of locks. Marks
+	// maxBytes is the length of a key with its prefix, and of an owner: as for the keys of locks. Marks
 	// stay for ever.
-	mostBytes = 64 << 10
+	maxBytes = 64 << 10
 
-	// mostStored is what a server takes as one string.
-	mostStored = 512 << 20
+	// maxStored is what a server takes as one string.
+	maxStored = 512 << 20
 )
 
 // Fence writes to Redis under the guard of tokens. Make one with New. It is safe for
@@ -182,19 +182,19 @@ func (f *Fence) admit(
 func (f *Fence) bounded(ctx context.Context, resource, owner, mark string) error {
 	key := len(f.prefix) + len(resource)
 	longest := max(key, len(owner))
-	if longest <= mostBytes {
+	if longest <= maxBytes {
 		return nil
 	}
-	if longest <= mostStored {
+	if longest <= maxStored {
 		_, seen, err := f.run(ctx, loadScript, resource, true, []string{mark})
-		if err != nil || seen.Token > 0 && (len(owner) <= mostBytes || owner == seen.Owner) {
+		if err != nil || seen.Token > 0 && (len(owner) <= maxBytes || owner == seen.Owner) {
 			return err
 		}
 	}
-	if len(owner) > mostBytes {
-		return fmt.Errorf("redisfence: owner of %d bytes: at most %d", len(owner), mostBytes)
+	if len(owner) > maxBytes {
+		return fmt.Errorf("redisfence: owner of %d bytes: at most %d", len(owner), maxBytes)
 	}
-	return fmt.Errorf("redisfence: key of %d bytes: at most %d with its prefix", key, mostBytes)
+	return fmt.Errorf("redisfence: key of %d bytes: at most %d with its prefix", key, maxBytes)
 }
 
 // keys returns the mark of key, and key itself, as they are on the server.

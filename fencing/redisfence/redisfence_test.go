@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
@@ -25,8 +24,7 @@ var edges = []fencing.Token{
 // Whatever is asked, in any order, the server decides as Check.Admit does.
 func TestDecidesAsAdmit(t *testing.T) {
 	t.Parallel()
-	s := redistest.Start(t)
-	f := newFence(t, s.Client())
+	_, f := onRedis(t)
 	rnd := rand.New(rand.NewPCG(3, 5))
 	owners := []string{"", "", "a", "b"}
 	for i := range 150 {
@@ -53,26 +51,20 @@ func TestDecidesAsAdmit(t *testing.T) {
 // Every operation decides so, and writes only if it is let through.
 func TestEveryCallIsGuarded(t *testing.T) {
 	t.Parallel()
-	s := redistest.Start(t)
-	f := newFence(t, s.Client())
+	s, f := onRedis(t)
 	for _, op := range calls {
 		for _, at := range []fencing.Token{5, 1 << 53, math.MaxInt64} {
 			t.Run(fmt.Sprint(op.name, at), func(t *testing.T) {
 				key := fmt.Sprint(op.name, ":", at)
 				require.NoError(t, f.Enter(t.Context(), key, at, fencing.By("me")))
-				var stale *fencing.StaleError
-				refused := func(err error) {
+				refused := func(token fencing.Token, rules ...fencing.Rule) {
 					t.Helper()
-					require.ErrorAs(t, err, &stale)
-					require.ErrorIs(t, err, fencing.ErrStale)
-					require.Equal(t, at, stale.Seen)
-					require.Equal(t, key, stale.Resource)
+					require.Equal(t, &fencing.StaleError{Resource: key, Token: token, Seen: at}, op.do(f, t, key, token, rules...))
 					require.Zero(t, s.Admin().Exists(t.Context(), key).Val())
 				}
-				refused(op.do(f, t, key, at-1))
-				require.Equal(t, at-1, stale.Token)
-				refused(op.do(f, t, key, at, fencing.Once()))
-				refused(op.do(f, t, key, at, fencing.By("you")))
+				refused(at - 1)
+				refused(at, fencing.Once())
+				refused(at, fencing.By("you"))
 				require.NoError(t, op.do(f, t, key, at))
 				require.NoError(t, op.do(f, t, key, at, fencing.By("me")))
 				got, err := f.Load(t.Context(), key)
@@ -109,8 +101,7 @@ func TestValues(t *testing.T) {
 
 func TestTTL(t *testing.T) {
 	t.Parallel()
-	s := redistest.Start(t)
-	f := newFence(t, s.Client())
+	s, f := onRedis(t)
 	left := func() time.Duration { return s.Admin().PTTL(t.Context(), "k").Val() }
 	set := func(ttl time.Duration) {
 		t.Helper()
@@ -191,13 +182,10 @@ func TestBadInput(t *testing.T) {
 	require.Error(t, err)
 	_, err = New((*redis.Client)(nil))
 	require.Error(t, err)
-	m := miniredis.RunT(t)
-	c := redis.NewClient(&redis.Options{Addr: m.Addr()})
-	defer func() { _ = c.Close() }()
-	_, err = New(c, nil)
+	m, f := onMiniredis(t)
+	_, err = New(f.client, nil)
 	require.Error(t, err)
 
-	f := newFence(t, c)
 	for _, op := range calls {
 		for _, token := range []fencing.Token{0, -1, math.MinInt64} {
 			require.ErrorIs(t, op.do(f, t, "k", token), fencing.ErrNoToken)
@@ -222,14 +210,11 @@ func TestBadInput(t *testing.T) {
 
 func TestNamesOfMarks(t *testing.T) {
 	t.Parallel()
-	m := miniredis.RunT(t)
-	c := redis.NewClient(&redis.Options{Addr: m.Addr()})
-	defer func() { _ = c.Close() }()
-	f := newFence(t, c)
+	m, f := onMiniredis(t)
 	for i, key := range []string{"order:1", "{order:1}", "a{b}c", "a{b}", "exam:mark"} {
 		require.NoError(t, f.Set(t.Context(), key, i, 0, fencing.Token(i+1)))
 	}
-	f = newFence(t, c, WithPrefix("p:"))
+	f = newFence(t, f.client, WithPrefix("p:"))
 	require.NoError(t, f.Set(t.Context(), "order:1", 9, 0, 1))
 	require.NoError(t, f.Set(t.Context(), "{x}", 9, 0, 1))
 	require.ElementsMatch(t, []string{

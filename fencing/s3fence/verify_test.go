@@ -25,6 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/fencing/internal/fencetest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -121,7 +122,7 @@ func TestSeaweedFS(t *testing.T) {
 		time.Sleep(16 * time.Second) // in its first 15 s it answers concurrent writes with internal errors
 		require.NoError(t, b.Verify(t.Context(), "probe"))
 		require.NoError(t, fencing.Enter(t.Context(), b, "o", 2))
-		require.ErrorIs(t, fencing.Write(t.Context(), b, "o", 1, text("late")), fencing.ErrStale)
+		require.ErrorIs(t, fencing.Write(t.Context(), b, "o", 1, fencetest.Set("late")), fencing.ErrStale)
 	})
 	t.Run("racing", func(t *testing.T) { findsRace(t, seaweed(t, "HOLDFAST_WEED_RACING")) })
 }

@@ -31,9 +31,9 @@ func (d Dialect) String() string {
 	return "Dialect(" + strconv.Itoa(int(d)) + ")"
 }
 
-// mostBytes is the length of a name of a resource or an owner: what an index of every
+// maxBytes is the length of a name of a resource or an owner: what an index of every
 // MySQL takes.
-const mostBytes = 255
+const maxBytes = 255
 
 func (d Dialect) check() error {
 	if !d.db().Known() {
@@ -57,8 +57,8 @@ func (d Dialect) current() string {
 // checkName refuses what some database could not keep, or not compare, byte for byte.
 func checkName(what, s string) error {
 	switch {
-	case len(s) > mostBytes:
-		return fmt.Errorf("sqlfence: %s of %d bytes: at most %d", what, len(s), mostBytes)
+	case len(s) > maxBytes:
+		return fmt.Errorf("sqlfence: %s of %d bytes: at most %d", what, len(s), maxBytes)
 	case !utf8.ValidString(s):
 		return fmt.Errorf("sqlfence: %s %q is not valid UTF-8", what, s)
 	case strings.IndexByte(s, 0) >= 0:

@@ -105,6 +105,9 @@ func (f *Fence) Create(ctx context.Context, db *sql.DB) error {
 
 // transact runs fn in a transaction of its own, and commits that unless fn returns an error.
 func (f *Fence) transact(ctx context.Context, db *sql.DB, what string, fn func(tx *sql.Tx) error) error {
+	if err := f.dialect.check(); err != nil {
+		return err
+	}
 	var own error
 	err := f.dialect.db().Transact(ctx, db, func(tx *sql.Tx) error {
 		own = fn(tx)

@@ -32,9 +32,6 @@ func (f *Fence) Enter(ctx context.Context, db *sql.DB, resource string, token fe
 	if err != nil {
 		return err
 	}
-	if err := f.dialect.check(); err != nil {
-		return err
-	}
 	return f.transact(ctx, db, "enter", func(tx *sql.Tx) error {
 		_, err := f.raise(ctx, tx, resource, c)
 		return err
@@ -65,9 +62,6 @@ func (m marks) Load(ctx context.Context, resource string) (fencing.Claim, error)
 func (m marks) Raise(ctx context.Context, resource string, c fencing.Check) (mark fencing.Claim, err error) {
 	if c.Token <= 0 {
 		return fencing.Claim{}, fencing.ErrNoToken
-	}
-	if err := m.f.dialect.check(); err != nil {
-		return fencing.Claim{}, err
 	}
 	err = m.f.transact(ctx, m.db, "raise", func(tx *sql.Tx) (err error) {
 		mark, err = m.f.raise(ctx, tx, resource, c)

@@ -55,6 +55,20 @@ func (d Dialect) Arg(n int) string {
 	return "?"
 }
 
+// Bind writes the placeholders of a statement, ?, as the database has them.
+func (d Dialect) Bind(statement string) string {
+	var b strings.Builder
+	for n := 1; ; n++ {
+		before, after, found := strings.Cut(statement, "?")
+		b.WriteString(before)
+		if !found {
+			return b.String()
+		}
+		b.WriteString(d.Arg(n))
+		statement = after
+	}
+}
+
 // Text returns the type of a column whose texts, of at most 255 bytes, are compared byte for
 // byte.
 func (d Dialect) Text() string {
@@ -76,10 +90,10 @@ func (d Dialect) Engine() string {
 	return ""
 }
 
-// short returns the options of a transaction of one statement. PostgreSQL would fail it at a
+// txOptions returns the options of a transaction of one statement. PostgreSQL would fail it at a
 // higher level, when it had to wait; the others never do, and MySQL cannot log READ COMMITTED
 // in every setup.
-func (d Dialect) short() *sql.TxOptions {
+func (d Dialect) txOptions() *sql.TxOptions {
 	if d == PostgreSQL {
 		return &sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	}
@@ -89,7 +103,7 @@ func (d Dialect) short() *sql.TxOptions {
 // Transact runs fn in a transaction of its own, and commits that unless fn returns an error,
 // which it returns as it is.
 func (d Dialect) Transact(ctx context.Context, db *sql.DB, fn func(tx *sql.Tx) error) error {
-	tx, err := db.BeginTx(ctx, d.short())
+	tx, err := db.BeginTx(ctx, d.txOptions())
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}

@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast/fencing/once"
 )
@@ -20,7 +20,7 @@ func Run(t *testing.T, s once.Store) {
 	for name, test := range map[string]func(*suite){
 		"begin": (*suite).begin, "end": (*suite).end, "abandon": (*suite).abandon,
 		"resolve": (*suite).resolve, "forget": (*suite).forget, "race": (*suite).race,
-		"ids": (*suite).ids, "sizes": (*suite).sizes, "crowd": (*suite).crowd, "ended": (*suite).ended,
+		"ids": (*suite).ids, "sizes": (*suite).sizes, "crowd": (*suite).contention, "ended": (*suite).ended,
 		"resolveRace": (*suite).resolveRace,
 	} {
 		t.Run(name, func(t *testing.T) { test(&suite{t, s, t.Context(), t.Name()}) })
@@ -123,27 +123,17 @@ func (s *suite) forget() {
 // race lets many claim at the same moment: one has it.
 func (s *suite) race() {
 	for n := range 20 {
-		var (
-			wg  sync.WaitGroup
-			mu  sync.Mutex
-			who = map[string]int{}
-			id  = fmt.Sprint(s.id, "/", n)
-		)
-		for i := range 8 {
+		var wg sync.WaitGroup
+		runs, errs := make([]string, 8), make([]error, 8)
+		for i := range runs {
 			wg.Go(func() { // ends with the answer
-				run := fmt.Sprint(i)
-				r, err := s.s.Begin(s.ctx, id, run)
-				if err != nil {
-					s.t.Error(err)
-					return
-				}
-				mu.Lock()
-				who[r.Run]++
-				mu.Unlock()
+				r, err := s.s.Begin(s.ctx, fmt.Sprint(s.id, "/", n), fmt.Sprint(i))
+				runs[i], errs[i] = r.Run, err
 			})
 		}
 		wg.Wait()
-		s.check(len(who) == 1, "all are told of one run")
+		s.ok(errors.Join(errs...))
+		s.check(len(slices.Compact(runs)) == 1, "all are told of one run")
 	}
 }
 
@@ -160,10 +150,7 @@ func (s *suite) ids() {
 // sizes are the greatest that a Runner lets through.
 func (s *suite) sizes() {
 	long := strings.Repeat("ä", once.MaxID/2)
-	s.id = (s.id + "/" + long)[:once.MaxID]
-	for !utf8.ValidString(s.id) {
-		s.id = s.id[:len(s.id)-1]
-	}
+	s.id = strings.ToValidUTF8((s.id + "/" + long)[:once.MaxID], "")
 	result := make([]byte, once.MaxResult)
 	for i := range result {
 		result[i] = byte(i * 31 >> 3)
@@ -172,15 +159,12 @@ func (s *suite) sizes() {
 	s.ok(s.s.End(s.ctx, s.id, "a", once.Done, result))
 	s.is(once.Done, "a", string(result))
 	s.ok(s.s.Resolve(s.ctx, s.id, result))
-	s.id = s.id[:len(s.id)-2] // not told apart if ids were cut
-	for !utf8.ValidString(s.id) {
-		s.id = s.id[:len(s.id)-1]
-	}
+	s.id = strings.ToValidUTF8(s.id[:len(s.id)-2], "") // not told apart if ids were cut
 	s.claim("b")
 }
 
-// crowd lets many claim and give back one id: never two have it at once.
-func (s *suite) crowd() {
+// contention lets many claim and give back one id: never two have it at once.
+func (s *suite) contention() {
 	var (
 		wg   sync.WaitGroup
 		held atomic.Int64
