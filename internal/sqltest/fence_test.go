@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,7 +23,7 @@ var ways = []struct {
 	ask  func(e *env, resource string, token fencing.Token, rules ...fencing.Rule) error
 }{
 	{"Raise", func(e *env, resource string, token fencing.Token, rules ...fencing.Rule) error {
-		return e.once(e.Context(), sql.LevelDefault, func(tx *sql.Tx) error {
+		return e.transact(e.Context(), sql.LevelDefault, func(tx *sql.Tx) error {
 			return e.fence.Raise(e.Context(), tx, resource, token, rules...)
 		})
 	}},
@@ -79,17 +78,10 @@ func TestAnswers(t *testing.T) {
 			} {
 				what := w.name + ": " + c.name
 				err := w.ask(e, w.name, c.token, c.rules...)
-				mark, lerr := e.fence.Marks(e.db).Load(e.Context(), w.name)
-				require.NoError(e, lerr, what)
-				require.Equal(e, c.mark, mark, what)
-				if c.err == nil {
-					require.NoError(e, err, what)
-					continue
-				}
+				require.Equal(e, c.mark, e.mark(w.name), what)
 				require.ErrorIs(e, err, c.err, what)
-				var stale *fencing.StaleError
-				if errors.As(err, &stale) {
-					require.Equal(e, fencing.StaleError{Resource: w.name, Token: c.token, Seen: mark.Token}, *stale, what)
+				if stale, ok := errors.AsType[*fencing.StaleError](err); ok {
+					require.Equal(e, fencing.StaleError{Resource: w.name, Token: c.token, Seen: c.mark.Token}, *stale, what)
 				}
 			}
 		}
@@ -123,18 +115,14 @@ func TestAdmitsLikeCheck(t *testing.T) {
 				}
 				require.Equal(e, wantErr, ways[rand.IntN(2)].ask(e, resource, c.Token, rules...), what)
 			}
-			if want.Token != 0 {
-				seen[resource] = want
-			}
-			got, err := marks.Load(e.Context(), resource)
-			require.NoError(e, err, what)
-			require.Equal(e, seen[resource], got, what)
+			seen[resource] = want
+			require.Equal(e, want, e.mark(resource), what)
 		}
 	})
 }
 
-// nasty are names that are all different, and that some database takes for others.
-func nasty() []string {
+// confusable are names that are all different, and that some database takes for others.
+func confusable() []string {
 	return []string{
 		"", " ", "  ", "a", "A", "a ", "a  ", " a", "a\t", "ä", "Ä", "a\u0308", "ß", "ss", "ı", "i", "I", "İ",
 		"'", "''", `"`, "`", `\`, `\\`, `\'`, "%", "_", "?", "$1", ":a", "--", "'; DROP TABLE marks; --", "a\nb", "a\rb",
@@ -146,19 +134,15 @@ func nasty() []string {
 func TestNames(t *testing.T) {
 	each(t, func(e *env) {
 		marks, source := e.fence.Marks(e.db), e.fence.Source(e.db)
-		for i, name := range nasty() {
-			mark, err := marks.Load(e.Context(), name)
-			require.NoError(e, err, "%q", name)
-			require.Zero(e, mark, "%q is taken for another", name)
+		for i, name := range confusable() {
+			require.Zero(e, e.mark(name), "%q is taken for another", name)
 			require.NoError(e, e.fence.Enter(e.Context(), e.db, name, fencing.Token(i+1), fencing.By(name)), "%q", name)
 			token, err := source.Next(e.Context(), name)
 			require.NoError(e, err, "%q", name)
 			require.Equal(e, fencing.Token(1), token, "%q is taken for another", name)
 		}
-		for i, name := range nasty() {
-			mark, err := marks.Load(e.Context(), name)
-			require.NoError(e, err)
-			require.Equal(e, fencing.Claim{Token: fencing.Token(i + 1), Owner: name}, mark)
+		for i, name := range confusable() {
+			require.Equal(e, fencing.Claim{Token: fencing.Token(i + 1), Owner: name}, e.mark(name))
 		}
 		for _, name := range []string{strings.Repeat("x", 256), "a\x00b", "\x00", "\xff", "a\xc3"} {
 			for _, w := range ways {
@@ -180,14 +164,11 @@ func TestFailures(t *testing.T) {
 	each(t, func(e *env) {
 		require.NoError(e, e.fence.Enter(e.Context(), e.db, "r", 5))
 		whole, wholeDB := e.fence, e.db
-		ask := func(what string, target error) {
+		ask := func(what string) {
 			for _, w := range ways {
 				err := w.ask(e, "r", 4)
 				require.Error(e, err, "%s: %s", w.name, what)
 				require.NotErrorIs(e, err, fencing.ErrStale, "%s: %s", w.name, what)
-				if target != nil {
-					require.ErrorIs(e, err, target, "%s: %s", w.name, what)
-				}
 			}
 			_, err := e.fence.Marks(e.db).Load(e.Context(), "r")
 			require.Error(e, err, what)
@@ -198,7 +179,7 @@ func TestFailures(t *testing.T) {
 		var err error
 		e.fence, err = sqlfence.New(e.dialect, sqlfence.WithTable("no_marks"), sqlfence.WithTokenTable("no_tokens"))
 		require.NoError(e, err)
-		ask("missing table", nil)
+		ask("missing table")
 		e.fence = whole
 
 		ctx, cancel := context.WithCancel(e.Context())
@@ -209,10 +190,10 @@ func TestFailures(t *testing.T) {
 		_, err = e.fence.Source(e.db).Next(ctx, "r")
 		require.ErrorIs(e, err, context.Canceled)
 
-		e.db, err = sql.Open(driverOf(e.dialect), "")
+		e.db, err = sql.Open(e.driver, e.dsn)
 		require.NoError(e, err)
 		require.NoError(e, e.db.Close())
-		ask("closed", nil)
+		ask("closed")
 		require.Error(e, e.fence.Create(e.Context(), e.db))
 		e.db = wholeDB
 
@@ -221,10 +202,6 @@ func TestFailures(t *testing.T) {
 		require.NoError(e, tx.Rollback())
 		require.ErrorIs(e, e.fence.Raise(e.Context(), tx, "r", 4), sql.ErrTxDone)
 	})
-}
-
-func driverOf(d sqlfence.Dialect) string {
-	return map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "pgx", sqlfence.MySQL: "mysql", sqlfence.SQLite: "sqlite"}[d]
 }
 
 // A wait for another holder's lock ends with its context, and is no answer about the token.
@@ -287,13 +264,7 @@ func TestCreate(t *testing.T) {
 	each(t, func(e *env) {
 		f, err := sqlfence.New(e.dialect, sqlfence.WithTable("Mixed_marks"+e.suffix), sqlfence.WithTokenTable("order_"+e.suffix))
 		require.NoError(e, err)
-		var wg sync.WaitGroup
-		errs := make([]error, 8)
-		for i := range errs {
-			wg.Go(func() { errs[i] = f.Create(e.Context(), e.db) }) // ends by itself
-		}
-		wg.Wait()
-		require.NoError(e, errors.Join(errs...))
+		require.NoError(e, errors.Join(together(func(int) error { return f.Create(e.Context(), e.db) })...))
 		require.NoError(e, f.Enter(e.Context(), e.db, "r", 1))
 		require.NoError(e, f.Create(e.Context(), e.db))
 		require.NoError(e, f.Enter(e.Context(), e.db, "r", 1))

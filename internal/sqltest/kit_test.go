@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,8 +23,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
+	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/fencing/sqlfence"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/sqldb"
 )
 
 // These tests run on real servers, and so in real time: they pause, but measure no time.
@@ -38,17 +39,6 @@ const (
 	limit   = time.Minute // for a test that hangs
 )
 
-var servers struct {
-	postgres, mariadb running
-}
-
-// running is a server that was started, or why there is none. Tests only read it.
-type running struct {
-	*server
-	dsn string
-	err error
-}
-
 func TestMain(m *testing.M) { os.Exit(leaktest.Run(withServers{m})) }
 
 // withServers starts the servers, and ends them after the tests.
@@ -57,41 +47,37 @@ type withServers struct{ *testing.M }
 func (m withServers) Run() int {
 	flag.Parse()
 	_ = flag.Set("test.parallel", "8") // the flag exists; these tests wait for the servers
+	ctx, stop := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { servers.postgres.start(startPostgres) }) // ends when it answers
-	wg.Go(func() { servers.mariadb.start(startMariaDB) })   // ends when it answers
+	wg.Go(func() { postgres.err = postgres.startPostgres(ctx) }) // ends when it answers
+	wg.Go(func() { mariadb.err = mariadb.startMariaDB(ctx) })    // ends when it answers
 	wg.Wait()
 	code := m.M.Run()
-	if err := errors.Join(servers.postgres.end(), servers.mariadb.end()); err != nil {
+	stop()
+	children.Wait()
+	if err := errors.Join(os.RemoveAll(postgres.dir), os.RemoveAll(mariadb.dir)); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		code = 1
 	}
 	return code
 }
 
-func (r *running) start(f func() (*server, string, error)) { r.server, r.dsn, r.err = f() }
-
-func (r *running) end() error {
-	if r.server == nil {
-		return nil
-	}
-	return r.close()
-}
-
 // env is a database with a fence whose tables nobody else uses.
 type env struct {
 	*testing.T
-	dialect sqlfence.Dialect
-	db      *sql.DB
-	fence   *sqlfence.Fence
-	suffix  string // for tables of the test's own
+	server
+	db     *sql.DB
+	fence  *sqlfence.Fence
+	suffix string // for tables of the test's own
 }
 
 // each runs f on every database, and in every way to talk to it that makes a difference.
 func each(t *testing.T, f func(e *env)) {
 	t.Helper()
 	eachServer(t, f)
-	t.Run("sqlite", func(t *testing.T) { run(t, running{}, sqlfence.SQLite, "", f) })
+	dsn := "file:" + filepath.Join(t.TempDir(), "db") +
+		"?_txlock=immediate&_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_pragma=synchronous(OFF)"
+	run(t, "sqlite", server{dialect: sqlfence.SQLite, driver: "sqlite", dsn: dsn}, f)
 }
 
 // eachServer leaves out SQLite, where one transaction that writes keeps all others from
@@ -99,46 +85,34 @@ func each(t *testing.T, f func(e *env)) {
 func eachServer(t *testing.T, f func(e *env)) {
 	t.Helper()
 	t.Parallel()
-	t.Run("postgres", func(t *testing.T) { run(t, servers.postgres, sqlfence.PostgreSQL, "", f) })
-	t.Run("postgres simple protocol", func(t *testing.T) {
-		run(t, servers.postgres, sqlfence.PostgreSQL, " default_query_exec_mode=simple_protocol", f)
-	})
-	t.Run("mariadb", func(t *testing.T) { run(t, servers.mariadb, sqlfence.MySQL, "", f) })
-	t.Run("mariadb found rows", func(t *testing.T) {
-		run(t, servers.mariadb, sqlfence.MySQL, "&clientFoundRows=true&interpolateParams=true", f)
-	})
+	run(t, "postgres", postgres, f)
+	run(t, "postgres simple protocol", postgres.with(" default_query_exec_mode=simple_protocol"), f)
+	run(t, "mariadb", mariadb, f)
+	run(t, "mariadb found rows", mariadb.with("&clientFoundRows=true&interpolateParams=true"), f)
 }
 
 var names atomic.Int64
 
-func run(t *testing.T, r running, d sqlfence.Dialect, params string, f func(e *env)) {
-	t.Helper()
-	t.Parallel()
-	e := &env{T: t, dialect: d, db: open(t, r, d, params), suffix: fmt.Sprintf("_%d", names.Add(1))}
-	var err error
-	e.fence, err = sqlfence.New(d, sqlfence.WithTable("marks"+e.suffix), sqlfence.WithTokenTable("tokens"+e.suffix))
-	require.NoError(t, err)
-	require.NoError(t, e.fence.Create(t.Context(), e.db))
-	f(e)
+// run runs f in a parallel subtest.
+func run(t *testing.T, name string, s server, f func(e *env)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		e := &env{T: t, server: s, db: open(t, s), suffix: fmt.Sprintf("_%d", names.Add(1))}
+		var err error
+		e.fence, err = sqlfence.New(s.dialect, sqlfence.WithTable("marks"+e.suffix), sqlfence.WithTokenTable("tokens"+e.suffix))
+		require.NoError(t, err)
+		require.NoError(t, e.fence.Create(t.Context(), e.db))
+		f(e)
+	})
 }
 
-func open(t *testing.T, r running, d sqlfence.Dialect, params string) *sql.DB {
+func open(t *testing.T, s server) *sql.DB {
 	t.Helper()
-	driver, dsn := "sqlite", ""
-	switch d {
-	case sqlfence.PostgreSQL:
-		driver, dsn = "pgx", r.dsn+params
-	case sqlfence.MySQL:
-		driver, dsn = "mysql", r.dsn+params
-	case sqlfence.SQLite:
-		dsn = "file:" + filepath.Join(t.TempDir(), "db") +
-			"?_txlock=immediate&_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_pragma=synchronous(OFF)"
+	if errors.Is(s.err, errMissing) && os.Getenv(required) != "1" {
+		t.Skip("no server to test on: ", s.err)
 	}
-	if errors.Is(r.err, errMissing) && os.Getenv(required) != "1" {
-		t.Skip("no server to test on: ", r.err)
-	}
-	require.NoError(t, r.err)
-	db, err := sql.Open(driver, dsn)
+	require.NoError(t, s.err)
+	db, err := sql.Open(s.driver, s.dsn)
 	require.NoError(t, err)
 	db.SetMaxOpenConns(writers + 4)
 	db.SetMaxIdleConns(writers + 4)
@@ -171,26 +145,41 @@ func (e *env) int(statement string, args ...any) (n int64) {
 	return n
 }
 
-// sql writes the placeholders of a statement, ?, as the database has them.
-func (e *env) sql(statement string) string {
-	for n := 1; e.dialect == sqlfence.PostgreSQL && strings.Contains(statement, "?"); n++ {
-		statement = strings.Replace(statement, "?", "$"+strconv.Itoa(n), 1)
-	}
-	return statement
+func (e *env) mark(resource string) fencing.Claim {
+	e.Helper()
+	mark, err := e.fence.Marks(e.db).Load(e.Context(), resource)
+	require.NoError(e, err, "%q", resource)
+	return mark
 }
 
-// transact runs fn in a transaction until it is not one that is to be run again.
-func (e *env) transact(ctx context.Context, level sql.IsolationLevel, fn func(tx *sql.Tx) error) error {
+// sql writes the placeholders of a statement, ?, as the database has them.
+func (e *env) sql(statement string) string { return sqldb.Dialect(e.dialect).Bind(statement) }
+
+// retry repeats a call for as long as its transaction is to be run again.
+func retry(ctx context.Context, call func() error) error {
 	for {
-		err := e.once(ctx, level, fn)
-		if err == nil || !again(err) || ctx.Err() != nil {
+		if err := call(); !retryable(err) || ctx.Err() != nil {
 			return err
 		}
 		pause(ctx, 3)
 	}
 }
 
-func (e *env) once(ctx context.Context, level sql.IsolationLevel, fn func(tx *sql.Tx) error) error {
+// fenced runs fn in a transaction that begins with Raise, until that is decided.
+func (e *env) fenced(level sql.IsolationLevel, resource string, token fencing.Token, fn func(tx *sql.Tx) error) error {
+	ctx := e.bounded()
+	return retry(ctx, func() error {
+		return e.transact(ctx, level, func(tx *sql.Tx) error {
+			if err := e.fence.Raise(ctx, tx, resource, token); err != nil {
+				return err
+			}
+			return fn(tx)
+		})
+	})
+}
+
+// transact runs fn in one transaction.
+func (e *env) transact(ctx context.Context, level sql.IsolationLevel, fn func(tx *sql.Tx) error) error {
 	tx, err := e.db.BeginTx(ctx, &sql.TxOptions{Isolation: level})
 	if err != nil {
 		return err
@@ -202,9 +191,9 @@ func (e *env) once(ctx context.Context, level sql.IsolationLevel, fn func(tx *sq
 	return tx.Commit()
 }
 
-// again reports whether an error means to run the transaction again, as the package
+// retryable reports whether an error means to run the transaction again, as the package
 // comment of sqlfence has it.
-func again(err error) bool {
+func retryable(err error) bool {
 	var (
 		pg *pgconn.PgError
 		my *mysql.MySQLError

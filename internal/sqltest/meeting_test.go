@@ -28,49 +28,37 @@ func together(f func(i int) error) []error {
 
 // enter enters until that is decided.
 func (e *env) enter(resource string, token fencing.Token, rules ...fencing.Rule) error {
-	for {
-		err := e.fence.Enter(e.Context(), e.db, resource, token, rules...)
-		if err == nil || !again(err) {
-			return err
-		}
-	}
+	return retry(e.Context(), func() error { return e.fence.Enter(e.Context(), e.db, resource, token, rules...) })
 }
 
-// Of many who meet with the same token at a resource that is new, exactly one passes with
+// admitted runs f together, and returns the numbers of the calls that succeed. All others must be stale.
+func (e *env) admitted(f func(i int) error) (passed []int) {
+	for i, err := range together(f) {
+		if !errors.Is(err, fencing.ErrStale) {
+			require.NoError(e, err)
+			passed = append(passed, i)
+		}
+	}
+	return passed
+}
+
+// Of concurrent calls with the same token at a resource that is new, exactly one passes with
 // Once, and one owner without. Of many tokens the highest passes.
-func TestFirstMeeting(t *testing.T) {
+func TestConcurrentFirstEnter(t *testing.T) {
 	each(t, func(e *env) {
 		for round := range 5 {
-			passed := 0
-			for _, err := range together(func(int) error {
-				return e.enter(fmt.Sprint("once", round), 1, fencing.Once())
-			}) {
-				if err == nil {
-					passed++
-				} else {
-					require.ErrorIs(e, err, fencing.ErrStale)
-				}
-			}
-			require.Equal(e, 1, passed, "once")
+			require.Len(e, e.admitted(func(int) error { return e.enter(fmt.Sprint("once", round), 1, fencing.Once()) }), 1, "once")
 
 			owners := map[int]bool{}
-			for i, err := range together(func(i int) error {
-				return e.enter(fmt.Sprint("owner", round), 1, fencing.By(fmt.Sprint(i%4)))
-			}) {
-				if err == nil {
-					owners[i%4] = true
-				} else {
-					require.ErrorIs(e, err, fencing.ErrStale)
-				}
+			for _, i := range e.admitted(func(i int) error { return e.enter(fmt.Sprint("owner", round), 1, fencing.By(fmt.Sprint(i%4))) }) {
+				owners[i%4] = true
 			}
 			require.Len(e, owners, 1, "owners")
 
 			name := fmt.Sprint("tokens", round)
 			errs := together(func(i int) error { return e.enter(name, fencing.Token(i+1)) })
 			require.NoError(e, errs[writers-1])
-			mark, err := e.fence.Marks(e.db).Load(e.Context(), name)
-			require.NoError(e, err)
-			require.EqualValues(e, writers, mark.Token)
+			require.EqualValues(e, writers, e.mark(name).Token)
 
 			// Neighbours do not disturb each other.
 			require.NoError(e, errors.Join(together(func(i int) error {
@@ -82,7 +70,8 @@ func TestFirstMeeting(t *testing.T) {
 
 // Enter waits for others also where the level of the connection would fail it instead.
 func TestEnterAtAnyDefault(t *testing.T) {
-	run(t, servers.postgres, sqlfence.PostgreSQL, " options='-c default_transaction_isolation=serializable'", func(e *env) {
+	t.Parallel()
+	run(t, "postgres", postgres.with(" options='-c default_transaction_isolation=serializable'"), func(e *env) {
 		require.NoError(e, e.fence.Enter(e.Context(), e.db, "r", 1))
 		source := e.fence.Source(e.db)
 		for i, err := range together(func(i int) error {
@@ -99,20 +88,18 @@ func TestEnterAtAnyDefault(t *testing.T) {
 // What a newer holder reads after Raise, in the same transaction, has all that older ones
 // have written: at every level, when Raise comes first.
 func TestRaiseBeforeReading(t *testing.T) {
-	each(t, func(e *env) { e.readers("") })
-	t.Run("mariadb snapshot isolation", func(t *testing.T) {
-		run(t, servers.mariadb, sqlfence.MySQL, "", func(e *env) {
-			if e.int("SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES WHERE VARIABLE_NAME = 'INNODB_SNAPSHOT_ISOLATION'") == 0 {
-				return // an older MariaDB, which has no such mode to be safe in
-			}
-			e.db = open(t, servers.mariadb, sqlfence.MySQL, "&innodb_snapshot_isolation=ON")
-			e.readers("_snapshot")
-		})
+	each(t, raiseBeforeReading)
+	run(t, "mariadb snapshot isolation", mariadb, func(e *env) {
+		if e.int("SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES WHERE VARIABLE_NAME = 'INNODB_SNAPSHOT_ISOLATION'") == 0 {
+			return // an older MariaDB, which has no such mode to be safe in
+		}
+		e.db = open(e.T, mariadb.with("&innodb_snapshot_isolation=ON"))
+		raiseBeforeReading(e)
 	})
 }
 
-func (e *env) readers(suffix string) {
-	row := e.create("counter"+suffix, "id BIGINT PRIMARY KEY, n BIGINT NOT NULL")
+func raiseBeforeReading(e *env) {
+	row := e.create("counter", "id BIGINT PRIMARY KEY, n BIGINT NOT NULL")
 	for i, level := range e.levels() {
 		e.exec("INSERT INTO "+row+" (id, n) VALUES (?, 0)", i)
 		ctx := e.bounded()
@@ -124,19 +111,11 @@ func (e *env) readers(suffix string) {
 			_, err := tx.ExecContext(ctx, e.sql("UPDATE "+row+" SET n = ? WHERE id = ?"), n+1, i)
 			return err
 		}
-		var done int64
-		for _, err := range together(func(int) error { // all with one token: only the row lock orders them
-			return e.transact(ctx, level, func(tx *sql.Tx) error {
-				if err := e.fence.Raise(ctx, tx, fmt.Sprint(row, i), 1); err != nil {
-					return err
-				}
-				return change(tx)
-			})
-		}) {
-			require.NoError(e, err, level)
-			done++
-		}
-		require.Equal(e, done, e.int("SELECT n FROM "+row+" WHERE id = ?", i), level)
+		errs := together(func(int) error { // all with one token: only the row lock orders them
+			return e.fenced(level, fmt.Sprint(row, i), 1, change)
+		})
+		require.NoError(e, errors.Join(errs...), level)
+		require.EqualValues(e, writers, e.int("SELECT n FROM "+row+" WHERE id = ?", i), level)
 	}
 }
 
@@ -145,33 +124,51 @@ func (e *env) readers(suffix string) {
 // refused.
 func TestEnterBeforeReading(t *testing.T) {
 	each(t, func(e *env) {
-		row := e.create("stock", "id BIGINT PRIMARY KEY, n BIGINT NOT NULL")
-		write := func(id int, token fencing.Token, n int64) error {
-			return e.transact(e.Context(), sql.LevelDefault, func(tx *sql.Tx) error {
-				if err := e.fence.Raise(e.Context(), tx, fmt.Sprint(row, id), token); err != nil {
-					return err
-				}
-				_, err := tx.ExecContext(e.Context(), e.sql("UPDATE "+row+" SET n = ? WHERE id = ?"), n, id)
+		table := e.create("stock", "id BIGINT PRIMARY KEY, n BIGINT NOT NULL")
+		enter := func(id int, token fencing.Token) error {
+			return e.fence.Enter(e.Context(), e.db, fmt.Sprint(id), token)
+		}
+		e.lostUpdate(table, enter, func(id int, token fencing.Token, n int64) error {
+			return e.fenced(sql.LevelDefault, fmt.Sprint(id), token, func(tx *sql.Tx) error {
+				_, err := tx.ExecContext(e.Context(), e.sql("UPDATE "+table+" SET n = ? WHERE id = ?"), n, id)
 				return err
 			})
-		}
-		for id, enters := range []bool{false, true} {
-			e.exec("INSERT INTO "+row+" (id, n) VALUES (?, 10)", id)
-			old := e.int("SELECT n FROM "+row+" WHERE id = ?", id)
-			if enters {
-				require.NoError(e, e.fence.Enter(e.Context(), e.db, fmt.Sprint(row, id), 2))
-			}
-			read := e.int("SELECT n FROM "+row+" WHERE id = ?", id)
-			late := write(id, 1, old-1) // the old holder sells one, late
-			require.NoError(e, write(id, 2, read-1))
-			require.EqualValues(e, 9, e.int("SELECT n FROM "+row+" WHERE id = ?", id))
-			if enters {
-				require.ErrorIs(e, late, fencing.ErrStale, "one was sold")
-			} else {
-				require.NoError(e, late, "two were sold, and one is missing")
-			}
-		}
+		})
 	})
+}
+
+// The same holds for rows that have their marks themselves.
+func TestRowsEnterBeforeReading(t *testing.T) {
+	each(t, func(e *env) {
+		table := e.create("stock", "id BIGINT PRIMARY KEY, n BIGINT NOT NULL, token BIGINT")
+		rows := sqlfence.Rows{Dialect: e.dialect, Table: table, ID: "id", Token: "token"}
+		enter := func(id int, token fencing.Token) error { return rows.Update(e.Context(), e.db, id, token, "") }
+		e.lostUpdate(table, enter, func(id int, token fencing.Token, n int64) error {
+			return rows.Update(e.Context(), e.db, id, token, e.sql("n = ?"), n)
+		})
+	})
+}
+
+// lostUpdate lets an old holder write between a new holder's read and write.
+func (e *env) lostUpdate(table string, enter func(id int, token fencing.Token) error, write func(id int, token fencing.Token, n int64) error) {
+	for id, c := range []struct{ marked, enters bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		e.exec("INSERT INTO "+table+" (id, n) VALUES (?, 10)", id)
+		if c.marked {
+			require.NoError(e, write(id, 1, 10))
+		}
+		if c.enters {
+			require.NoError(e, enter(id, 2))
+		}
+		read := e.int("SELECT n FROM "+table+" WHERE id = ?", id)
+		late := write(id, 1, 9) // the old holder sells one
+		require.NoError(e, write(id, 2, read-1))
+		require.EqualValues(e, 9, e.int("SELECT n FROM "+table+" WHERE id = ?", id))
+		if c.enters {
+			require.ErrorIs(e, late, fencing.ErrStale, "one was sold")
+		} else {
+			require.NoError(e, late, "two were sold, and one is missing")
+		}
+	}
 }
 
 // An old transaction that has read before it raises cannot overwrite what came after: at the
@@ -188,7 +185,7 @@ func TestSnapshotFromBefore(t *testing.T) {
 			{sql.LevelRepeatableRead, 7, 6}, {sql.LevelRepeatableRead, 8, 9},
 		} {
 			what := fmt.Sprint(c)
-			err := e.once(e.Context(), c.level, func(tx *sql.Tx) error {
+			err := e.transact(e.Context(), c.level, func(tx *sql.Tx) error {
 				var n int64
 				if err := tx.QueryRowContext(e.Context(), "SELECT COUNT(*) FROM marks"+e.suffix).Scan(&n); err != nil {
 					return err
@@ -199,7 +196,7 @@ func TestSnapshotFromBefore(t *testing.T) {
 			var stale *fencing.StaleError
 			switch {
 			case c.level == sql.LevelRepeatableRead && e.dialect == sqlfence.PostgreSQL:
-				require.True(e, again(err), "%s: %v", what, err)
+				require.True(e, retryable(err), "%s: %v", what, err)
 				require.NotErrorIs(e, err, fencing.ErrStale, what)
 			case c.own > c.other:
 				require.NoError(e, err, what)

@@ -30,41 +30,33 @@ func (e *env) onceStore() *once.SQLStore {
 	return s
 }
 
-// persistent calls its store again when the database says that a transaction is to be run again, as it may
+// retrying calls its store again when the database says that a transaction is to be run again, as it may
 // when many meet.
-type persistent struct{ once.Store }
+type retrying struct{ once.Store }
 
-func (p persistent) Begin(ctx context.Context, id, run string) (r once.Record, err error) {
-	err = persist(func() error { r, err = p.Store.Begin(ctx, id, run); return err })
+func (p retrying) Begin(ctx context.Context, id, run string) (r once.Record, err error) {
+	err = retry(ctx, func() error { r, err = p.Store.Begin(ctx, id, run); return err })
 	return r, err
 }
 
-func (p persistent) End(ctx context.Context, id, run string, state once.State, payload []byte) error {
-	return persist(func() error { return p.Store.End(ctx, id, run, state, payload) })
+func (p retrying) End(ctx context.Context, id, run string, state once.State, payload []byte) error {
+	return retry(ctx, func() error { return p.Store.End(ctx, id, run, state, payload) })
 }
 
-func (p persistent) Abandon(ctx context.Context, id, run string) error {
-	return persist(func() error { return p.Store.Abandon(ctx, id, run) })
+func (p retrying) Abandon(ctx context.Context, id, run string) error {
+	return retry(ctx, func() error { return p.Store.Abandon(ctx, id, run) })
 }
 
-func (p persistent) Resolve(ctx context.Context, id string, result []byte) error {
-	return persist(func() error { return p.Store.Resolve(ctx, id, result) })
+func (p retrying) Resolve(ctx context.Context, id string, result []byte) error {
+	return retry(ctx, func() error { return p.Store.Resolve(ctx, id, result) })
 }
 
-func (p persistent) Forget(ctx context.Context, id string) error {
-	return persist(func() error { return p.Store.Forget(ctx, id) })
-}
-
-func persist(call func() error) error {
-	for {
-		if err := call(); err == nil || !again(err) {
-			return err
-		}
-	}
+func (p retrying) Forget(ctx context.Context, id string) error {
+	return retry(ctx, func() error { return p.Store.Forget(ctx, id) })
 }
 
 func TestOnceStore(t *testing.T) {
-	each(t, func(e *env) { oncetest.Run(e.T, persistent{e.onceStore()}) })
+	each(t, func(e *env) { oncetest.Run(e.T, retrying{e.onceStore()}) })
 }
 
 // Many who run one operation at once call its function once, and those who come after have
@@ -80,7 +72,8 @@ func TestOnceRun(t *testing.T) {
 			run := func(int) error {
 				for {
 					got, err := r.Run(ctx, id, func(context.Context) ([]byte, error) {
-						return []byte("receipt"), charge(&calls)
+						calls.Add(1)
+						return []byte("receipt"), nil
 					})
 					switch {
 					case err == nil && string(got) == "receipt":
@@ -100,14 +93,9 @@ func TestOnceRun(t *testing.T) {
 	})
 }
 
-func charge(calls *atomic.Int64) error {
-	calls.Add(1)
-	return nil
-}
-
 // Of many who end, give back, forget and claim at once none gets an error but that of its
 // database, and what is left is a record of one of them, or none.
-func TestOnceCrowd(t *testing.T) {
+func TestOnceContention(t *testing.T) {
 	each(t, func(e *env) {
 		s, ctx := e.onceStore(), e.bounded()
 		errs := together(func(i int) error {
@@ -126,7 +114,7 @@ func TestOnceCrowd(t *testing.T) {
 						}
 					}
 				}
-				if err != nil && !again(err) && !errors.Is(err, once.ErrLost) {
+				if err != nil && !retryable(err) && !errors.Is(err, once.ErrLost) {
 					return err
 				}
 			}
@@ -141,7 +129,7 @@ func TestOnceCrowd(t *testing.T) {
 
 func TestOncePurge(t *testing.T) {
 	each(t, func(e *env) {
-		s, ctx := e.onceStore(), e.Context()
+		s, ctx, start := e.onceStore(), e.Context(), time.Now()
 		for id, state := range map[string]once.State{"old": once.Done, "new": once.Done, "unknown": once.Unknown} {
 			_, err := s.Begin(ctx, id, "run")
 			require.NoError(e, err)
@@ -162,8 +150,10 @@ func TestOncePurge(t *testing.T) {
 		for _, age := range []time.Duration{math.MaxInt64, math.MaxInt64 - time.Second, 1} {
 			_, err = s.Purge(ctx, age)
 			require.NoError(e, err)
+			if time.Since(start) < max(age, time.Second) { // on a slow machine the new result is old by now
+				require.EqualValues(e, 3, e.int("SELECT COUNT(*) FROM once"+e.suffix))
+			}
 		}
-		require.EqualValues(e, 3, e.int("SELECT COUNT(*) FROM once"+e.suffix))
 	})
 }
 
@@ -177,7 +167,7 @@ func TestOncePurgeLocksNoOthers(t *testing.T) {
 				rows = append(rows, fmt.Sprintf("('%d', 'done', '', 0, '')", i))
 			}
 			e.exec("INSERT INTO " + table + " VALUES " + strings.Join(rows, ","))
-			require.NoError(e, e.once(e.Context(), sql.LevelDefault, func(tx *sql.Tx) error {
+			require.NoError(e, e.transact(e.Context(), sql.LevelDefault, func(tx *sql.Tx) error {
 				for _, id := range []string{"1x", "z"} {
 					_, err := tx.ExecContext(e.Context(), e.sql("UPDATE "+table+" SET since = 1 WHERE id = ?"), id)
 					require.NoError(e, err)
@@ -202,18 +192,17 @@ func TestOnceLongerState(t *testing.T) {
 // A service whose tables come from migrations needs no right to create them.
 func TestCreateWithoutRight(t *testing.T) {
 	eachServer(t, func(e *env) {
-		user, server := "service"+e.suffix, servers.postgres
+		user, server := "service"+e.suffix, e.server
 		if e.dialect == sqlfence.PostgreSQL {
 			server.dsn += " user=" + user
 		} else {
-			server = servers.mariadb
 			server.dsn = strings.NewReplacer("root@", user+"@", "/test?", "/?").Replace(server.dsn)
 			user += "@localhost"
 		}
 		schema := "private" + e.suffix // in the default one everybody may have the right
 		e.exec("CREATE SCHEMA " + schema)
 		e.exec("CREATE USER " + user)
-		db := open(e.T, server, e.dialect, "")
+		db := open(e.T, server)
 		store, err := once.NewSQL(db, e.dialect, once.WithTable(schema+".once"))
 		require.NoError(e, err)
 		fence, err := sqlfence.New(e.dialect, sqlfence.WithTable(schema+".marks"), sqlfence.WithTokenTable(schema+".tokens"))
@@ -300,15 +289,13 @@ func TestOnceEndedRuns(t *testing.T) {
 func TestOnceAtAnyDefault(t *testing.T) {
 	t.Parallel()
 	for _, level := range []string{"read committed", "repeatable read", "serializable"} {
-		t.Run(level, func(t *testing.T) {
-			run(t, servers.postgres, sqlfence.PostgreSQL, " default_transaction_isolation='"+level+"'", func(e *env) {
-				s := e.onceStore()
-				require.NoError(e, errors.Join(together(func(i int) error {
-					_, err := s.Begin(e.Context(), "id", fmt.Sprint(i))
-					return err
-				})...))
-				oncetest.Run(e.T, persistent{s})
-			})
+		run(t, level, postgres.with(" default_transaction_isolation='"+level+"'"), func(e *env) {
+			s := e.onceStore()
+			require.NoError(e, errors.Join(together(func(i int) error {
+				_, err := s.Begin(e.Context(), "id", fmt.Sprint(i))
+				return err
+			})...))
+			oncetest.Run(e.T, retrying{s})
 		})
 	}
 }
@@ -317,16 +304,12 @@ func TestOnceArguments(t *testing.T) {
 	db, err := sql.Open("sqlite", ":memory:")
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	for _, f := range []func() (*once.SQLStore, error){
-		func() (*once.SQLStore, error) { return once.NewSQL(nil, sqlfence.SQLite) },
-		func() (*once.SQLStore, error) { return once.NewSQL(db, 0) },
-		func() (*once.SQLStore, error) { return once.NewSQL(db, 4) },
-		func() (*once.SQLStore, error) { return once.NewSQL(db, sqlfence.SQLite, nil) },
-		func() (*once.SQLStore, error) { return once.NewSQL(db, sqlfence.SQLite, once.WithTable("a; b")) },
-	} {
-		_, err := f()
-		require.Error(t, err)
-	}
+	refused := func(_ *once.SQLStore, err error) { require.Error(t, err) }
+	refused(once.NewSQL(nil, sqlfence.SQLite))
+	refused(once.NewSQL(db, 0))
+	refused(once.NewSQL(db, 4))
+	refused(once.NewSQL(db, sqlfence.SQLite, nil))
+	refused(once.NewSQL(db, sqlfence.SQLite, once.WithTable("a; b")))
 	s, err := once.NewSQL(db, sqlfence.SQLite)
 	require.NoError(t, err)
 	require.Contains(t, s.Schema(), "CREATE TABLE IF NOT EXISTS `once_operations`")

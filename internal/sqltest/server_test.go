@@ -3,7 +3,6 @@
 package sqltest
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"errors"
@@ -15,39 +14,55 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
+
+	"github.com/holdfast-go/holdfast/fencing/sqlfence"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 const (
-	startLimit = 60 * time.Second // for a server to be made and to answer
+	startLimit = 3 * time.Minute  // for a server to be made and to answer
 	stopLimit  = 10 * time.Second // for a server to end by itself
 	pollPause  = 20 * time.Millisecond
-	mostSocket = 100 // bytes in the path of a unix socket, on every system
+	maxSocket  = 100 // bytes in the path of a unix socket, on every system
 )
 
 // errMissing says that a program is not installed.
 var errMissing = errors.New("not installed")
 
-// server is a database server in a folder of its own, which listens on a unix socket there.
+// server is a database server in a folder of its own, which listens on a unix socket there. Tests only read it.
 type server struct {
+	dialect     sqlfence.Dialect
+	driver, dsn string
+	err         error // why it does not run
+
 	dir  string
 	cred *syscall.Credential // nil: as this process
-	stop func()
 }
 
-// newServer makes a folder for a server. Where this process is root it is given to a user
+var (
+	postgres = server{dialect: sqlfence.PostgreSQL, driver: "pgx"}
+	mariadb  = server{dialect: sqlfence.MySQL, driver: "mysql"}
+
+	children sync.WaitGroup // the processes of the servers
+)
+
+// with returns the server with more parameters for its connections.
+func (s server) with(params string) server {
+	s.dsn += params
+	return s
+}
+
+// makeDir makes the folder. Where this process is root it is given to a user
 // who is not: PostgreSQL refuses to run as root.
-func newServer(users ...string) (*server, error) {
-	s := &server{stop: func() {}}
+func (s *server) makeDir(owner string) (err error) {
 	if os.Geteuid() == 0 {
-		cred, err := credential(append(users, "nobody"))
-		if err != nil {
-			return nil, err
+		if s.cred, err = credential(owner, "nobody"); err != nil {
+			return err
 		}
-		s.cred = cred
 	}
-	var err error
 	for _, parent := range []string{os.TempDir(), "/tmp", "/var/tmp"} {
 		if !usable(parent, s.cred != nil) {
 			continue
@@ -58,12 +73,12 @@ func newServer(users ...string) (*server, error) {
 		if s.cred != nil {
 			err = os.Chown(s.dir, int(s.cred.Uid), int(s.cred.Gid))
 		}
-		return s, err
+		return err
 	}
-	return nil, errors.Join(errors.New("no folder for temporary files that a server can use"), err)
+	return errors.Join(errors.New("no folder for temporary files that a server can use"), err)
 }
 
-func credential(users []string) (*syscall.Credential, error) {
+func credential(users ...string) (*syscall.Credential, error) {
 	for _, name := range users {
 		u, err := user.Lookup(name)
 		if err != nil {
@@ -80,7 +95,7 @@ func credential(users []string) (*syscall.Credential, error) {
 
 // usable reports whether a socket may lie below dir, and others may reach it.
 func usable(dir string, others bool) bool {
-	if len(dir)+len("/sqltest1234567890/.s.PGSQL.5432") > mostSocket {
+	if len(dir)+len("/sqltest1234567890/.s.PGSQL.5432") > maxSocket {
 		return false
 	}
 	for ; others; dir = filepath.Dir(dir) {
@@ -95,79 +110,46 @@ func usable(dir string, others bool) bool {
 	return true
 }
 
-func (s *server) command(ctx context.Context, name string, args ...string) (*exec.Cmd, *bytes.Buffer) {
-	out := &bytes.Buffer{}
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, out, out
-	cmd.Env = append(os.Environ(), "LC_ALL=C", "TZ=UTC", "HOME="+s.dir)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.cred, Setpgid: true}
-	cmd.WaitDelay = time.Second // a child of the child may hold the output
-	dieWithParent(cmd.SysProcAttr)
-	return cmd, out
-}
-
-// run runs a program to its end.
-func (s *server) run(name string, args ...string) error {
+// run runs a program to its end, or to that of ctx. quit is the signal by which it ends
+// at once, with all that it has started.
+func (s *server) run(ctx context.Context, quit syscall.Signal, name string, args ...string) error {
 	runtime.LockOSThread() // on Linux the child would be killed with the thread
 	defer runtime.UnlockOSThread()
-	ctx, cancel := context.WithTimeout(context.Background(), startLimit)
-	defer cancel()
-	cmd, out := s.command(ctx, name, args...)
-	if err := cmd.Run(); err != nil {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), "LC_ALL=C", "TZ=UTC", "HOME="+s.dir)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	redistest.DieWithParent(cmd)
+	cmd.SysProcAttr.Credential = s.cred
+	cmd.Cancel = func() error { return cmd.Process.Signal(quit) }
+	cmd.WaitDelay = stopLimit // also for a child of the child, which may hold the output
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", name, err, out)
 	}
 	return nil
 }
 
-// start starts the server and waits until db answers. quit is the signal by which it ends
-// at once, with all that it has started.
-func (s *server) start(db *sql.DB, quit syscall.Signal, name string, args ...string) error {
-	cmd, out := s.command(context.Background(), name, args...)
-	started, done := make(chan error), make(chan struct{})
-	go func() { // ended by the server's end, in the last resort by stop
-		runtime.LockOSThread() // which lives as long as the child, see run
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			_ = cmd.Wait() // how it ended does not matter
-		}
-		close(done)
-	}()
-	if err := <-started; err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+// start runs the command install, then starts the command serve and waits until it answers. ctx ends the server.
+func (s *server) start(ctx context.Context, quit syscall.Signal, install, serve []string) error {
+	ctx, giveUp := context.WithCancel(ctx)
+	defer time.AfterFunc(startLimit, giveUp).Stop()
+	if err := s.run(ctx, syscall.SIGKILL, install[0], install[1:]...); err != nil {
+		return err
 	}
-	s.stop = func() {
-		_ = cmd.Process.Signal(quit) // an error says that it has ended
-		select {
-		case <-done:
-		case <-time.After(stopLimit):
-			_ = cmd.Process.Kill()
-			<-done
-		}
+	db, err := sql.Open(s.driver, s.dsn)
+	if err != nil {
+		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), startLimit)
-	defer cancel()
-	for {
-		err := db.PingContext(ctx)
-		if err == nil {
-			return nil
-		}
+	defer db.Close()
+	ended := make(chan error, 1)
+	children.Go(func() { ended <- s.run(ctx, quit, serve[0], serve[1:]...) }) // ends with ctx, at the latest
+	for err := db.PingContext(ctx); err != nil; err = db.PingContext(ctx) {
 		select {
-		case <-done:
-			return fmt.Errorf("%s has ended: %s", name, out)
-		case <-ctx.Done():
-			s.stop()
-			return fmt.Errorf("%s does not answer: %w\n%s", name, err, out)
+		case why := <-ended:
+			return fmt.Errorf("%s has ended without an answer: %w", serve[0], errors.Join(err, why))
 		case <-time.After(pollPause):
 		}
 	}
-}
-
-// close ends the server and removes its folder.
-func (s *server) close() error {
-	s.stop()
-	return os.RemoveAll(s.dir)
+	return nil
 }
 
 // find returns the path of a program: on the PATH, else where a pattern finds it, the last of
@@ -177,75 +159,48 @@ func find(name string, patterns ...string) (string, error) {
 		return path, nil
 	}
 	for _, pattern := range patterns {
-		found, err := filepath.Glob(pattern)
-		if err != nil {
-			return "", err
-		}
-		if len(found) > 0 {
-			slices.Sort(found)
-			return found[len(found)-1], nil
+		if found, _ := filepath.Glob(pattern); len(found) > 0 { // the patterns are valid
+			return slices.Max(found), nil
 		}
 	}
 	return "", fmt.Errorf("%s: %w", name, errMissing)
 }
 
-// startPostgres returns a server and how to reach it.
-func startPostgres() (*server, string, error) {
+// startPostgres makes a database and starts its server.
+func (s *server) startPostgres(ctx context.Context) error {
 	initdb, err1 := find("initdb", "/usr/lib/postgresql/*/bin/initdb", "/usr/pgsql-*/bin/initdb")
-	postgres, err2 := find("postgres", "/usr/lib/postgresql/*/bin/postgres", "/usr/pgsql-*/bin/postgres")
+	program, err2 := find("postgres", "/usr/lib/postgresql/*/bin/postgres", "/usr/pgsql-*/bin/postgres")
 	if err := errors.Join(err1, err2); err != nil {
-		return nil, "", err
+		return err
 	}
-	s, err := newServer("postgres")
-	if err != nil {
-		return nil, "", err
+	if err := s.makeDir("postgres"); err != nil {
+		return err
 	}
 	data := filepath.Join(s.dir, "data")
-	dsn := "host=" + s.dir + " port=5432 user=postgres dbname=postgres sslmode=disable"
-	err = s.run(initdb, "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync")
-	if err == nil {
-		err = starts(s, "pgx", dsn, syscall.SIGQUIT, postgres, "-D", data, "-k", s.dir, "-p", "5432",
-			"-c", "listen_addresses=", "-c", "fsync=off", "-c", "shared_buffers=32MB", "-c", "max_connections=200")
-	}
-	return finish(s, dsn, err)
+	s.dsn = "host=" + s.dir + " port=5432 user=postgres dbname=postgres sslmode=disable"
+	return s.start(ctx, syscall.SIGQUIT,
+		[]string{initdb, "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"},
+		[]string{program, "-D", data, "-k", s.dir, "-p", "5432",
+			"-c", "listen_addresses=", "-c", "fsync=off", "-c", "shared_buffers=32MB", "-c", "max_connections=200"})
 }
 
-// startMariaDB returns a server and how to reach it.
-func startMariaDB() (*server, string, error) {
+// startMariaDB makes a database and starts its server.
+func (s *server) startMariaDB(ctx context.Context) error {
 	install, err1 := find("mariadb-install-db", "/usr/bin/mariadb-install-db", "/usr/local/*/scripts/mariadb-install-db")
 	mariadbd, err2 := find("mariadbd", "/usr/sbin/mariadbd", "/usr/libexec/mariadbd", "/usr/local/*/bin/mariadbd")
 	if err := errors.Join(err1, err2); err != nil {
-		return nil, "", err
-	}
-	s, err := newServer("mysql")
-	if err != nil {
-		return nil, "", err
-	}
-	data, socket := filepath.Join(s.dir, "data"), filepath.Join(s.dir, "s")
-	dsn := "root@unix(" + socket + ")/test?timeout=5s"
-	// Little memory and no syncs: what is tested is not how it survives a crash.
-	small := []string{"--no-defaults", "--datadir=" + data, "--tmpdir=" + s.dir, "--innodb-log-file-size=8M", "--innodb-buffer-pool-size=32M"}
-	err = s.run(install, append(slices.Clone(small), "--auth-root-authentication-method=normal", "--skip-name-resolve")...)
-	if err == nil {
-		err = starts(s, "mysql", dsn, syscall.SIGKILL, mariadbd, append(small, "--socket="+socket, "--skip-networking",
-			"--pid-file="+filepath.Join(s.dir, "pid"), "--innodb-flush-log-at-trx-commit=0", "--skip-name-resolve",
-			"--innodb-lock-wait-timeout=20", "--max-connections=200")...)
-	}
-	return finish(s, dsn, err)
-}
-
-func starts(s *server, driver, dsn string, quit syscall.Signal, name string, args ...string) error {
-	db, err := sql.Open(driver, dsn)
-	if err != nil {
 		return err
 	}
-	defer func() { _ = db.Close() }()
-	return s.start(db, quit, name, args...)
-}
-
-func finish(s *server, dsn string, err error) (*server, string, error) {
-	if err != nil {
-		return nil, "", errors.Join(err, s.close())
+	if err := s.makeDir("mysql"); err != nil {
+		return err
 	}
-	return s, dsn, nil
+	data, socket := filepath.Join(s.dir, "data"), filepath.Join(s.dir, "s")
+	s.dsn = "root@unix(" + socket + ")/test?timeout=5s"
+	// Little memory and no syncs: what is tested is not how it survives a crash.
+	small := []string{"--no-defaults", "--datadir=" + data, "--tmpdir=" + s.dir, "--innodb-log-file-size=8M", "--innodb-buffer-pool-size=32M"}
+	return s.start(ctx, syscall.SIGKILL,
+		slices.Concat([]string{install}, small, []string{"--auth-root-authentication-method=normal", "--skip-name-resolve"}),
+		slices.Concat([]string{mariadbd}, small, []string{"--socket=" + socket, "--skip-networking",
+			"--pid-file=" + filepath.Join(s.dir, "pid"), "--innodb-flush-log-at-trx-commit=0", "--skip-name-resolve",
+			"--innodb-lock-wait-timeout=20", "--max-connections=200"}))
 }

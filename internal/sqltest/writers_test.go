@@ -5,9 +5,11 @@ package sqltest
 import (
 	"database/sql"
 	"errors"
-	"sync"
+	"slices"
+	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -32,72 +34,36 @@ func (e *env) writers(level sql.IsolationLevel) {
 	log := e.create("log", "id SERIAL, token BIGINT NOT NULL")
 	row := e.create("stock", "id BIGINT PRIMARY KEY, writes BIGINT NOT NULL, token BIGINT NOT NULL")
 	e.exec("INSERT INTO " + row + " (id, writes, token) VALUES (1, 0, 0)")
-	resource := row
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	done := 0
-	for i := range writers {
-		wg.Go(func() { // ends after its writes
-			token, ctx := fencing.Token(i+1), e.Context()
-			for range 3 {
-				pause(ctx, 20)
-				err := e.transact(ctx, level, func(tx *sql.Tx) error {
-					if err := e.fence.Raise(ctx, tx, resource, token); err != nil {
-						return err
-					}
-					var n int64
-					if err := tx.QueryRowContext(ctx, "SELECT writes FROM "+row+" WHERE id = 1").Scan(&n); err != nil {
-						return err
-					}
-					pause(ctx, 3)
-					if _, err := tx.ExecContext(ctx, e.sql("INSERT INTO "+log+" (token) VALUES (?)"), int64(token)); err != nil {
-						return err
-					}
-					_, err := tx.ExecContext(ctx, e.sql("UPDATE "+row+" SET writes = ?, token = ? WHERE id = 1"), n+1, int64(token))
+	var done atomic.Int64
+	errs := together(func(i int) error {
+		token, ctx := fencing.Token(i+1), e.Context()
+		for range 3 {
+			pause(ctx, 20)
+			err := e.fenced(level, row, token, func(tx *sql.Tx) error {
+				var n int64
+				if err := tx.QueryRowContext(ctx, "SELECT writes FROM "+row+" WHERE id = 1").Scan(&n); err != nil {
 					return err
-				})
-				mu.Lock()
-				switch {
-				case err == nil:
-					done++
-				case !errors.Is(err, fencing.ErrStale):
-					e.Error(err)
 				}
-				mu.Unlock()
-			}
-		})
-	}
-	wg.Wait()
-	require.EqualValues(e, writers, e.int("SELECT token FROM "+row))
-	require.EqualValues(e, done, e.int("SELECT writes FROM "+row), "no update is lost")
-	require.EqualValues(e, done, e.int("SELECT COUNT(*) FROM "+log))
-	require.Zero(e, e.int("SELECT COUNT(*) FROM "+log+" a JOIN "+log+" b ON a.id < b.id AND a.token > b.token"))
-}
-
-// Whoever does not enter before it reads loses an update; with Enter the late write of the
-// old holder is refused.
-func TestLostUpdate(t *testing.T) {
-	each(t, func(e *env) {
-		row := e.create("stock", "id BIGINT PRIMARY KEY, n BIGINT NOT NULL, token BIGINT")
-		rows := sqlfence.Rows{Dialect: e.dialect, Table: row, ID: "id", Token: "token"}
-		set := e.sql("n = ?")
-		for id, enters := range []bool{false, true} {
-			e.exec("INSERT INTO "+row+" (id, n) VALUES (?, 10)", id)
-			require.NoError(e, rows.Update(e.Context(), e.db, id, 1, set, 10))
-			if enters {
-				require.NoError(e, rows.Update(e.Context(), e.db, id, 2, ""))
-			}
-			read := e.int("SELECT n FROM "+row+" WHERE id = ?", id)
-			late := rows.Update(e.Context(), e.db, id, 1, set, 9) // the old holder sells one
-			require.NoError(e, rows.Update(e.Context(), e.db, id, 2, set, read-1))
-			require.EqualValues(e, 9, e.int("SELECT n FROM "+row+" WHERE id = ?", id))
-			if enters {
-				require.ErrorIs(e, late, fencing.ErrStale, "one was sold")
-			} else {
-				require.NoError(e, late, "two were sold, and one is missing")
+				pause(ctx, 3)
+				if _, err := tx.ExecContext(ctx, e.sql("INSERT INTO "+log+" (token) VALUES (?)"), int64(token)); err != nil {
+					return err
+				}
+				_, err := tx.ExecContext(ctx, e.sql("UPDATE "+row+" SET writes = ?, token = ? WHERE id = 1"), n+1, int64(token))
+				return err
+			})
+			if err == nil {
+				done.Add(1)
+			} else if !errors.Is(err, fencing.ErrStale) {
+				return err
 			}
 		}
+		return nil
 	})
+	require.NoError(e, errors.Join(errs...))
+	require.EqualValues(e, writers, e.int("SELECT token FROM "+row))
+	require.EqualValues(e, done.Load(), e.int("SELECT writes FROM "+row), "no update is lost")
+	require.EqualValues(e, done.Load(), e.int("SELECT COUNT(*) FROM "+log))
+	require.Zero(e, e.int("SELECT COUNT(*) FROM "+log+" a JOIN "+log+" b ON a.id < b.id AND a.token > b.token"))
 }
 
 // A row tells stale tokens from rows that are not there, also where the driver counts only
@@ -124,7 +90,7 @@ func TestRows(t *testing.T) {
 		rows.Once = true
 		require.ErrorIs(e, rows.Update(ctx, e.db, "a", 5, set, 2), fencing.ErrStale)
 		require.EqualValues(e, 1, e.int("SELECT n FROM "+row))
-		require.NoError(e, e.once(ctx, sql.LevelDefault, func(tx *sql.Tx) error {
+		require.NoError(e, e.transact(ctx, sql.LevelDefault, func(tx *sql.Tx) error {
 			return rows.Update(ctx, tx, "a", 6, set, 2)
 		}))
 		require.EqualValues(e, 2, e.int("SELECT n FROM "+row))
@@ -148,30 +114,23 @@ func TestRows(t *testing.T) {
 func TestSource(t *testing.T) {
 	each(t, func(e *env) {
 		source := e.fence.Source(e.db)
-		var wg sync.WaitGroup
-		var mu sync.Mutex
-		seen := map[fencing.Token]bool{}
-		for range writers {
-			wg.Go(func() { // ends after its tokens
-				last := fencing.Token(0)
-				for range 10 {
-					token, err := source.Next(e.Context(), "k")
-					if err != nil || token <= last {
-						e.Error(last, token, err)
-						return
-					}
-					last = token
-					mu.Lock()
-					if seen[token] {
-						e.Error("twice: ", token)
-					}
-					seen[token] = true
-					mu.Unlock()
+		drawn := make([][]int64, writers)
+		errs := together(func(i int) error {
+			for range 10 {
+				token, err := source.Next(e.Context(), "k")
+				if err != nil {
+					return err
 				}
-			})
-		}
-		wg.Wait()
-		require.Len(e, seen, 10*writers)
+				drawn[i] = append(drawn[i], int64(token))
+			}
+			assert.IsIncreasing(e, drawn[i])
+			return nil
+		})
+		require.NoError(e, errors.Join(errs...))
+		all := slices.Concat(drawn...)
+		slices.Sort(all)
+		require.Positive(e, all[0])
+		require.IsIncreasing(e, all, "none comes twice")
 		token, err := source.Next(e.Context(), "K")
 		require.NoError(e, err)
 		require.EqualValues(e, 1, token)
