@@ -22,6 +22,7 @@ type fault struct {
 	hooks       func(*Foundation)
 }
 
+// faults are by name. They run on virtual time, unless their hooks say otherwise.
 var faults = map[string]fault{
 	"two holders": {"exclusion", "have the lock", refuseWith(nil), nil},
 	"anybody renews": {"owners", "Renew by another", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
