@@ -21,17 +21,9 @@ import (
 func TestAcquireWithEndedContext(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
-		mine := errors.New("mine")
-		ctx, cancel := context.WithCancelCause(t.Context())
-		cancel(mine)
-		for _, acquire := range []func(context.Context, string, ...Option) (*Lock, error){l.Acquire, l.TryAcquire} {
-			k, err := acquire(ctx, "k")
-			require.Nil(t, k)
-			require.ErrorIs(t, err, context.Canceled)
-			require.ErrorIs(t, err, mine)
-			//lint:ignore SA1012 it is what is tested
-			_, err = acquire(nil, "k") //nolint:staticcheck
-			require.ErrorIs(t, err, ErrInvalid)
+		for _, call := range []func(context.Context, *Locker, string, ...Option) outcome{acquire, tryAcquire} {
+			call(cancelledAfter(t, 0), l, "k").fails(t, ErrUnavailable, context.Canceled, errCause)
+			call(nil, l, "k").fails(t, ErrInvalid)
 		}
 		require.Empty(t, s.calls)
 	})
@@ -41,17 +33,13 @@ func TestAcquireWithEndedContext(t *testing.T) {
 // with a second look a second later.
 func TestAmbiguousAcquireIsSettled(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			_, _ = s.server.Acquire(r)
-			// ... and once more, by an abandoned connection, after the clean-up.
-			time.AfterFunc(500*time.Millisecond, func() { _, _ = s.server.Acquire(r) })
-			return Grant{}, errors.New("broken pipe")
-		}
+		s.inject("acquire", func(c *fakeCall) error {
+			// It runs once more, by an abandoned connection, after the clean-up.
+			time.AfterFunc(500*time.Millisecond, func() { _, _ = s.server.Acquire(c.ctx, c.Request) })
+			return loseReply(c)
+		})
 		l := fakeLocker(t, s)
-		k, err := l.TryAcquire(t.Context(), "k")
-		require.Nil(t, k)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		time.Sleep(400 * time.Millisecond)
 		require.Zero(t, s.server.left("k"))
 		time.Sleep(1200 * time.Millisecond)
@@ -66,20 +54,10 @@ func TestAmbiguousAcquireIsSettled(t *testing.T) {
 // that arrives later is given back.
 func TestAcquireCancelledInFlight(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			time.Sleep(2 * time.Second)
-			return s.server.Acquire(r)
-		}
+		s.inject("acquire", delayRequest(2*time.Second))
 		l := fakeLocker(t, s)
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		defer cancel()
-		start := time.Now()
-		k, err := l.Acquire(ctx, "k")
-		require.Nil(t, k)
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, ErrNotAcquired)
+		ctx := timeoutAfter(t, 200*time.Millisecond)
+		acquire(ctx, l, "k").after(t, 200*time.Millisecond).fails(t, ErrUnavailable, context.DeadlineExceeded)
 		time.Sleep(2800 * time.Millisecond)
 		require.Zero(t, s.server.left("k"))
 		require.Zero(t, s.count("renew"))
@@ -90,30 +68,26 @@ func TestAcquireCancelledInFlight(t *testing.T) {
 // Cancel at every offset, the moment of the answer included.
 func TestAcquireCancelledAtAnyTime(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
+		s.inject("acquire", func(c *fakeCall) error {
 			time.Sleep(time.Millisecond)
-			g, err := s.server.Acquire(r)
-			time.Sleep(time.Millisecond)
-			return g, err
-		}
+			return delayReply(time.Millisecond)(c)
+		})
 		l := fakeLocker(t, s, WithTTL(time.Minute))
-		both := 0
+		taken := 0
 		for i := range 600 {
 			key := fmt.Sprint(i)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i%30)*100*time.Microsecond)
-			k, err := l.Acquire(ctx, key)
+			k, err := l.Acquire(timeoutAfter(t, time.Duration(i%30)*100*time.Microsecond), key)
 			require.True(t, (k == nil) != (err == nil))
 			if err != nil {
 				time.Sleep(time.Second)
 				require.Zero(t, s.server.left(key))
 			} else {
-				both++
+				taken++
 				require.Positive(t, s.server.left(key))
 				require.NoError(t, k.Release())
 			}
-			cancel()
 		}
-		require.NotZero(t, both)
+		require.NotZero(t, taken)
 		require.Zero(t, s.count("renew"))
 	})
 }
@@ -121,27 +95,19 @@ func TestAcquireCancelledAtAnyTime(t *testing.T) {
 // A grant that arrives when its validity has ended is refused and settled.
 func TestGrantTooLate(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			_, err := s.server.Acquire(r)
-			return Grant{Left: 2 * time.Millisecond}, err
-		}
+		s.inject("acquire", func(c *fakeCall) error {
+			err := c.run()
+			c.grant.Left = 2 * time.Millisecond
+			return err
+		})
 		l := fakeLocker(t, s, WithTTL(300*time.Millisecond))
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, errTooLate)
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable, errTooLate)
 		synctest.Wait()
 		require.Zero(t, s.server.left("k"))
 		// An answer that does not come in time is not waited for.
-		s.change(func() {
-			s.acquire = func(_ context.Context, r Request) (Grant, error) {
-				g, err := s.server.Acquire(r)
-				time.Sleep(350 * time.Millisecond)
-				return g, err
-			}
-		})
+		s.inject("acquire", delayReply(350*time.Millisecond))
 		start := time.Now()
-		_, err = l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		require.Less(t, time.Since(start), 300*time.Millisecond)
 		synctest.Wait()
 		require.Zero(t, s.server.left("k"))
@@ -153,64 +119,28 @@ func TestAcquireErrors(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		s.server.set("k", "bob/1", time.Hour)
-		var held *HeldError
 
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.NotErrorIs(t, err, ErrUnavailable)
-		require.ErrorAs(t, err, &held)
-		require.Equal(t, HeldError{Key: "k", Holder: "bob", TTL: time.Hour}, *held)
+		require.Equal(t, &HeldError{Key: "k", Holder: "bob", TTL: time.Hour}, tryAcquire(t.Context(), l, "k").refusal(t))
 
-		start := time.Now()
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second))
-		require.Equal(t, time.Second, time.Since(start))
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
-		require.NotErrorIs(t, err, context.Canceled)
+		acquire(t.Context(), l, "k", WithWait(time.Second)).after(t, time.Second).fails(t, ErrNotAcquired)
 		n := s.count("acquire")
-		_, err = l.Acquire(t.Context(), "k", WithWait(0))
-		require.ErrorIs(t, err, ErrNotAcquired)
+		acquire(t.Context(), l, "k", WithWait(0)).fails(t, ErrNotAcquired)
 		require.Equal(t, n+1, s.count("acquire"))
 
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_, err = l.Acquire(ctx, "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.ErrorAs(t, err, &held)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		held := acquire(timeoutAfter(t, time.Second), l, "k").refusal(t, context.DeadlineExceeded)
+		require.Equal(t, "bob", held.Holder)
+		held = acquire(cancelledAfter(t, time.Second), l, "k").after(t, time.Second).refusal(t, context.Canceled, errCause)
+		require.Equal(t, "bob", held.Holder)
 
-		mine := errors.New("mine")
-		ctx2, cancel2 := context.WithCancelCause(t.Context())
-		time.AfterFunc(time.Second, func() { cancel2(mine) })
-		start = time.Now()
-		_, err = l.Acquire(ctx2, "k")
-		require.Equal(t, time.Second, time.Since(start))
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.ErrorAs(t, err, &held)
-		require.ErrorIs(t, err, context.Canceled)
-		require.ErrorIs(t, err, mine)
-
-		g := s.newGate()
-		s.change(func() {
-			s.acquire = func(ctx context.Context, _ Request) (Grant, error) {
-				g.wait()
-				return Grant{}, context.DeadlineExceeded
-			}
+		g := newGate(t)
+		s.inject("acquire", func(*fakeCall) error {
+			g.wait()
+			return context.DeadlineExceeded
 		})
-		start = time.Now()
-		_, err = l.TryAcquire(t.Context(), "k")
-		require.Equal(t, attemptLimit, time.Since(start))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
-		start = time.Now()
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second))
-		require.Equal(t, time.Second, time.Since(start))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
+		tryAcquire(t.Context(), l, "k").after(t, attemptLimit).fails(t, ErrUnavailable)
+		acquire(t.Context(), l, "k", WithWait(time.Second)).after(t, time.Second).fails(t, ErrUnavailable)
 		g.open()
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
+		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrUnavailable)
 	})
 }
 
@@ -220,36 +150,18 @@ func TestAcquireHealingAndFinal(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		busy := errors.New("BUSY")
-		var bad atomic.Int32
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			if bad.Add(-1) >= 0 {
-				return Grant{}, busy
-			}
-			return s.server.Acquire(r)
-		}
-		bad.Store(20)
+		s.inject("acquire", nextCalls(20, failWith(busy)))
 		k := hold(t, l, "k")
-		for _, n := range []int32{1, 5, 1000} {
-			bad.Store(n)
-			_, err := l.Acquire(t.Context(), "k", WithWait(5*time.Second))
-			require.ErrorIs(t, err, busy)
-			if n == 1000 {
-				require.ErrorIs(t, err, ErrUnavailable)
-			} else {
-				require.ErrorIs(t, err, ErrNotAcquired)
-			}
+		for failures, want := range map[int32]error{1: ErrNotAcquired, 5: ErrNotAcquired, 1000: ErrUnavailable} {
+			s.inject("acquire", nextCalls(failures, failWith(busy)))
+			acquire(t.Context(), l, "k", WithWait(5*time.Second)).fails(t, want, busy)
 		}
-		bad.Store(0)
 		require.NoError(t, k.Release())
 		final := refusal.Final(errors.New("NOPERM"))
-		s.change(func() { s.acquire = func(context.Context, Request) (Grant, error) { return Grant{}, final } })
-		start, n := time.Now(), s.count("acquire")
-		_, err := l.Acquire(t.Context(), "k")
-		require.Zero(t, time.Since(start))
+		s.inject("acquire", failWith(final))
+		n := s.count("acquire")
+		acquire(t.Context(), l, "k").after(t, 0).fails(t, ErrUnavailable, final)
 		require.Equal(t, n+1, s.count("acquire"))
-		require.ErrorIs(t, err, final)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, ErrNotAcquired)
 	})
 }
 
@@ -259,23 +171,19 @@ func TestAcquireCutShort(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		serverHas(s, "k")
-		down := errors.New("no route to host")
-		var tries atomic.Int32
-		s.acquire = func(ctx context.Context, r Request) (Grant, error) {
-			switch tries.Add(1) {
+		s.inject("acquire", func(c *fakeCall) error {
+			switch s.count("acquire") {
 			case 1:
-				return Grant{}, &HeldError{Holder: "other", TTL: time.Second}
+				return &HeldError{Holder: "other", TTL: time.Second}
 			case 2, 3, 4, 5:
 				time.Sleep(time.Second)
-				return Grant{}, down
+				return errDead
 			}
-			<-ctx.Done()
-			return Grant{}, ctx.Err()
-		}
-		_, err := l.Acquire(t.Context(), "k", WithWait(8*time.Second))
-		require.Greater(t, tries.Load(), int32(5))
-		require.ErrorIs(t, err, down)
-		require.ErrorIs(t, err, ErrUnavailable)
+			<-c.ctx.Done()
+			return c.ctx.Err()
+		})
+		acquire(t.Context(), l, "k", WithWait(8*time.Second)).fails(t, ErrUnavailable, errDead)
+		require.Greater(t, s.count("acquire"), 5)
 	})
 }
 
@@ -300,23 +208,12 @@ func TestAnswerAtTheLastMoment(t *testing.T) {
 		})
 		warm(t, l)
 		armed.Store(true)
-		bad := 0
 		for range 100 {
-			start := time.Now()
-			_, err := l.TryAcquire(t.Context(), "k")
-			require.Error(t, err)
-			if d := time.Since(start); d > 6*time.Second {
-				bad++
-				t.Logf("TryAcquire took %v: %v", d, err)
-				if bad > 3 {
-					break
-				}
-			}
+			o := tryAcquire(t.Context(), l, "k")
+			require.Error(t, o.err)
+			require.LessOrEqual(t, o.took, 6*time.Second, "TryAcquire has no bound: %v", o.err)
 		}
 		armed.Store(false)
 		time.Sleep(time.Hour)
-		if bad > 0 {
-			t.Error("TryAcquire has no bound")
-		}
 	})
 }

@@ -2,67 +2,53 @@ package holdfast
 
 import (
 	"context"
-	"errors"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
-// A lock changes hands with its token, and never are there two who believe to have it: who
-// leaves it knows before anything is sent, and of many who attach one gets it.
+// A lock changes hands with its token, and never has two holders: the one that detaches knows
+// before anything is sent, and of many calls of Attach one succeeds.
 func TestAttach(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l, other := memLocker(t, m, WithFencing()), memLocker(t, m, WithHolder("other"), WithFencing())
 		k := hold(t, l, "k")
-		_, err := other.Attach(t.Context(), "k", k.Owner())
-		require.ErrorIs(t, err, ErrNotAcquired, "it was not left")
+		attach(t.Context(), other, "k", k.Owner()).fails(t, ErrNotAcquired) // it was not left
 		require.NoError(t, k.Err())
 		require.NoError(t, k.Detach())
 		require.ErrorIs(t, k.Err(), ErrReleased)
 		require.ErrorIs(t, k.Detach(), ErrNotHeld)
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
-		_, err = other.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired, "nobody else gets it meanwhile")
+		tryAcquire(t.Context(), other, "k").fails(t, ErrNotAcquired) // nobody else gets it meanwhile
 		time.Sleep(defaultTTL - time.Second)
 
-		var mu sync.Mutex
-		var wg sync.WaitGroup
-		var got []*Lock
-		for range 8 {
-			wg.Go(func() { // ends with its answer
-				k, err := other.Attach(t.Context(), "k", k.Owner())
-				mu.Lock()
-				defer mu.Unlock()
-				if err == nil {
-					got = append(got, k)
-				} else if !errors.Is(err, ErrNotAcquired) {
-					t.Error(err)
-				}
-			})
-		}
-		wg.Wait()
-		require.Len(t, got, 1)
-		require.Equal(t, k.Token(), got[0].Token())
-		require.NotEqual(t, k.Owner(), got[0].Owner())
-		time.Sleep(5 * defaultTTL)
-		require.NoError(t, got[0].Err(), "it is renewed")
-		_, err = other.Attach(t.Context(), "k", k.Owner())
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.NoError(t, got[0].Detach()) // and on
-		last, err := l.Attach(t.Context(), "k", got[0].Owner())
-		require.NoError(t, err)
-		for _, attached := range []*Lock{got[0], last} {
-			carried, _ := fencing.ClaimFrom(attached.Context())
+		winners := make(chan *Lock, 8)
+		together(cap(winners), func(int) {
+			if o := attach(t.Context(), other, "k", k.Owner()); o.err == nil {
+				winners <- o.k
+			} else {
+				assert.ErrorIs(t, o.err, ErrNotAcquired)
+			}
+		})
+		require.Len(t, winners, 1)
+		next := <-winners
+		require.Equal(t, k.Token(), next.Token())
+		require.NotEqual(t, k.Owner(), next.Owner())
+		staysHeld(t, 5*defaultTTL, next) // it is renewed
+		attach(t.Context(), other, "k", k.Owner()).fails(t, ErrNotAcquired)
+		require.NoError(t, next.Detach()) // and on
+		last := attach(t.Context(), l, "k", next.Owner()).lock(t)
+		for _, attached := range []*Lock{next, last} {
 			require.Equal(t, fencing.Claim{Token: k.Token(), Owner: k.Owner()}, attached.Claim(), "that of the first holder")
-			require.Equal(t, attached.Claim(), carried)
+			requireClaim(t, attached.Context(), attached.Claim())
 		}
 		require.NoError(t, last.Release())
 		time.Sleep(attemptLimit)
@@ -80,8 +66,7 @@ func TestDetachIsObserved(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, k.Detach())
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
-		next, err := l.Attach(t.Context(), "k", k.Owner())
-		require.NoError(t, err)
+		next := attach(t.Context(), l, "k", k.Owner()).lock(t)
 		m.Del("k")
 		require.ErrorIs(t, next.Detach(), ErrLost)
 		require.Equal(t, []string{"acquired k 0s 1", "released k 1s", "acquired k 0s 1", "released k 0s", "lost k true"}, e.take())
@@ -97,11 +82,9 @@ func TestDetachedEnds(t *testing.T) {
 		start := time.Now()
 		next := hold(t, memLocker(t, m), "k")
 		require.InDelta(t, 5*time.Second, time.Since(start), float64(time.Second))
-		_, err := l.Attach(t.Context(), "k", k.Owner())
-		require.ErrorIs(t, err, ErrNotAcquired)
+		attach(t.Context(), l, "k", k.Owner()).fails(t, ErrNotAcquired)
 		require.NoError(t, next.Release())
-		_, err = l.Attach(t.Context(), "k", k.Owner())
-		require.ErrorIs(t, err, ErrNotAcquired, "gone")
+		attach(t.Context(), l, "k", k.Owner()).fails(t, ErrNotAcquired) // gone
 		require.Empty(t, m.Keys())
 
 		k = hold(t, l, "lost")
@@ -110,8 +93,8 @@ func TestDetachedEnds(t *testing.T) {
 	})
 }
 
-// Who asks for the token of a lock that has none is refused before anything is taken: the lock is still
-// there for who knows better.
+// An Attach that asks for the token of a lock that has none is refused before anything is taken: the lock is still
+// there for one that does not ask.
 func TestAttachWithoutToken(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
@@ -121,12 +104,9 @@ func TestAttachWithoutToken(t *testing.T) {
 			if counter != "" {
 				require.NoError(t, m.Set("{k}:fence", counter))
 			}
-			_, err := l.Attach(t.Context(), "k", k.Owner(), WithFencing())
-			require.ErrorIs(t, err, ErrUnavailable)
-			require.ErrorContains(t, err, "no token")
+			attach(t.Context(), l, "k", k.Owner(), WithFencing()).fails(t, ErrUnavailable, "no token")
 			time.Sleep(5 * time.Second) // also for what settles the attempt
-			next, err := l.Attach(t.Context(), "k", k.Owner())
-			require.NoError(t, err)
+			next := attach(t.Context(), l, "k", k.Owner()).lock(t)
 			require.NoError(t, next.Release())
 		}
 	})
@@ -137,38 +117,27 @@ func TestAttachArguments(t *testing.T) {
 	require.ErrorIs(t, new(Lock).Detach(), ErrNotHeld)
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, Reentrant())
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		for _, f := range []func() error{
-			func() error { _, err := l.Attach(t.Context(), "", "o"); return err },
-			func() error { _, err := l.Attach(t.Context(), "k", ""); return err },
-			func() error { _, err := l.Attach(t.Context(), "k", "o", WithFencing(&counting{})); return err },
-			func() error { _, err := l.Attach(t.Context(), "k", "o", WithReplicas(1, time.Second)); return err },
-		} {
-			require.ErrorIs(t, f(), ErrInvalid)
-		}
-		_, err := l.Attach(ended, "k", "o")
-		require.ErrorIs(t, err, context.Canceled)
+		attach(t.Context(), l, "", "o").fails(t, ErrInvalid)
+		attach(t.Context(), l, "k", "").fails(t, ErrInvalid)
+		attach(t.Context(), l, "k", "o", WithFencing(&counting{})).fails(t, ErrInvalid)
+		attach(t.Context(), l, "k", "o", WithReplicas(1, time.Second)).fails(t, ErrInvalid)
+		attach(cancelledAfter(t, 0), l, "k", "o").fails(t, ErrUnavailable, context.Canceled)
 		k := hold(t, l, "k")
-		inner, err := l.Acquire(k.Context(), "k")
-		require.NoError(t, err)
+		inner := holdIn(t, k.Context(), l, "k")
 		require.ErrorIs(t, k.Detach(), ErrInvalid)
 		require.ErrorIs(t, inner.Detach(), ErrInvalid)
 		require.NoError(t, k.Err())
 		require.NoError(t, inner.Release())
 		require.NoError(t, k.Detach())
 		m.Del("{k}:fence")
-		_, err = l.Attach(t.Context(), "k", k.Owner(), WithFencing())
-		require.ErrorIs(t, err, ErrUnavailable, "its token is not known")
+		attach(t.Context(), l, "k", k.Owner(), WithFencing()).fails(t, ErrUnavailable) // its token is not known
 		require.NoError(t, l.Close())
-		_, err = l.Attach(t.Context(), "k", k.Owner())
-		require.ErrorIs(t, err, ErrClosed)
+		attach(t.Context(), l, "k", k.Owner()).fails(t, ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
 		l := fakeLocker(t, &fakeStore{})
 		require.ErrorIs(t, hold(t, l, "k").Detach(), ErrInvalid)
-		_, err := l.Attach(t.Context(), "k", "o")
-		require.ErrorIs(t, err, ErrInvalid)
+		attach(t.Context(), l, "k", "o").fails(t, ErrInvalid)
 	})
 }
 
@@ -178,14 +147,12 @@ func TestAttachLostReplies(t *testing.T) {
 		l := newTestLocker(t, n.client(t))
 		for range 3 {
 			k := hold(t, l, "k")
-			for _, call := range []func() error{
-				k.Detach,
-				func() (err error) { k, err = l.Attach(t.Context(), "k", k.Owner()); return err },
-			} {
-				lost := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DropReplyAndClose()})
-				require.NoError(t, call())
-				require.Equal(t, 1, lost.Fired())
-			}
+			lost := n.onNext(isScript, faultproxy.DropReplyAndClose())
+			require.NoError(t, k.Detach())
+			require.Equal(t, 1, lost.Fired())
+			lost = n.onNext(isScript, faultproxy.DropReplyAndClose())
+			k = attach(t.Context(), l, "k", k.Owner()).lock(t)
+			require.Equal(t, 1, lost.Fired())
 			require.NoError(t, k.Release())
 		}
 		require.Empty(t, m.Keys())
@@ -204,13 +171,8 @@ func TestAttachToASilentServer(t *testing.T) {
 		start := time.Now()
 		require.ErrorIs(t, k.Detach(), ErrUnavailable)
 		require.Less(t, time.Since(start), time.Second, "its validity")
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		defer cancel()
-		start = time.Now()
-		_, err := l.Attach(ctx, "left", left.Owner())
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		ctx := timeoutAfter(t, 200*time.Millisecond)
+		attach(ctx, l, "left", left.Owner()).after(t, 200*time.Millisecond).fails(t, ErrUnavailable, context.DeadlineExceeded)
 	})
 }
 
@@ -220,17 +182,15 @@ func TestDetachAfterRepeatedAcquire(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, impatient))
 		require.NoError(t, hold(t, l, "first").Release())
-		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
+		late := n.onNext(isSet, faultproxy.HoldRequest())
 		k := hold(t, l, "k", WithTTL(time.Minute))
 		require.Equal(t, 1, late.Fired())
 		require.NoError(t, k.Detach())
-		next, err := l.Attach(t.Context(), "k", k.Owner())
-		require.NoError(t, err)
+		next := attach(t.Context(), l, "k", k.Owner()).lock(t)
 		require.NoError(t, next.Release())
 		ran := n.costs(func() { late.Release(); synctest.Wait() })
 		require.Equal(t, 1, ran["set"])
-		time.Sleep(10 * time.Second)
-		require.False(t, m.Exists("k"))
+		cleanedUp(t, m)
 	})
 }
 
@@ -244,9 +204,8 @@ func TestAttachBeforeTheAnswer(t *testing.T) {
 				require.NoError(t, hold(t, l, "first").Detach())
 			}
 			k := hold(t, l, "k")
-			lost := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldReply()})
-			done := make(chan error, 1)
-			go func() { done <- k.Detach() }() // ends with its limit
+			lost := n.onNext(isScript, faultproxy.HoldReply())
+			done := inBackground(k.Detach) // ends with its limit
 			var next *Lock
 			for next == nil {
 				time.Sleep(50 * time.Millisecond)
@@ -269,12 +228,10 @@ func TestAttachServerHangs(t *testing.T) {
 		left, kept := hold(t, l, "left"), hold(t, l, "kept")
 		require.NoError(t, left.Detach())
 		stopped := n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.HoldRequest()})
-		start, done := time.Now(), make(chan error, 2)
-		go func() { done <- kept.Detach() }()                                              // ends with its bound
-		go func() { _, err := l.Attach(t.Context(), "left", left.Owner()); done <- err }() // ends with its bound
-		for range 2 {
-			require.ErrorIs(t, <-done, ErrUnavailable)
-		}
+		start := time.Now()
+		detached := inBackground(kept.Detach) // ends with its bound
+		attach(t.Context(), l, "left", left.Owner()).fails(t, ErrUnavailable)
+		require.ErrorIs(t, <-detached, ErrUnavailable)
 		require.LessOrEqual(t, time.Since(start), releaseLimit)
 		stopped.Remove()
 		stopped.Release()

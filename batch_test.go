@@ -104,17 +104,11 @@ func TestBatchBroken(t *testing.T) {
 func TestBatchBrokenAcquire(t *testing.T) {
 	for _, again := range []int{-1, 3} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t, retries(again)))
-			warm(t, l)
-			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 12, Times: 2, Do: faultproxy.DropReplyAndClose()})
+			l := n.warmLocker(t, again)
+			n.Inject(faultproxy.Rule{Match: isSet, Skip: 12, Times: 2, Do: faultproxy.DropReplyAndClose()})
 			together(60, func(i int) {
-				k, err := l.Acquire(t.Context(), fmt.Sprint("k", i))
-				if !assert.NoError(t, err) {
-					return
-				}
-				if got, err := m.Get(k.Key()); got != k.Owner() {
-					t.Errorf("%q has %q: %v", k.Key(), got, err)
-				}
+				k := hold(t, l, fmt.Sprint("k", i))
+				requireOwner(t, m, k)
 				assert.NoError(t, k.Release())
 			})
 			require.NoError(t, l.Close())
@@ -128,15 +122,11 @@ func TestBatchBrokenAmongReleases(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		locks := held(t, l, 40)
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Skip: 8, Times: 1, Do: faultproxy.DropReplyAndClose()})
+		n.Inject(faultproxy.Rule{Match: isSet, Skip: 8, Times: 1, Do: faultproxy.DropReplyAndClose()})
 		together(2*len(locks), func(i int) {
 			k := locks[i/2]
 			if i%2 == 0 {
-				var err error
-				if k, err = l.TryAcquire(t.Context(), fmt.Sprint("other", i)); err != nil {
-					t.Error(err)
-					return
-				}
+				k = tryAcquire(t.Context(), l, fmt.Sprint("other", i)).lock(t)
 			}
 			assert.NoError(t, k.Release())
 		})
@@ -171,18 +161,10 @@ func TestBatchOwnErrors(t *testing.T) {
 				require.NoError(t, m.Set(k.Key(), "other/1"))
 			}
 		}
-		for i, err := range ask(l, opRelease, locks, time.Second) {
-			var lost *LostError
-			switch i % 3 {
-			case 0:
-				require.NoError(t, err)
-			case 1:
-				require.ErrorAs(t, err, &lost)
-				require.Equal(t, LostGone, lost.Reason)
-			case 2:
-				require.ErrorAs(t, err, &lost)
-				require.Equal(t, LostTaken, lost.Reason)
-			}
+		for errs := range slices.Chunk(ask(l, opRelease, locks, time.Second), 3) {
+			require.NoError(t, errs[0])
+			require.Equal(t, LostGone, errorAs[*LostError](t, errs[1]).Reason)
+			require.Equal(t, LostTaken, errorAs[*LostError](t, errs[2]).Reason)
 		}
 	})
 }
@@ -195,11 +177,9 @@ func TestBatchOneHangs(t *testing.T) {
 			warm(t, l)
 			var wg sync.WaitGroup
 			for i := range hung {
-				stuck := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldReply()})
+				stuck := n.onNext(isSet, faultproxy.HoldReply())
 				wg.Go(func() { // ends with the client's second try
-					if k, err := l.Acquire(t.Context(), fmt.Sprint("stuck", i)); errors.Join(err, k.Release()) != nil {
-						t.Error(err)
-					}
+					assert.NoError(t, l.Do(t.Context(), fmt.Sprint("stuck", i), noWork))
 				})
 				time.Sleep(10 * time.Millisecond) // it waits a moment for the others to come back
 				require.Equal(t, 1, stuck.Fired())
@@ -219,26 +199,13 @@ func TestBatchOneEnds(t *testing.T) {
 		warm(t, l)
 		n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(time.Millisecond)})
 		together(60, func(i int) {
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			if i%2 == 0 {
-				time.AfterFunc(time.Duration(i)*time.Millisecond, cancel)
-			}
-			k, err := l.Acquire(ctx, fmt.Sprint("k", i))
-			if i%2 == 0 {
-				if err == nil {
-					_ = k.Release()
-				}
-				return
-			}
-			if err != nil {
-				t.Error(err)
-			} else if err := k.Release(); err != nil {
-				t.Error(err)
+			if key := fmt.Sprint("k", i); i%2 == 0 {
+				_ = l.Do(cancelledAfter(t, time.Duration(i)*time.Millisecond), key, noWork)
+			} else {
+				assert.NoError(t, l.Do(t.Context(), key, noWork))
 			}
 		})
-		time.Sleep(10 * time.Second)
-		require.Empty(t, m.Keys())
+		cleanedUp(t, m)
 	})
 }
 
@@ -267,7 +234,7 @@ func TestNoNewConnections(t *testing.T) {
 			}
 		}), WithTTL(time.Minute))
 		k := hold(t, l, "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Delay(20 * time.Millisecond)})
+		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Delay(20 * time.Millisecond)})
 		cycles(t, l, 2, 1)
 		require.Greater(t, dials.Load(), int32(1))
 		time.Sleep(2 * time.Minute)
@@ -277,8 +244,7 @@ func TestNoNewConnections(t *testing.T) {
 
 // One key of a batch whose rights are gone does not cost the others.
 func TestOneBadKeyOfABatch(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, aclUser(t, s, "~a:*", "~{a:*", "~b:*", "~{b:*", "+@all"), WithRenewEvery(50*time.Millisecond))
 	good, bad := hold(t, l, "a:1", WithTTL(time.Hour)), hold(t, l, "b:1", WithTTL(time.Second))
 	require.NoError(t, s.Admin().Do(t.Context(), "ACL", "SETUSER", "app", "resetkeys", "~a:*", "~{a:*").Err())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/script"
@@ -22,16 +23,16 @@ import (
 // same two commands through bare go-redis; on the in-process fake, for the
 // allocations, and on a real server, for time and commands.
 func BenchmarkCycle(b *testing.B) {
-	b.Run("memory/bare", func(b *testing.B) { benchBare(b, memoryClient(b)) })
-	b.Run("memory/holdfast", func(b *testing.B) { benchCycle(b, memoryClient(b)) })
+	b.Run("memory/bare", func(b *testing.B) { benchCycle(b, bareCycle(memoryClient(b))) })
+	b.Run("memory/holdfast", func(b *testing.B) { benchCycle(b, lockerCycle(b, memoryClient(b))) })
 	if testing.Short() {
 		return
 	}
 	s := redistest.Start(b)
-	b.Run("redis/bare", func(b *testing.B) { benchBare(b, s.Client()) })
+	b.Run("redis/bare", func(b *testing.B) { benchCycle(b, bareCycle(s.Client())) })
 	b.Run("redis/holdfast", func(b *testing.B) {
 		s.ResetStats()
-		benchCycle(b, s.Client())
+		benchCycle(b, lockerCycle(b, s.Client()))
 		stats := s.CommandStats()
 		b.ReportMetric(float64(stats["set"])/float64(b.N), "SETs/op")
 		b.ReportMetric(float64(stats["evalsha"])/float64(b.N), "EVALSHAs/op")
@@ -39,40 +40,46 @@ func BenchmarkCycle(b *testing.B) {
 }
 
 func memoryClient(b *testing.B) redis.UniversalClient {
-	c := redis.NewClient(&redis.Options{Addr: miniredis.RunT(b).Addr()})
-	b.Cleanup(func() { _ = c.Close() })
-	return c
+	return closeAtEnd(b, redis.NewClient(&redis.Options{Addr: miniredis.RunT(b).Addr()}))
 }
 
-func benchBare(b *testing.B, c redis.UniversalClient) {
-	ctx := context.Background()
-	s := script.New(lua.Release)
-	s.ByText(ctx, c, []string{"k"}, "x")
-	b.ReportAllocs()
-	for b.Loop() {
-		if ok, err := c.SetNX(ctx, "k", "owner", 30001*time.Millisecond).Result(); !ok || err != nil {
-			b.Fatal(ok, err)
+func benchLocker(b *testing.B, c redis.UniversalClient, opts ...Option) *Locker {
+	l, err := New(c, opts...)
+	require.NoError(b, err)
+	return closeAtEnd(b, l)
+}
+
+// bareCycle returns a function that takes and gives back a lock through bare go-redis.
+func bareCycle(c redis.UniversalClient) func(key string) error {
+	ctx, release := context.Background(), script.New(lua.Release)
+	release.ByText(ctx, c, []string{"k"}, "x")
+	return func(key string) error {
+		if ok, err := c.SetNX(ctx, key, "owner", 30001*time.Millisecond).Result(); !ok || err != nil {
+			return fmt.Errorf("SET: %v %w", ok, err)
 		}
-		if n, err := s.Run(ctx, c, []string{"k"}, "owner").Int(); n != 1 || err != nil {
-			b.Fatal(n, err)
+		if n, err := release.Run(ctx, c, []string{key}, "owner").Int(); n != 1 || err != nil {
+			return fmt.Errorf("release: %v %w", n, err)
 		}
+		return nil
 	}
 }
 
-func benchCycle(b *testing.B, c redis.UniversalClient) {
-	ctx := context.Background()
-	l, err := New(c)
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
-	b.ReportAllocs()
-	for b.Loop() {
-		k, err := l.Acquire(ctx, "k")
+// lockerCycle is the same through a Locker.
+func lockerCycle(b *testing.B, c redis.UniversalClient) func(key string) error {
+	l := benchLocker(b, c)
+	return func(key string) error {
+		k, err := l.Acquire(context.Background(), key)
 		if err != nil {
-			b.Fatal(err)
+			return err
 		}
-		if err := k.Release(); err != nil {
+		return k.Release()
+	}
+}
+
+func benchCycle(b *testing.B, cycle func(key string) error) {
+	b.ReportAllocs()
+	for b.Loop() {
+		if err := cycle("k"); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -89,28 +96,8 @@ func BenchmarkCycleParallel(b *testing.B) {
 }
 
 func benchParallel(b *testing.B, s *redistest.Server, n int) {
-	ctx := context.Background()
-	c := s.Client()
-	release := script.New(lua.Release)
-	release.ByText(ctx, c, []string{"k"}, "x")
-	l, err := New(s.Client())
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
-	bare := &inTurns{cycle: func(key string) error {
-		if ok, err := c.SetNX(ctx, key, "owner", 30001*time.Millisecond).Result(); !ok || err != nil {
-			return fmt.Errorf("SET: %v %w", ok, err)
-		}
-		return release.Run(ctx, c, []string{key}, "owner").Err()
-	}}
-	holdfast := &inTurns{cycle: func(key string) error {
-		k, err := l.Acquire(ctx, key)
-		if err != nil {
-			return err
-		}
-		return k.Release()
-	}}
+	bare := &inTurns{cycle: bareCycle(s.Client())}
+	holdfast := &inTurns{cycle: lockerCycle(b, s.Client())}
 	bare.run(b, n)
 	holdfast.run(b, n)
 	*bare, *holdfast = inTurns{cycle: bare.cycle}, inTurns{cycle: holdfast.cycle} // they were warm-up
@@ -192,11 +179,7 @@ func holdMany(b *testing.B, l *Locker) []*Lock {
 // were lost and what they cost.
 func BenchmarkHeld(b *testing.B) {
 	s := redistest.Start(b)
-	l, err := New(s.Client(), WithTTL(heldTTL), quiet())
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
+	l := benchLocker(b, s.Client(), WithTTL(heldTTL), quiet())
 	var before, after runtime.MemStats
 	for b.Loop() {
 		goroutines := runtime.NumGoroutine()
@@ -231,11 +214,7 @@ func BenchmarkHeld(b *testing.B) {
 // the earliest moment at which the key could be taken by another.
 func BenchmarkToldOfLoss(b *testing.B) {
 	s := redistest.Start(b)
-	l, err := New(s.Client(), WithTTL(heldTTL), quiet())
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
+	l := benchLocker(b, s.Client(), WithTTL(heldTTL), quiet())
 	for b.Loop() {
 		locks := holdMany(b, l)
 		var (

@@ -67,8 +67,7 @@ func TestAskedWhetherHeld(t *testing.T) {
 		l.verifyOwner(k.Owner(), true)
 		time.Sleep(time.Second)
 		require.True(t, m.Exists("k"))
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Release())
+		releaseHeld(t, k)
 	})
 }
 
@@ -78,7 +77,7 @@ func TestBreakWithoutAnswer(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, memLocker(t, m), "k", WithTTL(time.Hour))
 		time.Sleep(time.Minute)
-		n.Inject(faultproxy.Rule{Match: releases(k), Times: 1, Do: faultproxy.DropReplyAndClose()})
+		n.onNext(releases(k), faultproxy.DropReplyAndClose())
 		operator, start := newTestLocker(t, n.client(t)), time.Now()
 		require.ErrorIs(t, operator.Break(t.Context(), "k", k.Owner()), ErrUnavailable)
 		require.LessOrEqual(t, ends(k).Sub(start), time.Second)
@@ -108,15 +107,13 @@ func TestBreakWhileAnotherMasterHangs(t *testing.T) {
 	operator := newTestLocker(t, set.Client())
 	require.NoError(t, hold(t, operator, "{k}:first").Release(), "its client knows the cluster")
 	for range 20 {
-		_, err := operator.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		infoOf(t, operator, "k")
 	}
 	for _, n := range others {
 		require.Zero(t, n.CommandStats()["time"])
 	}
 	others[0].Stop()
-	done := make(chan error, 1)
-	go func() { done <- operator.Break(t.Context(), "k", k.Owner()) }() // ends with its limit
+	done := inBackground(func() error { return operator.Break(t.Context(), "k", k.Owner()) }) // ends with its limit
 	select {
 	case <-k.Context().Done():
 	case <-time.After(patience):
@@ -132,18 +129,13 @@ func TestBreakLeavesThoseWhoWait(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l, operator := memLocker(t, m), memLocker(t, m)
 		k := hold(t, operator, "k")
-		next := make(chan *Lock, 2)
-		for range cap(next) {
-			go func() { next <- hold(t, l, "k") }() // ends with its lock
-			time.Sleep(time.Millisecond)
-		}
-		info, err := operator.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		next := inAnyOrder(lineUp(t.Context(), 2, l))
+		info := infoOf(t, operator, "k")
 		require.Len(t, info.Waiters, 2)
 		require.ErrorIs(t, operator.Break(t.Context(), "k", info.Waiters[0].Owner), ErrNotHeld)
 		require.NoError(t, k.Release())
 		for _, w := range info.Waiters {
-			got := <-next
+			got := granted(t, next, slack)
 			require.Equal(t, w.Owner, got.Owner())
 			require.NoError(t, got.Release())
 		}

@@ -22,17 +22,13 @@ import (
 // nothing. The bubble proves that no goroutine is left.
 func TestClose(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, quiet())
+		l := memLocker(t, m)
 		require.NoError(t, m.Set("taken", "somebody/else"))
 		locks := []*Lock{hold(t, l, "a"), hold(t, l, "b"), hold(t, l, "c")}
 		var wg sync.WaitGroup
 		for range 50 {
 			for _, key := range []string{"a", "taken"} {
-				wg.Go(func() {
-					k, err := l.Acquire(t.Context(), key)
-					require.Nil(t, k)
-					require.ErrorIs(t, err, ErrClosed)
-				})
+				wg.Go(func() { acquire(t.Context(), l, key).fails(t, ErrClosed) })
 			}
 		}
 		time.Sleep(3 * time.Second)
@@ -50,10 +46,8 @@ func TestClose(t *testing.T) {
 		}
 		require.NoError(t, l.Close())
 		n := m.CommandCount()
-		_, err := l.Acquire(t.Context(), "x")
-		require.ErrorIs(t, err, ErrClosed)
-		_, err = l.TryAcquire(t.Context(), "x")
-		require.ErrorIs(t, err, ErrClosed)
+		acquire(t.Context(), l, "x").fails(t, ErrClosed)
+		tryAcquire(t.Context(), l, "x").fails(t, ErrClosed)
 		require.ErrorIs(t, l.Do(t.Context(), "x", func(context.Context) error { panic("not reached") }), ErrClosed)
 		require.ErrorIs(t, locks[0].Extend(t.Context(), time.Minute), ErrNotHeld)
 		require.Equal(t, n, m.CommandCount())
@@ -65,19 +59,12 @@ func TestCloseWhileStoreHangs(t *testing.T) {
 	for _, n := range []int{1, 16, 100} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			fakeBubble(t, func(t *testing.T, s *fakeStore) {
-				g := s.newGate()
-				s.release = func(context.Context, Lease) error { g.wait(); return errors.New("down") }
+				s.inject("release", newGate(t).holdAndFail)
 				l := fakeLocker(t, s)
-				locks := make([]*Lock, n)
-				for i := range locks {
-					locks[i] = hold(t, l, fmt.Sprint(i))
-				}
+				locks := held(t, l, n)
 				start := time.Now()
-				err := l.Close()
-				took := time.Since(start)
-				g.open()
-				require.ErrorIs(t, err, ErrUnavailable)
-				require.LessOrEqual(t, took, 5*time.Second+10*time.Millisecond)
+				require.ErrorIs(t, l.Close(), ErrUnavailable)
+				require.LessOrEqual(t, time.Since(start), 5*time.Second+slack)
 				for _, k := range locks {
 					require.ErrorIs(t, k.Err(), ErrClosed)
 				}
@@ -90,11 +77,7 @@ func TestCloseWhileStoreHangs(t *testing.T) {
 // the attempt may have taken is settled.
 func TestCloseDuringAcquire(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			g, err := s.server.Acquire(r)
-			time.Sleep(time.Second)
-			return g, err
-		}
+		s.inject("acquire", delayReply(time.Second))
 		l := fakeLocker(t, s)
 		failed := acquiring(t.Context(), l, "k")
 		time.Sleep(500 * time.Millisecond)
@@ -113,21 +96,10 @@ func TestCloseDuringAcquire(t *testing.T) {
 // Close waits for a settlement under way.
 func TestCloseSettles(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		bad := true
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			_, _ = s.server.Acquire(r)
-			return Grant{}, errors.New("broken pipe")
-		}
-		s.release = func(_ context.Context, l Lease) error {
-			if bad {
-				bad = false
-				return errors.New("broken pipe")
-			}
-			return s.server.Release(l)
-		}
+		s.inject("acquire", loseReply)
+		s.inject("release", nextCalls(1, failWith(errDead)))
 		l := fakeLocker(t, s)
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		synctest.Wait()
 		require.Positive(t, s.server.left("k"))
 		require.NoError(t, l.Close())
@@ -139,14 +111,13 @@ func TestCloseSettles(t *testing.T) {
 func TestCloseError(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		boom := refusal.Final(errors.New("MISCONF"))
-		s.release = func(context.Context, Lease) error { return boom }
+		s.inject("release", failWith(boom))
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
 		err := l.Close()
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "MISCONF")
+		requireError(t, err, ErrUnavailable, "MISCONF")
 		require.Equal(t, err, l.Close())
-		s.change(func() { s.release = nil })
+		s.inject("release", nil)
 		require.NoError(t, k.Release())
 		require.Zero(t, s.server.left("k"))
 	})
@@ -156,16 +127,13 @@ func TestCloseError(t *testing.T) {
 // sent long after it.
 func TestCloseEndsSettling(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(context.Context, Request) (Grant, error) { return Grant{}, errors.New("EOF") }
-		s.release = func(context.Context, Lease) error {
+		s.inject("acquire", failWith(errors.New("EOF")))
+		s.inject("release", func(*fakeCall) error {
 			time.Sleep(3 * time.Second)
 			return errors.New("i/o timeout")
-		}
+		})
 		l := fakeLocker(t, s, WithTTL(10*time.Minute))
-		for i := range 200 {
-			_, err := l.TryAcquire(t.Context(), fmt.Sprint(i))
-			require.ErrorIs(t, err, ErrUnavailable)
-		}
+		orphans(t, l, "down", 200)
 		require.NoError(t, l.Close())
 		time.Sleep(10 * time.Second)
 		n := s.count("release")
@@ -181,12 +149,10 @@ func TestCloseEndsSettling(t *testing.T) {
 func TestCloseDespiteGoexit(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithObserver(Observer{Released: func(string, time.Duration) { runtime.Goexit() }}))
-		for i := range 40 {
-			hold(t, l, fmt.Sprint(i))
-		}
+		locks := held(t, l, 40)
 		require.NoError(t, l.Close())
-		for i := range 40 {
-			require.Zero(t, s.server.left(fmt.Sprint(i)))
+		for _, k := range locks {
+			require.Zero(t, s.server.left(k.Key()))
 		}
 	})
 }

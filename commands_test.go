@@ -9,7 +9,6 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -18,15 +17,19 @@ import (
 )
 
 // An uncontended cycle is one SET and one EVALSHA. The first one of a Locker also
-// finds out, by one EVAL, that the server runs scripts. No PUBLISH.
+// finds out, by one EVAL, that the server runs scripts. The release looks at the queue
+// inside its script: there is no message and no subscription.
 func TestTwoCommandsACycle(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
-		cycle := func() { require.NoError(t, hold(t, l, "k").Release()) }
-		first := n.costs(cycle)
+		first := n.costs(func() { warm(t, l) })
 		require.Equal(t, 1, first["eval"])
 		require.Equal(t, 1, first["evalsha"])
-		require.Equal(t, map[string]int{"set": 1, "evalsha": 1, "getrange": 1, "exists": 1, "del": 1}, n.costs(cycle))
+		require.Equal(t, map[string]int{"set": 100, "evalsha": 100, "getrange": 100, "exists": 100, "del": 100}, n.costs(func() {
+			for i := range 100 {
+				require.NoError(t, hold(t, l, fmt.Sprint("k", i%10)).Release())
+			}
+		}))
 	})
 }
 
@@ -35,10 +38,7 @@ func TestFirstOnesShareTheEval(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		together(500, func(i int) {
-			k, err := l.TryAcquire(t.Context(), fmt.Sprint("k", i))
-			if !assert.NoError(t, err) {
-				return
-			}
+			k := tryAcquire(t.Context(), l, fmt.Sprint("k", i)).lock(t)
 			require.NoError(t, k.Err())
 		})
 		// One that looks at the very moment of the answer may ask once more.
@@ -51,20 +51,10 @@ func TestFirstOnesWithoutAnswer(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		n.Hang()
-		first, cancel := context.WithCancel(t.Context())
-		start, errs := time.Now(), make(chan error, 2)
-		for _, ctx := range []context.Context{first, t.Context()} {
-			go func() { // ended by cancel, and by its own limit
-				_, err := l.Acquire(ctx, "k", WithWait(200*time.Millisecond))
-				errs <- err
-			}()
-		}
-		time.Sleep(20 * time.Millisecond)
-		cancel()
-		for range 2 {
-			require.ErrorIs(t, <-errs, ErrUnavailable)
-		}
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		first := acquiring(cancelledAfter(t, 20*time.Millisecond), l, "k", WithWait(200*time.Millisecond))
+		synctest.Wait()
+		acquire(t.Context(), l, "k", WithWait(200*time.Millisecond)).after(t, 200*time.Millisecond).fails(t, ErrUnavailable)
+		(<-first).after(t, 20*time.Millisecond).fails(t, ErrUnavailable, context.Canceled)
 		n.Heal()
 		require.NoError(t, hold(t, l, "k").Release())
 	})
@@ -72,8 +62,7 @@ func TestFirstOnesWithoutAnswer(t *testing.T) {
 
 // With fencing a cycle is two script calls: grant and token are one step.
 func TestFencingIsOneStep(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithFencing())
 	var last fencing.Token
 	for range 10 {
@@ -130,8 +119,7 @@ func TestTTLOnServer(t *testing.T) {
 
 // Without EVALSHA, whether renamed away or forbidden, scripts go by their text.
 func TestNoEvalsha(t *testing.T) {
-	t.Parallel()
-	renamed := redistest.Start(t, redistest.WithConfig("rename-command", `EVALSHA ""`))
+	renamed := parallelServer(t, redistest.WithConfig("rename-command", `EVALSHA ""`))
 	forbidden := redistest.Start(t)
 	for _, c := range []redis.UniversalClient{renamed.Client(), aclUser(t, forbidden, "~*", "+@all", "-evalsha")} {
 		l := newTestLocker(t, c)
@@ -145,7 +133,7 @@ func TestNoEvalsha(t *testing.T) {
 // the acquisition that it was sent for holds the lock: it must not give that back.
 func TestProbeThatRunsLate(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("EVAL"), Times: 1, Do: faultproxy.HoldRequest()})
+		late := n.onNext(faultproxy.Command("EVAL"), faultproxy.HoldRequest())
 		k := hold(t, newTestLocker(t, n.client(t, impatient, retries(-1))), "k")
 		require.Equal(t, 1, late.Fired())
 		late.Release()

@@ -14,12 +14,9 @@ import (
 // Cycles that no flow looks for are shown to an operator, each once, and waits without a cycle
 // are not.
 func TestDeadlocks(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	operator := newTestLocker(t, s.Client(), WithPrefix("p:"))
-	cycles, err := operator.Deadlocks(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, cycles)
+	require.Empty(t, deadlocksOf(t, operator))
 
 	// a, b and c are a cycle, and so are a and {d}; e waits for a, and nobody for e.
 	waits := [][2]string{{"a", "b"}, {"b", "c"}, {"c", "a"}, {"{d}", "a"}, {"a", "{d}"}, {"e", "a"}}
@@ -33,17 +30,12 @@ func TestDeadlocks(t *testing.T) {
 	}
 	done := make(chan error, len(waits))
 	for _, w := range waits {
-		go func() { // ends with its lock
-			k, err := lockers[w[0]].Acquire(held[w[0]].Context(), w[1])
-			if err == nil {
-				err = k.Release()
-			}
-			done <- err
-		}()
+		go func() { done <- lockers[w[0]].Do(held[w[0]].Context(), w[1], noWork) }() // ends with its lock
 	}
+	var cycles [][]DeadlockWait
 	redistest.Eventually(t, patience, "both are seen", func() bool {
-		cycles, err = operator.Deadlocks(t.Context())
-		return err == nil && len(cycles) == 2
+		cycles, _ = operator.Deadlocks(t.Context())
+		return len(cycles) == 2
 	})
 	var texts []string
 	for _, cycle := range cycles {
@@ -69,27 +61,26 @@ func TestDeadlocks(t *testing.T) {
 			require.ErrorIs(t, err, context.Canceled)
 		}
 	}
-	cycles, err = operator.Deadlocks(t.Context())
+	require.Empty(t, deadlocksOf(t, operator))
+}
+
+func deadlocksOf(t *testing.T, l *Locker) [][]DeadlockWait {
+	t.Helper()
+	cycles, err := l.Deadlocks(t.Context())
 	require.NoError(t, err)
-	require.Empty(t, cycles)
+	return cycles
 }
 
 func TestDeadlocksArguments(t *testing.T) {
 	t.Parallel()
-	other, err := NewWithStore(&fakeStore{})
-	require.NoError(t, err)
-	defer other.Close()
-	_, err = other.Deadlocks(t.Context())
+	_, err := untouchedLocker(t).Deadlocks(t.Context())
 	require.ErrorIs(t, err, ErrInvalid)
 	s := redistest.Start(t)
 	l := newTestLocker(t, s.Client(once))
 	_, err = l.Deadlocks(nil) //nolint:staticcheck // it must not panic
 	require.ErrorIs(t, err, ErrInvalid)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	_, err = l.Deadlocks(ctx)
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorIs(t, err, context.Canceled)
+	_, err = l.Deadlocks(cancelledAfter(t, 0))
+	requireError(t, err, ErrUnavailable, context.Canceled)
 	s.Kill()
 	_, err = l.Deadlocks(t.Context())
 	require.ErrorIs(t, err, ErrUnavailable)

@@ -21,10 +21,8 @@ import (
 // childService is one of three services of an outage: it holds one lock and then wants that of
 // the next. Told of a deadlock it gives all back and tries again.
 func childService() {
-	c := redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")})
 	log := slog.New(slog.NewTextHandler(os.Stdout, nil))
-	l, err := New(c, WithTTL(time.Hour), WithHolder(os.Getenv("NAME")), WithLogger(log))
-	check(err)
+	l := childLocker(WithTTL(time.Hour), WithHolder(os.Getenv("NAME")), WithLogger(log))
 	keys := strings.Split(os.Getenv("KEYS"), " ")
 	ready := false
 	work := func() error {
@@ -36,10 +34,11 @@ func childService() {
 				_, err := fmt.Scanln(&line) // until all hold theirs
 				check(err)
 			}
-			return l.Do(ctx, keys[1], func(context.Context) error { return nil })
+			return l.Do(ctx, keys[1], noWork)
 		})
 	}
-	for err = work(); errors.Is(err, ErrDeadlock); err = work() {
+	err := work()
+	for ; errors.Is(err, ErrDeadlock); err = work() {
 		fmt.Println("yields")
 	}
 	check(err)
@@ -61,10 +60,9 @@ func TestOutageResolvesItself(t *testing.T) {
 		services[i] = redistest.Child(t, "service", "ADDR="+proxy.Addr(), "NAME="+name, "KEYS="+keys[i]+" "+keys[(i+1)%3])
 		require.Equal(t, "holds "+keys[i], services[i].ReadLine(patience))
 	}
-	proxy.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 2, Do: faultproxy.DropReplyAndClose()})
+	proxy.Inject(faultproxy.Rule{Match: isScript, Times: 2, Do: faultproxy.DropReplyAndClose()})
 	for i, p := range services {
-		_, err := fmt.Fprintln(p.Stdin, "go")
-		require.NoError(t, err)
+		proceed(t, p)
 		if i == 1 {
 			p.Stop()
 			time.Sleep(300 * time.Millisecond)
@@ -100,8 +98,7 @@ func TestDeadlockWithTheDead(t *testing.T) {
 	require.Equal(t, "holds a", p.ReadLine(patience))
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour))
 	b := hold(t, l, "b")
-	_, err := fmt.Fprintln(p.Stdin, "go")
-	require.NoError(t, err)
+	proceed(t, p)
 	redistest.Eventually(t, patience, "it waits for b, and says so", func() bool {
 		return s.Admin().Exists(t.Context(), "{a}:waits").Val() == 1
 	})
@@ -111,9 +108,8 @@ func TestDeadlockWithTheDead(t *testing.T) {
 	if err != nil { // its record was still there: aborting is harmless
 		require.ErrorIs(t, err, ErrDeadlock)
 		require.NoError(t, b.Release())
-		a, err = l.Acquire(t.Context(), "a", WithWait(patience))
+		a = hold(t, l, "a", WithWait(patience))
 	}
-	require.NoError(t, err)
 	require.NoError(t, a.Release())
 }
 
@@ -126,19 +122,8 @@ func TestDeadlockOnACluster(t *testing.T) {
 		if breaks {
 			opts = append(opts, WithDeadlockBreak())
 		}
-		var held []*Lock
-		got := make(chan nested, 3)
-		lockers := make([]*Locker, 3)
-		for i := range lockers {
-			lockers[i] = newTestLocker(t, set.Client(), append(opts, WithHolder(fmt.Sprint("flow-", i)))...)
-			held = append(held, hold(t, lockers[i], fmt.Sprintf("%t:k%d", breaks, i)))
-		}
-		for i, l := range lockers {
-			go func() { // ends with its Acquire
-				k, err := l.Acquire(held[i].Context(), fmt.Sprintf("%t:k%d", breaks, (i+1)%3))
-				got <- nested{flow: i, k: k, err: err}
-			}()
-		}
+		opts = append(opts, WithPrefix(fmt.Sprint(breaks, ":")))
+		held, got := waitInCycle(t, func() redis.UniversalClient { return set.Client() }, 3, 0, opts...)
 		losses := 0
 		for range held {
 			r := <-got
@@ -159,29 +144,27 @@ func TestDeadlockOnACluster(t *testing.T) {
 	}
 }
 
-// A flow without nested locks sends nothing for all this, however long it waits; and where
-// the server forbids what is needed, waiting goes on without it.
+// A flow without nested locks sends nothing for all this, however long it waits.
 func TestDeadlockDetectionIsQuiet(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
-	c := aclUser(t, s, "~locks:*", "~{locks:*", "&holdfast:*", "+@all", "-hgetall", "-hset", "-time")
-	l := newTestLocker(t, c, WithPrefix("locks:"), WithDeadlockAfter(20*time.Millisecond))
-	plain := newTestLocker(t, s.Client(), WithDeadlockAfter(20*time.Millisecond))
-	k := hold(t, plain, "k")
-	s.ResetStats()
-	_, err := plain.Acquire(t.Context(), "k", WithWait(300*time.Millisecond))
-	require.ErrorIs(t, err, ErrNotAcquired)
-	stats := s.CommandStats()
-	require.Zero(t, stats["hgetall"])
-	require.Empty(t, s.Admin().Keys(t.Context(), "*:waits").Val())
-	require.NoError(t, k.Release())
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t), WithDeadlockAfter(20*time.Millisecond))
+		k := hold(t, l, "k")
+		ran := n.costs(func() { acquire(t.Context(), l, "k", WithWait(300*time.Millisecond)).fails(t, ErrNotAcquired) })
+		require.Zero(t, ran["hgetall"])
+		requireNoWaits(t, m)
+		require.NoError(t, k.Release())
+	})
+}
 
+// Where the server forbids what is needed, waiting goes on without it.
+func TestDeadlockDetectionWithoutRights(t *testing.T) {
+	c := aclUser(t, parallelServer(t), "~locks:*", "~{locks:*", "&holdfast:*", "+@all", "-hgetall", "-hset", "-time")
+	l := newTestLocker(t, c, WithPrefix("locks:"), WithDeadlockAfter(20*time.Millisecond))
 	a := hold(t, l, "a", WithoutRenewal())
-	b := hold(t, l, "b", WithoutRenewal())
-	_, err = l.Acquire(a.Context(), "b", WithWait(300*time.Millisecond))
+	hold(t, l, "b", WithoutRenewal())
+	_, err := l.Acquire(a.Context(), "b", WithWait(300*time.Millisecond))
 	require.NotErrorIs(t, err, ErrDeadlock)
 	require.Error(t, err)
-	_ = errors.Join(a.Release(), b.Release())
 }
 
 // A lock that was broken to end a deadlock, by a command whose answer was lost, is no longer believed
@@ -193,10 +176,9 @@ func TestDeadlockBreakWithoutAnswer(t *testing.T) {
 		a := hold(t, oldest, "a")
 		time.Sleep(time.Millisecond)
 		b := hold(t, youngest, "b")
-		lost := n.Inject(faultproxy.Rule{Match: releases(a), Times: 1, Do: faultproxy.DropReplyAndClose()})
+		lost := n.onNext(releases(a), faultproxy.DropReplyAndClose())
 		done := acquiring(a.Context(), oldest, "b") // ends with a
-		got, err := youngest.Acquire(b.Context(), "a", WithWait(20*time.Second))
-		require.NoError(t, err)
+		got := holdIn(t, b.Context(), youngest, "a", WithWait(20*time.Second))
 		require.Equal(t, 1, lost.Fired())
 		require.ErrorIs(t, (<-done).err, ErrLost)
 		lostBecause(t, a, LostBroken)

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -19,32 +21,32 @@ const deadlockAfter = 500 * time.Millisecond
 // nested is what came of an Acquire by a flow that holds a lock.
 type nested struct {
 	flow int
-	k    *Lock
-	err  error
-	took time.Duration
+	outcome
 }
 
-// ring lets n flows, each on a Locker of its own, hold one lock each, and wait for that of
+// waitInCycle lets n flows, each on a Locker of its own, hold one lock each, and wait for that of
 // the next, one after the other.
-func ring(t *testing.T, m *miniredis.Miniredis, n int, pause time.Duration, opts ...Option) (held []*Lock, got chan nested) {
+func waitInCycle(t *testing.T, client func() redis.UniversalClient, n int, pause time.Duration, opts ...Option) (held []*Lock, got chan nested) {
 	t.Helper()
 	got = make(chan nested, n)
 	lockers := make([]*Locker, n)
 	for i := range n {
 		all := append([]Option{WithHolder(fmt.Sprint("flow-", i)), WithDeadlockAfter(deadlockAfter)}, opts...)
-		lockers[i] = memLocker(t, m, all...)
+		lockers[i] = newTestLocker(t, client(), all...)
 		held = append(held, hold(t, lockers[i], fmt.Sprint("k", i)))
 		time.Sleep(pause)
 	}
 	for i := range n {
 		go func() { // ends with its Acquire
-			start := time.Now()
-			k, err := lockers[i].Acquire(held[i].Context(), fmt.Sprint("k", (i+1)%n))
-			got <- nested{i, k, err, time.Since(start)}
+			got <- nested{i, acquire(held[i].Context(), lockers[i], fmt.Sprint("k", (i+1)%n))}
 		}()
 		time.Sleep(pause)
 	}
 	return held, got
+}
+
+func clientsOf(t *testing.T, m *miniredis.Miniredis) func() redis.UniversalClient {
+	return func() redis.UniversalClient { return memClient(t, m) }
 }
 
 // requireNoWaits checks that no wait has left a record.
@@ -61,14 +63,12 @@ func requireNoWaits(t *testing.T, m *miniredis.Miniredis) {
 func TestDeadlock(t *testing.T) {
 	for _, n := range []int{2, 3, 50} {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			held, got := ring(t, m, n, 7*time.Millisecond)
+			held, got := waitInCycle(t, clientsOf(t, m), n, 7*time.Millisecond)
 			victim := <-got
 			require.Equal(t, n-1, victim.flow, "the youngest")
 			require.Less(t, victim.took, 2*deadlockAfter)
-			require.ErrorIs(t, victim.err, ErrDeadlock)
-			require.NotErrorIs(t, victim.err, ErrUnavailable)
-			var dead *DeadlockError
-			require.ErrorAs(t, victim.err, &dead)
+			requireError(t, victim.err, ErrDeadlock)
+			dead := errorAs[*DeadlockError](t, victim.err)
 			require.Equal(t, "k0", dead.Key)
 			require.Len(t, dead.Cycle, n)
 			for i, w := range dead.Cycle {
@@ -80,8 +80,7 @@ func TestDeadlock(t *testing.T) {
 			}
 			require.ErrorContains(t, dead, `"flow-0" holds "k0" and waits for "k1" since `)
 			for i := n - 1; i > 0; i-- { // the one before gets the lock, and then the one before that
-				require.NoError(t, held[i].Err())
-				require.NoError(t, held[i].Release())
+				releaseHeld(t, held[i])
 				next := <-got
 				require.Equal(t, i-1, next.flow)
 				require.NoError(t, next.err)
@@ -97,7 +96,7 @@ func TestDeadlock(t *testing.T) {
 // All begin to wait at the same moment: one of them yields, no more.
 func TestDeadlockAtOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held, got := ring(t, m, 5, 0)
+		held, got := waitInCycle(t, clientsOf(t, m), 5, 0)
 		victim := <-got
 		require.ErrorIs(t, victim.err, ErrDeadlock)
 		require.LessOrEqual(t, victim.took, 2*deadlockAfter+time.Second/10)
@@ -117,13 +116,11 @@ func TestDeadlockAtOnce(t *testing.T) {
 // at once, and the others go on.
 func TestDeadlockBreak(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held, got := ring(t, m, 3, 10*time.Millisecond, WithDeadlockBreak(), WithFencing())
+		held, got := waitInCycle(t, clientsOf(t, m), 3, 10*time.Millisecond, WithDeadlockBreak(), WithFencing())
 		start := time.Now()
 		<-held[0].Context().Done()
 		require.Less(t, time.Since(start), 2*deadlockAfter)
-		var lost *LostError
-		require.ErrorAs(t, held[0].Err(), &lost)
-		require.Equal(t, LostBroken, lost.Reason)
+		lostBecause(t, held[0], LostBroken)
 		require.ErrorIs(t, held[0].Release(), ErrLost)
 		results := map[int]nested{}
 		for range 2 {
@@ -158,9 +155,7 @@ func TestNoDeadlockWithAnOldRecord(t *testing.T) {
 		require.Len(t, old, 1)
 		require.ErrorIs(t, (<-got).err, ErrNotAcquired)
 		require.NoError(t, memClient(t, m).HSet(t.Context(), "{a}:waits", old).Err())
-		_, err = b.Acquire(kb.Context(), "a", WithWait(10*deadlockAfter))
-		require.NotErrorIs(t, err, ErrDeadlock)
-		require.ErrorIs(t, err, ErrNotAcquired)
+		acquire(kb.Context(), b, "a", WithWait(10*deadlockAfter)).fails(t, ErrNotAcquired)
 		require.NoError(t, errors.Join(ka.Release(), kb.Release()))
 		m.Del("{a}:waits")
 	})
@@ -180,12 +175,8 @@ func TestNoDeadlock(t *testing.T) {
 			held = append(held, hold(t, lockers[i], fmt.Sprint("k", i)))
 		}
 		for i, k := range held {
-			l := lockers[i]
 			go func() { // ends with its locks
-				next, err := l.Acquire(k.Context(), fmt.Sprint("k", i+1))
-				if err == nil {
-					err = next.Release()
-				}
+				err := lockers[i].Do(k.Context(), fmt.Sprint("k", i+1), noWork)
 				got <- errors.Join(err, k.Release())
 			}()
 		}
@@ -206,50 +197,30 @@ func TestNoDeadlock(t *testing.T) {
 func TestDeadlocksThatShareALock(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var flows sync.WaitGroup
-		var dead, done atomic.Int32
+		var dead atomic.Int32
 		lockers, held := map[string]*Locker{}, map[string]*Lock{}
 		for _, key := range []string{"shared", "b", "c"} {
 			lockers[key] = memLocker(t, m, WithDeadlockAfter(deadlockAfter))
 			held[key] = hold(t, lockers[key], key)
 		}
-		for _, keys := range [][2]string{{"shared", "b"}, {"b", "shared"}, {"c", "shared"}} {
-			l, k := lockers[keys[0]], held[keys[0]]
+		waitsFor := map[string][]string{"shared": {"b", "c"}, "b": {"shared"}, "c": {"shared"}}
+		for _, key := range []string{"shared", "b", "c"} {
 			flows.Go(func() { // ends with its locks
-				defer func() { _ = k.Release() }()
-				if keys[0] == "shared" { // it waits for both of the others
-					var both sync.WaitGroup
-					for _, key := range []string{"b", "c"} {
-						both.Go(func() { // ends with its lock
-							next, err := l.Acquire(k.Context(), key)
-							count(err, &dead, &done)
-							_ = next.Release()
-						})
+				defer held[key].Release()
+				together(len(waitsFor[key]), func(i int) {
+					if err := lockers[key].Do(held[key].Context(), waitsFor[key][i], noWork); err != nil {
+						assert.ErrorIs(t, err, ErrDeadlock)
+						dead.Add(1)
 					}
-					both.Wait()
-					return
-				}
-				next, err := l.Acquire(k.Context(), keys[1])
-				count(err, &dead, &done)
-				_ = next.Release()
+				})
 			})
 			time.Sleep(10 * time.Millisecond)
 		}
 		flows.Wait()
-		require.Positive(t, dead.Load())
-		require.LessOrEqual(t, dead.Load(), int32(2))
-		require.EqualValues(t, 4, dead.Load()+done.Load())
+		requireBetween(t, dead.Load(), 1, 2)
 		time.Sleep(time.Minute)
 		require.Empty(t, m.Keys())
 	})
-}
-
-func count(err error, dead, done *atomic.Int32) {
-	switch {
-	case errors.Is(err, ErrDeadlock):
-		dead.Add(1)
-	case err == nil:
-		done.Add(1)
-	}
 }
 
 // A member of a cycle whose wait ends by itself dissolves it, also at the moment at which it is
@@ -261,21 +232,14 @@ func TestDeadlockThatDissolves(t *testing.T) {
 			a := memLocker(t, m, WithDeadlockAfter(deadlockAfter))
 			b := memLocker(t, m, WithDeadlockAfter(deadlockAfter), WithWait(wait))
 			ka, kb := hold(t, a, "a"), hold(t, b, "b")
-			got := make(chan error, 1)
-			go func() { // ends with its Acquire
-				k, err := a.Acquire(ka.Context(), "b")
-				got <- errors.Join(err, k.Release())
-			}()
+			got := inBackground(func() error { return a.Do(ka.Context(), "b", noWork) })
 			k, err := b.Acquire(kb.Context(), "a")
 			require.Error(t, err)
 			require.Nil(t, k)
 			require.NoError(t, kb.Release())
-			switch err := <-got; {
-			case errors.Is(err, ErrDeadlock):
+			if err := <-got; err != nil {
+				require.ErrorIs(t, err, ErrDeadlock)
 				require.GreaterOrEqual(t, wait, deadlockAfter)
-			default:
-				require.ErrorIs(t, err, ErrNotHeld, "the nil Lock's Release") // or nil
-			case err == nil:
 			}
 			require.NoError(t, ka.Release())
 		})
@@ -289,7 +253,7 @@ func TestDeadlockOptions(t *testing.T) {
 		require.ErrorIs(t, err, ErrInvalid, d)
 	}
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held, got := ring(t, m, 2, time.Millisecond, WithDeadlockAfter(Unlimited), WithWait(time.Minute))
+		held, got := waitInCycle(t, clientsOf(t, m), 2, time.Millisecond, WithDeadlockAfter(Unlimited), WithWait(time.Minute))
 		time.Sleep(50 * time.Second)
 		requireNoWaits(t, m)
 		for range held {
@@ -306,7 +270,6 @@ func TestDeadlockRandom(t *testing.T) {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 			random := rand.New(rand.NewPCG(seed, 2))
 			var wg sync.WaitGroup
-			var dead, done atomic.Int32
 			for i := range 6 {
 				l := memLocker(t, m, WithHolder(fmt.Sprint("flow-", i)), WithDeadlockAfter(50*time.Millisecond))
 				order := random.Perm(5)
@@ -314,20 +277,15 @@ func TestDeadlockRandom(t *testing.T) {
 				wg.Go(func() { // ends when it has had all its locks
 					for {
 						err := take(t.Context(), l, order[:3], pauses)
-						count(err, &dead, &done)
 						if err == nil {
 							return
 						}
-						if !errors.Is(err, ErrDeadlock) {
-							t.Error(seed, err)
-							return
-						}
-						checkCycle(t, m, err)
+						require.ErrorIs(t, err, ErrDeadlock, "seed %d", seed)
+						requireClosed(t, errorAs[*DeadlockError](t, err).Cycle)
 					}
 				})
 			}
 			wg.Wait()
-			require.EqualValues(t, 6, done.Load())
 			time.Sleep(time.Minute)
 			require.Empty(t, m.Keys())
 		})
@@ -345,17 +303,11 @@ func take(ctx context.Context, l *Locker, keys, pauses []int) error {
 	})
 }
 
-// checkCycle checks that a cycle is closed.
-func checkCycle(t *testing.T, m *miniredis.Miniredis, err error) {
-	var found *DeadlockError
-	if !errors.As(err, &found) || len(found.Cycle) < 2 {
-		t.Error(err)
-		return
-	}
-	for i, w := range found.Cycle {
-		if next := found.Cycle[(i+1)%len(found.Cycle)]; w.WaitsFor != next.Key {
-			t.Error(found)
-		}
+// requireClosed checks that a cycle is closed.
+func requireClosed(t *testing.T, cycle []DeadlockWait) {
+	require.Greater(t, len(cycle), 1)
+	for i, w := range cycle {
+		require.Equal(t, cycle[(i+1)%len(cycle)].Key, w.WaitsFor, cycle)
 	}
 }
 

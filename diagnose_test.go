@@ -25,20 +25,16 @@ func TestLevels(t *testing.T) {
 }
 
 func TestDiagnoseRefusesNonsense(t *testing.T) {
-	c := redis.NewClient(&redis.Options{Addr: "127.0.0.1:1"})
-	defer func() { _ = c.Close() }()
-	for name, f := range map[string]func() (*Diagnosis, error){
-		"context":      func() (*Diagnosis, error) { return Diagnose(nil, c) }, //nolint:staticcheck // it is refused
-		"client":       func() (*Diagnosis, error) { return Diagnose(t.Context(), nil) },
-		"typed client": func() (*Diagnosis, error) { return Diagnose(t.Context(), (*redis.Client)(nil)) },
-		"option":       func() (*Diagnosis, error) { return Diagnose(t.Context(), c, nil) },
-		"prefix": func() (*Diagnosis, error) {
-			return Diagnose(t.Context(), c, WithPrefix(strings.Repeat("x", 1<<20)))
-		},
-		"fenced braces": func() (*Diagnosis, error) { return Diagnose(t.Context(), c, WithPrefix("x}"), WithFencing()) },
-	} {
-		d, err := f()
-		require.ErrorIs(t, err, ErrInvalid, name)
-		require.Nil(t, d, name)
+	c := unusedClient(t)
+	isInvalid := func(d *Diagnosis, err error) {
+		t.Helper()
+		require.ErrorIs(t, err, ErrInvalid)
+		require.Nil(t, d)
 	}
+	isInvalid(Diagnose(nil, c)) //nolint:staticcheck // it is refused
+	isInvalid(Diagnose(t.Context(), nil))
+	isInvalid(Diagnose(t.Context(), (*redis.Client)(nil)))
+	isInvalid(Diagnose(t.Context(), c, nil))
+	isInvalid(Diagnose(t.Context(), c, WithPrefix(strings.Repeat("x", 1<<20))))
+	isInvalid(Diagnose(t.Context(), c, WithPrefix("x}"), WithFencing()))
 }

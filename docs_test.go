@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"go/ast"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -13,33 +14,33 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// page is a page of the manual.
-type page struct {
-	path string
-	text string
+// readFiles returns the texts of files by their paths. Each pattern must match some.
+func readFiles(t *testing.T, patterns ...string) map[string]string {
+	t.Helper()
+	texts := map[string]string{}
+	for _, pattern := range patterns {
+		paths, err := filepath.Glob(pattern)
+		require.NoError(t, err)
+		require.NotEmpty(t, paths, pattern)
+		for _, path := range paths {
+			text, err := os.ReadFile(path)
+			require.NoError(t, err)
+			texts[path] = string(text)
+		}
+	}
+	return texts
 }
 
 // manual returns README.md and the pages of docs.
-func manual(t *testing.T) (pages []page) {
-	t.Helper()
-	paths, err := filepath.Glob("docs/*.md")
-	require.NoError(t, err)
-	for _, path := range append(paths, "README.md") {
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		pages = append(pages, page{filepath.ToSlash(path), string(text)})
-	}
-	return pages
-}
+func manual(t *testing.T) map[string]string { return readFiles(t, "docs/*.md", "README.md") }
 
 // manualText returns the text of all pages.
-func manualText(t *testing.T) string {
-	t.Helper()
-	var b strings.Builder
-	for _, p := range manual(t) {
-		b.WriteString(p.text + "\n")
+func manualText(t *testing.T) (text string) {
+	pages := manual(t)
+	for _, path := range slices.Sorted(maps.Keys(pages)) {
+		text += pages[path] + "\n"
 	}
-	return b.String()
+	return text
 }
 
 // trimLines removes the indentation of each line, and what is behind its end.
@@ -59,11 +60,11 @@ func TestManualShowsCodeThatCompiles(t *testing.T) {
 	}
 	goBlock := regexp.MustCompile("(?ms)^[ \t]*```go\n(.*?)^[ \t]*```$")
 	found := 0
-	for _, p := range manual(t) {
-		for _, block := range goBlock.FindAllStringSubmatch(p.text, -1) {
+	for page, text := range manual(t) {
+		for _, block := range goBlock.FindAllStringSubmatch(text, -1) {
 			found++
 			if !strings.Contains(code.String(), "\n"+trimLines(block[1])) {
-				t.Errorf("%s: this is in no test and no example:\n%s", p.path, block[1])
+				t.Errorf("%s: this is in no test and no example:\n%s", page, block[1])
 			}
 		}
 	}
@@ -73,27 +74,20 @@ func TestManualShowsCodeThatCompiles(t *testing.T) {
 // Every relative link of the manual leads to a file, and to a heading if it names one.
 func TestManualLinksLeadSomewhere(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	for _, p := range manual(t) {
-		for _, found := range link.FindAllStringSubmatch(withoutCode(p.text), -1) {
+	for page, text := range manual(t) {
+		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
 			if strings.Contains(found[1], "://") {
 				continue
 			}
 			path, anchor, _ := strings.Cut(found[1], "#")
-			target := p.path
+			target := page
 			if path != "" {
-				target = filepath.Join(filepath.Dir(p.path), path)
+				target = filepath.Join(filepath.Dir(page), path)
 			}
 			if _, err := os.Stat(target); err != nil {
-				t.Errorf("%s: %s leads nowhere", p.path, found[1])
-				continue
-			}
-			if anchor == "" {
-				continue
-			}
-			text, err := os.ReadFile(target)
-			require.NoError(t, err)
-			if !slices.Contains(anchors(string(text)), anchor) {
-				t.Errorf("%s: %s names no heading", p.path, found[1])
+				t.Errorf("%s: %s leads nowhere", page, found[1])
+			} else if anchor != "" && !slices.Contains(anchors(readFiles(t, target)[target]), anchor) {
+				t.Errorf("%s: %s names no heading", page, found[1])
 			}
 		}
 	}

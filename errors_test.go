@@ -8,7 +8,6 @@ import (
 	"os"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -18,75 +17,35 @@ import (
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
-var sentinels = map[string]error{
-	"ErrNotAcquired": ErrNotAcquired, "ErrUnavailable": ErrUnavailable, "ErrNotHeld": ErrNotHeld,
-	"ErrLost": ErrLost, "ErrMaxHold": ErrMaxHold, "ErrReleased": ErrReleased, "ErrDeadlock": ErrDeadlock,
-	"ErrInvalid": ErrInvalid, "ErrClosed": ErrClosed,
-}
-
-// requireMatches asserts that err, however it is wrapped, matches the named
-// sentinels and no others.
-func requireMatches(t *testing.T, err error, names ...string) {
-	t.Helper()
-	want := map[string]bool{}
-	for _, n := range names {
-		want[n] = true
-	}
-	for _, wrapped := range []error{
-		err, fmt.Errorf("a service: %w", err), errors.Join(errors.New("first"), err),
-		fmt.Errorf("%w and %w", errors.New("first"), errors.Join(err)),
-	} {
-		for name, sentinel := range sentinels {
-			require.Equal(t, want[name], errors.Is(wrapped, sentinel), "%q is %s", wrapped, name)
-		}
-	}
-}
-
 // What matches what: ErrLost is a kind of ErrNotHeld, ErrMaxHold one of ErrLost.
 func TestSentinels(t *testing.T) {
-	kinds := map[string][]string{
-		"ErrLost":    {"ErrLost", "ErrNotHeld"},
-		"ErrMaxHold": {"ErrMaxHold", "ErrLost", "ErrNotHeld"},
-	}
-	for name, err := range sentinels {
-		want := kinds[name]
-		if want == nil {
-			want = []string{name}
-		}
-		requireMatches(t, err, want...)
+	for _, err := range sentinels {
+		requireError(t, err, err)
 		require.Regexp(t, `^holdfast: [a-z ]+$`, err.Error())
 	}
 }
 
 func TestDetailTypes(t *testing.T) {
 	held := &HeldError{Key: "k", Holder: "h", TTL: time.Second}
-	requireMatches(t, held, "ErrNotAcquired")
-	requireMatches(t, &LostError{Key: "k", Reason: LostGone}, "ErrLost", "ErrNotHeld")
-	requireMatches(t, &LostError{Key: "k", Reason: LostMaxHold, Err: ErrMaxHold}, "ErrMaxHold", "ErrLost", "ErrNotHeld")
-	requireMatches(t, &DeadlockError{Key: "k"}, "ErrDeadlock")
-	requireMatches(t, &ReplicaError{}, []string{}...)
-	requireMatches(t, invalid("x"), "ErrInvalid")
-	requireMatches(t, unavailable("acquire", "k", errors.New("x")), "ErrUnavailable")
-	requireMatches(t, unavailable("acquire", "k", &ReplicaError{Acked: 1, Wanted: 2}), "ErrUnavailable")
+	requireError(t, held, ErrNotAcquired)
+	requireError(t, &LostError{Key: "k", Reason: LostGone}, ErrLost, ErrNotHeld)
+	requireError(t, &LostError{Key: "k", Reason: LostMaxHold, Err: ErrMaxHold}, ErrMaxHold, ErrLost, ErrNotHeld)
+	requireError(t, &DeadlockError{Key: "k"}, ErrDeadlock)
+	requireError(t, &ReplicaError{})
+	requireError(t, invalid("x"), ErrInvalid)
+	requireError(t, unavailable("acquire", "k", errors.New("x")), ErrUnavailable)
+	requireError(t, unavailable("acquire", "k", &ReplicaError{Acked: 1, Wanted: 2}), ErrUnavailable)
 
 	cause := errors.New("a renewal failed")
 	require.ErrorIs(t, &LostError{Err: cause}, cause)
 
-	var (
-		h *HeldError
-		l *LostError
-		d *DeadlockError
-		r *ReplicaError
-	)
 	wrap := func(err error) error { return errors.Join(nil, fmt.Errorf("a service: %w", err)) }
-	require.ErrorAs(t, wrap(held), &h)
-	require.Same(t, held, h)
-	require.ErrorAs(t, wrap(&LostError{Reason: LostTaken}), &l)
-	require.Equal(t, LostTaken, l.Reason)
-	require.ErrorAs(t, wrap(&DeadlockError{Cycle: []DeadlockWait{{Holder: "h"}}}), &d)
-	require.Equal(t, "h", d.Cycle[0].Holder)
-	require.ErrorAs(t, wrap(unavailable("acquire", "k", refusal.Final(&ReplicaError{Acked: 1, Wanted: 2}))), &r)
-	require.Equal(t, &ReplicaError{Acked: 1, Wanted: 2}, r)
+	require.Same(t, held, errorAs[*HeldError](t, wrap(held)))
+	require.Equal(t, LostTaken, errorAs[*LostError](t, wrap(&LostError{Reason: LostTaken})).Reason)
+	dead := &DeadlockError{Cycle: []DeadlockWait{{Holder: "h"}}}
+	require.Same(t, dead, errorAs[*DeadlockError](t, wrap(dead)))
+	few := &ReplicaError{Acked: 1, Wanted: 2}
+	require.Same(t, few, errorAs[*ReplicaError](t, wrap(unavailable("acquire", "k", refusal.Final(few)))))
 }
 
 func TestTexts(t *testing.T) {
@@ -113,21 +72,17 @@ func TestUnavailableShowsWhatIsBehind(t *testing.T) {
 	dial := &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 	err := unavailable("acquire", "k", fmt.Errorf("hook: %w", dial))
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
-	var op *net.OpError
-	require.ErrorAs(t, err, &op)
+	op := errorAs[*net.OpError](t, err)
 	require.Same(t, dial, op)
-	var network net.Error
-	require.ErrorAs(t, err, &network)
+	require.ErrorAs(t, err, new(net.Error))
 
 	err = unavailable("acquire", "k", refusal.Final(refusal.Reply("NOPERM no")))
-	var reply redis.Error
-	require.ErrorAs(t, err, &reply)
+	reply := errorAs[redis.Error](t, err)
 	require.Equal(t, "NOPERM no", reply.Error())
 
 	err = unavailable("acquire", "k", &contract.NoAnswerError{Limit: time.Second})
 	require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
-	var timeout interface{ Timeout() bool }
-	require.ErrorAs(t, err, &timeout)
+	timeout := errorAs[interface{ Timeout() bool }](t, err)
 	require.True(t, timeout.Timeout())
 }
 
@@ -135,161 +90,89 @@ func TestContextErrorsAreOpaque(t *testing.T) {
 	for _, limit := range []error{context.Canceled, context.DeadlineExceeded} {
 		inner := errors.Join(limit, syscall.ECONNRESET)
 		err := unavailable("acquire", "k", fmt.Errorf("client: %w", inner))
-		requireMatches(t, err, "ErrUnavailable")
-		require.NotErrorIs(t, err, context.Canceled)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorIs(t, err, syscall.ECONNRESET)
-		require.ErrorContains(t, err, limit.Error())
+		requireError(t, err, ErrUnavailable, syscall.ECONNRESET, limit.Error())
 	}
 }
 
 func TestCallersContextIsNamed(t *testing.T) {
-	reason := errors.New("shutting down")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	err := unavailable("acquire", "k", context.DeadlineExceeded)
 	require.Equal(t, err, withContext(ctx, err), "it has not ended")
-	cancel(reason)
+	cancel(errCause)
 	err = withContext(ctx, err)
-	requireMatches(t, err, "ErrUnavailable")
-	require.ErrorIs(t, err, context.Canceled)
-	require.ErrorIs(t, err, reason)
-	require.NotErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, "shutting down")
+	requireError(t, err, ErrUnavailable, context.Canceled, errCause, errCause.Error())
 }
 
 // serverHas makes another holder of key.
 func serverHas(s *fakeStore, key string) { s.server.set(key, "other/1", time.Hour) }
 
-// The table of errors, by calls: which call gives which error.
+// Which error an acquisition gives for which error of its store. Those of a wait are in TestAcquireErrors.
+func TestErrorsOfAFailingStore(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", failWith(refusal.Final(refusal.Reply("NOPERM no")))) // for good
+		o := acquire(t.Context(), fakeLocker(t, s), "k")
+		o.after(t, 0).fails(t, ErrUnavailable)
+		require.ErrorAs(t, o.err, new(redis.Error))
+
+		s.inject("acquire", failWith(refusal.Reply("LOADING x"))) // for now
+		o = acquire(timeoutAfter(t, time.Second), fakeLocker(t, s), "k")
+		o.fails(t, ErrUnavailable, context.DeadlineExceeded)
+		require.ErrorAs(t, o.err, new(redis.Error))
+
+		s.inject("acquire", failWith(context.DeadlineExceeded)) // the client's own time limit
+		tryAcquire(t.Context(), fakeLocker(t, s), "k").fails(t, ErrUnavailable)
+	})
+}
+
+// Which call of the holder of "k" gives which error.
 func TestErrorsOfCalls(t *testing.T) {
-	failing := func(err error) *fakeStore {
-		return &fakeStore{acquire: func(context.Context, Request) (Grant, error) { return Grant{}, err }}
-	}
-	deadline := func(t *testing.T) context.Context {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		t.Cleanup(cancel)
-		return ctx
-	}
-	for name, run := range map[string]func(t *testing.T) (err error, want []string){
-		"TryAcquire of a held lock": func(t *testing.T) (error, []string) {
-			s := &fakeStore{}
-			serverHas(s, "k")
-			_, err := fakeLocker(t, s).TryAcquire(t.Context(), "k")
-			var held *HeldError
-			require.ErrorAs(t, err, &held)
-			require.Equal(t, &HeldError{Key: "k", Holder: "other", TTL: time.Hour}, held)
-			return err, words("ErrNotAcquired")
-		},
-		"the wait ends by WithWait": func(t *testing.T) (error, []string) {
-			s := &fakeStore{}
-			serverHas(s, "k")
-			_, err := fakeLocker(t, s).Acquire(t.Context(), "k", WithWait(time.Second))
-			require.NotErrorIs(t, err, context.DeadlineExceeded)
-			return err, words("ErrNotAcquired")
-		},
-		"the wait ends with the context": func(t *testing.T) (error, []string) {
-			s := &fakeStore{}
-			serverHas(s, "k")
-			_, err := fakeLocker(t, s).Acquire(deadline(t), "k")
-			require.ErrorIs(t, err, context.DeadlineExceeded)
-			return err, words("ErrNotAcquired")
-		},
-		"the server refuses for good": func(t *testing.T) (error, []string) {
-			start := time.Now()
-			_, err := fakeLocker(t, failing(refusal.Final(refusal.Reply("NOPERM no")))).Acquire(t.Context(), "k")
-			require.Zero(t, time.Since(start))
-			var reply redis.Error
-			require.ErrorAs(t, err, &reply)
-			return err, words("ErrUnavailable")
-		},
-		"the server refuses for now": func(t *testing.T) (error, []string) {
-			_, err := fakeLocker(t, failing(refusal.Reply("LOADING x"))).Acquire(deadline(t), "k")
-			var reply redis.Error
-			require.ErrorAs(t, err, &reply)
-			require.ErrorIs(t, err, context.DeadlineExceeded)
-			return err, words("ErrUnavailable")
-		},
-		"the client's own time limit": func(t *testing.T) (error, []string) {
-			_, err := fakeLocker(t, failing(context.DeadlineExceeded)).TryAcquire(t.Context(), "k")
-			require.NotErrorIs(t, err, context.DeadlineExceeded)
-			return err, words("ErrUnavailable")
-		},
-		"the context had ended": func(t *testing.T) (error, []string) {
-			ctx, cancel := context.WithCancelCause(t.Context())
-			reason := errors.New("why")
-			cancel(reason)
-			_, err := fakeLocker(t, &fakeStore{}).Acquire(ctx, "k")
-			require.ErrorIs(t, err, context.Canceled)
-			require.ErrorIs(t, err, reason)
-			return err, words("ErrUnavailable")
-		},
-		"the lock is gone at Release": func(t *testing.T) (error, []string) {
-			s := &fakeStore{}
-			k := hold(t, fakeLocker(t, s), "k")
+	for name, run := range map[string]func(*testing.T, *fakeStore, *Locker, *Lock){
+		"the lock is gone at Release": func(t *testing.T, s *fakeStore, _ *Locker, k *Lock) {
 			s.server.set("k", "", 0)
-			return k.Release(), words("ErrLost", "ErrNotHeld")
+			requireError(t, k.Release(), ErrLost)
 		},
-		"the lock is another's at Extend": func(t *testing.T) (error, []string) {
-			s := &fakeStore{}
-			k := hold(t, fakeLocker(t, s), "k")
+		"the lock is another's at Extend": func(t *testing.T, s *fakeStore, _ *Locker, k *Lock) {
 			serverHas(s, "k")
-			err := k.Extend(t.Context(), time.Minute)
+			requireError(t, k.Extend(t.Context(), time.Minute), ErrLost)
 			lostBecause(t, k, LostTaken)
-			return err, words("ErrLost", "ErrNotHeld")
 		},
-		"the cap on the hold": func(t *testing.T) (error, []string) {
-			k := hold(t, fakeLocker(t, &fakeStore{}), "k", WithMaxHold(time.Minute))
-			<-k.Context().Done()
+		"the cap on the hold": func(t *testing.T, _ *fakeStore, l *Locker, _ *Lock) {
+			k := hold(t, l, "capped", WithMaxHold(time.Minute))
+			ends(k)
 			lostBecause(t, k, LostMaxHold)
-			return k.Err(), words("ErrMaxHold", "ErrLost", "ErrNotHeld")
+			requireError(t, k.Err(), ErrMaxHold)
 		},
-		"validity ends": func(t *testing.T) (error, []string) {
-			s := &fakeStore{renew: func(_ context.Context, l []Lease) []error { return each(l, syscall.ECONNREFUSED) }}
-			k := hold(t, fakeLocker(t, s), "k")
-			<-k.Context().Done()
-			lostBecause(t, k, LostExpired)
+		"validity ends": func(t *testing.T, s *fakeStore, _ *Locker, k *Lock) {
+			s.inject("renew", failWith(syscall.ECONNREFUSED))
+			expires(t, k)
 			require.ErrorIs(t, k.Err(), syscall.ECONNREFUSED, "the last renewal's error")
-			return context.Cause(k.Context()), words("ErrLost", "ErrNotHeld")
+			requireError(t, context.Cause(k.Context()), ErrLost)
 		},
-		"no answer to Release": func(t *testing.T) (error, []string) {
-			s := &fakeStore{release: func(context.Context, Lease) error { return syscall.ECONNREFUSED }}
-			k := hold(t, fakeLocker(t, s), "k")
-			err := k.Release()
-			require.ErrorIs(t, err, syscall.ECONNREFUSED)
-			return err, words("ErrUnavailable")
+		"no answer to Release": func(t *testing.T, s *fakeStore, _ *Locker, k *Lock) {
+			s.inject("release", failWith(syscall.ECONNREFUSED))
+			requireError(t, k.Release(), ErrUnavailable, syscall.ECONNREFUSED)
 		},
-		"after Release": func(t *testing.T) (error, []string) {
-			k := hold(t, fakeLocker(t, &fakeStore{}), "k")
+		"after Release": func(t *testing.T, _ *fakeStore, _ *Locker, k *Lock) {
 			require.NoError(t, k.Release())
-			requireMatches(t, k.Release(), "ErrNotHeld")
-			requireMatches(t, context.Cause(k.Context()), "ErrReleased")
+			requireError(t, k.Release(), ErrNotHeld)
+			requireError(t, context.Cause(k.Context()), ErrReleased)
 			require.ErrorIs(t, k.Extend(t.Context(), time.Minute), ErrNotHeld)
-			return k.Err(), words("ErrReleased")
+			requireError(t, k.Err(), ErrReleased)
 		},
-		"a flow asks for what it holds": func(t *testing.T) (error, []string) {
-			l := fakeLocker(t, &fakeStore{})
-			_, err := l.Acquire(hold(t, l, "k").Context(), "k")
-			return err, words("ErrDeadlock")
+		"a flow asks for what it holds": func(t *testing.T, _ *fakeStore, l *Locker, k *Lock) {
+			acquire(k.Context(), l, "k").fails(t, ErrDeadlock)
+			tryAcquire(k.Context(), l, "k").fails(t, ErrDeadlock, ErrNotAcquired)
 		},
-		"a flow tries what it holds": func(t *testing.T) (error, []string) {
-			l := fakeLocker(t, &fakeStore{})
-			_, err := l.TryAcquire(hold(t, l, "k").Context(), "k")
-			return err, words("ErrDeadlock", "ErrNotAcquired")
-		},
-		"after Close": func(t *testing.T) (error, []string) {
-			l := fakeLocker(t, &fakeStore{})
-			k := hold(t, l, "k")
+		"after Close": func(t *testing.T, _ *fakeStore, l *Locker, k *Lock) {
 			require.NoError(t, l.Close())
-			requireMatches(t, context.Cause(k.Context()), "ErrClosed")
-			_, err := l.Acquire(t.Context(), "k")
-			return err, words("ErrClosed")
+			requireError(t, context.Cause(k.Context()), ErrClosed)
+			acquire(t.Context(), l, "k").fails(t, ErrClosed)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				err, want := run(t)
-				require.Error(t, err)
-				requireMatches(t, err, want...)
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				l := fakeLocker(t, s)
+				run(t, s, l, hold(t, l, "k"))
 			})
 		})
 	}
@@ -299,10 +182,10 @@ func TestErrorsOfCalls(t *testing.T) {
 func TestNilLock(t *testing.T) {
 	for name, k := range map[string]*Lock{"nil": nil, "zero": {}} {
 		t.Run(name, func(t *testing.T) {
-			requireMatches(t, k.Release(), "ErrNotHeld")
-			requireMatches(t, k.Extend(t.Context(), time.Minute), "ErrNotHeld")
-			requireMatches(t, k.Err(), "ErrNotHeld")
-			requireMatches(t, context.Cause(k.Context()), "ErrNotHeld")
+			requireError(t, k.Release(), ErrNotHeld)
+			requireError(t, k.Extend(t.Context(), time.Minute), ErrNotHeld)
+			requireError(t, k.Err(), ErrNotHeld)
+			requireError(t, context.Cause(k.Context()), ErrNotHeld)
 			require.Error(t, k.Context().Err())
 			require.Zero(t, k.ValidUntil())
 			require.Zero(t, k.Token())
@@ -317,25 +200,17 @@ func TestErrorsOfDo(t *testing.T) {
 		l := fakeLocker(t, s)
 		failure := errors.New("the work failed")
 		err := l.Do(t.Context(), "k", func(context.Context) error { return failure })
-		require.ErrorIs(t, err, failure)
-		requireMatches(t, err)
+		requireError(t, err, failure)
 
 		err = l.Do(t.Context(), "k", func(context.Context) error {
 			s.server.set("k", "", 0)
 			return failure
 		})
-		require.ErrorIs(t, err, failure)
-		requireMatches(t, err, "ErrLost", "ErrNotHeld")
+		requireError(t, err, ErrLost, ErrNotHeld, failure)
 
 		serverHas(s, "k")
 		err = l.Do(t.Context(), "k", func(context.Context) error { t.Error("ran"); return nil }, WithWait(0))
-		requireMatches(t, err, "ErrNotAcquired")
-
-		s.server.set("k", "", 0)
-		require.PanicsWithValue(t, "x", func() {
-			_ = l.Do(t.Context(), "k", func(context.Context) error { panic("x") })
-		})
-		require.Zero(t, s.server.left("k"), "released for all that")
+		requireError(t, err, ErrNotAcquired)
 	})
 }
 
@@ -351,12 +226,9 @@ func TestIsFinal(t *testing.T) {
 
 // nil and zero Lockers.
 func TestNilLocker(t *testing.T) {
-	_, err := New(nil)
-	require.ErrorIs(t, err, ErrInvalid)
 	for _, l := range []*Locker{nil, {}} {
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrInvalid)
-		require.ErrorIs(t, l.Do(t.Context(), "k", func(context.Context) error { return nil }), ErrInvalid)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrInvalid)
+		require.ErrorIs(t, l.Do(t.Context(), "k", noWork), ErrInvalid)
 		require.NoError(t, l.Close(), "deferred before the error of New was looked at")
 	}
 }

@@ -27,10 +27,7 @@ func finish(ctx context.Context, key, owner string) (err error) {
 }
 
 func ExampleLock_Detach() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	owner, err := begin(ctx, "7")
 	if err != nil {

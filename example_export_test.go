@@ -37,10 +37,7 @@ func exportOrders(ctx context.Context, orders []string) (err error) {
 }
 
 func Example_acquire() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", exportOrders(ctx, []string{"1", "2"}))
 	// Output:

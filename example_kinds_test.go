@@ -23,10 +23,7 @@ func callAPI(ctx context.Context, call func(context.Context) error) error {
 }
 
 func ExampleWithLimit() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", callAPI(ctx, func(ctx context.Context) error {
 		fmt.Println("slot", holdfast.LockFrom(ctx).Slot())
@@ -42,10 +39,7 @@ func sendMail(ctx context.Context, send func(context.Context) error) error {
 }
 
 func ExampleWithMinHold() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	sent := 0
 	var err error
@@ -64,10 +58,7 @@ func writeShard(ctx context.Context, gate *fencing.Gate, write func(context.Cont
 }
 
 func ExampleLock_Slot() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	gate, _ := fencing.NewGate() // only options can be refused
 	fmt.Println("error:", writeShard(ctx, gate, step("wrote the shard")))
@@ -81,10 +72,7 @@ func readCatalogue(ctx context.Context, read func(context.Context) error) error 
 }
 
 func ExampleShared() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", readCatalogue(ctx, func(context.Context) error {
 		return readCatalogue(context.Background(), step("a second reader is in"))
@@ -107,10 +95,7 @@ func rebuildCatalogue(ctx context.Context, write, read func(context.Context) err
 }
 
 func ExampleLock_Share() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", rebuildCatalogue(ctx, step("wrote"), step("read")))
 	// Output:
@@ -126,10 +111,7 @@ func pay(ctx context.Context, from, to string) error {
 }
 
 func ExampleLocker_DoAll() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", pay(ctx, "7", "3"))
 	// Output:
@@ -152,10 +134,7 @@ func updateAll(ctx context.Context, keys []string, update func(ctx context.Conte
 }
 
 func ExampleLocker_AcquireAll() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", updateAll(ctx, []string{"shelf:2", "shelf:1", "shelf:2"}, func(ctx context.Context, key string) error {
 		_, fenced := fencing.FromContext(ctx)
@@ -181,10 +160,7 @@ func followScheduler(ctx context.Context, routeTo func(address string)) {
 }
 
 func ExampleLocker_Lead() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", runScheduler(ctx, func(ctx context.Context) error {
 		ctx, stop := context.WithCancel(ctx)

@@ -47,10 +47,7 @@ func Example_schedule() {
 }
 
 func ExampleEachTick() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	err := locker.Do(ctx, "digest", writeReport, holdfast.EachTick(5*time.Minute))
 	fmt.Println("error:", err)
@@ -60,10 +57,7 @@ func ExampleEachTick() {
 }
 
 func ExampleForTick() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	planned := time.Now().Truncate(time.Hour)
 	for range 3 { // replicas

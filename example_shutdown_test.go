@@ -85,13 +85,16 @@ func Example_shutdown() {
 	cancel()
 	orders := make(chan string)
 	close(orders)
-	fmt.Println(startService(), serve(stop, &http.Server{Addr: "127.0.0.1:0", ReadHeaderTimeout: time.Second}))
-	fmt.Println(startService(), runWorkers(stop, orders))
-	fmt.Println(startService(), errors.Join(runLeader(stop, writeReport), locker.Close()))
+	startService()
+	fmt.Println(serve(stop, &http.Server{Addr: "127.0.0.1:0", ReadHeaderTimeout: time.Second}))
+	startService()
+	fmt.Println(runWorkers(stop, orders))
+	startService()
+	fmt.Println(errors.Join(runLeader(stop, writeReport), locker.Close()))
 	fmt.Println(locker.Do(ctx, "report", writeReport))
 	// Output:
-	// <nil> <nil>
-	// <nil> <nil>
-	// <nil> <nil>
+	// <nil>
+	// <nil>
+	// <nil>
 	// holdfast: locker closed
 }

@@ -27,10 +27,7 @@ func transfer(ctx context.Context, from, to string) error {
 }
 
 func Example_nested() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	fmt.Println("error:", transfer(ctx, "b", "a"))
 	fmt.Println("deadlock:", errors.Is(transfer(ctx, "a", "a"), holdfast.ErrDeadlock))

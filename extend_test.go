@@ -2,9 +2,8 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"math"
-	"math/rand/v2"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,7 +17,7 @@ import (
 // Extend sets what is left, longer or shorter, and later renewals use it.
 func TestExtend(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(3*time.Second), quiet())
+		l := memLocker(t, m, WithTTL(3*time.Second))
 		for _, ttl := range []time.Duration{time.Minute, time.Second, 10 * time.Second} {
 			k := hold(t, l, "k")
 			time.Sleep(500 * time.Millisecond)
@@ -26,10 +25,8 @@ func TestExtend(t *testing.T) {
 			require.Equal(t, ttl, m.TTL("k"))
 			require.Equal(t, validityOf(ttl, ttl/10), time.Until(k.ValidUntil()))
 			for range 30 {
-				time.Sleep(ttl / 10)
-				require.NoError(t, k.Err())
-				require.LessOrEqual(t, m.TTL("k"), ttl)
-				require.GreaterOrEqual(t, m.TTL("k"), ttl/2)
+				staysHeld(t, ttl/10, k)
+				requireBetween(t, m.TTL("k"), ttl/2, ttl)
 			}
 			require.NoError(t, k.Release())
 		}
@@ -41,26 +38,28 @@ func TestExtendInvalid(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k", WithMargin(time.Second))
+		slow := hold(t, l, "slow", WithTTL(time.Minute), WithRenewEvery(10*time.Second))
 		until := k.ValidUntil()
 		for _, d := range []time.Duration{0, -1, -time.Second, math.MinInt64, 1, 999 * time.Microsecond,
-			9 * time.Millisecond, time.Second, Unlimited} {
+			9 * time.Millisecond, minTTL - 1, time.Second, maxTTL + 1, Unlimited} {
 			require.ErrorIs(t, k.Extend(t.Context(), d), ErrInvalid, d)
+			require.ErrorIs(t, slow.Extend(t.Context(), d), ErrInvalid, d)
 		}
+		require.ErrorIs(t, slow.Extend(t.Context(), 11*time.Second), ErrInvalid, "it would end before its renewal")
 		//lint:ignore SA1012 it is what is tested
 		require.ErrorIs(t, k.Extend(nil, time.Minute), ErrInvalid) //nolint:staticcheck
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		require.ErrorIs(t, k.Extend(ctx, time.Minute), context.Canceled)
+		require.ErrorIs(t, k.Extend(cancelledAfter(t, 0), time.Minute), context.Canceled)
 		require.Zero(t, s.count("extend"))
 		require.Equal(t, until, k.ValidUntil())
 		require.NoError(t, k.Err())
+		require.NoError(t, slow.Extend(t.Context(), 12*time.Second))
 	})
 }
 
 // Extend on an absent key creates nothing.
 func TestExtendAbsent(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(3*time.Second), quiet())
+		l := memLocker(t, m, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		m.Del("k")
 		require.ErrorIs(t, k.Extend(t.Context(), time.Minute), ErrLost)
@@ -85,12 +84,9 @@ func TestExtendAbsent(t *testing.T) {
 		require.False(t, m.Exists("k"))
 
 		ctx, cancel := context.WithCancel(t.Context())
-		k, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
+		k = holdIn(t, ctx, l, "k")
 		cancel()
-		err = k.Extend(t.Context(), time.Minute)
-		require.ErrorIs(t, err, ErrNotHeld)
-		require.NotErrorIs(t, err, ErrLost)
+		requireError(t, k.Extend(t.Context(), time.Minute), ErrNotHeld, context.Canceled)
 		require.LessOrEqual(t, m.TTL("k"), 3*time.Second)
 	})
 }
@@ -99,10 +95,7 @@ func TestExtendAbsent(t *testing.T) {
 // Its late success revives nothing and is settled.
 func TestExtendTooSlow(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.extend = func(_ context.Context, l Lease) error {
-			time.Sleep(2900 * time.Millisecond)
-			return s.server.Extend(l)
-		}
+		s.inject("extend", delayRequest(2900*time.Millisecond))
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithoutRenewal())
 		k := hold(t, l, "k")
 		until := k.ValidUntil()
@@ -126,29 +119,20 @@ func TestExtendDoesNotAdd(t *testing.T) {
 	})
 }
 
-// An Extend to a shorter lease whose faultproxy.Action is unknown stays a ceiling, because it may
+// An Extend to a shorter lease whose outcome is unknown stays a ceiling, because it may
 // still be set; but it does not cost the lock while renewals get through.
 func TestExtendAbandoned(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.extend = func(_ context.Context, l Lease) error {
-			if s.count("extend") == 1 {
-				g.wait()
-			}
-			return s.server.Extend(l)
-		}
+		g := newGate(t)
+		s.inject("extend", nextCalls(1, g.holdRequest))
 		l := fakeLocker(t, s, WithTTL(30*time.Second))
 		k := hold(t, l, "k")
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
+		ctx := timeoutAfter(t, 100*time.Millisecond)
 		sent := time.Now()
-		err := k.Extend(ctx, 3*time.Second)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		requireError(t, k.Extend(ctx, 3*time.Second), ErrUnavailable, context.DeadlineExceeded)
 		require.False(t, k.ValidUntil().After(sent.Add(validityOf(3*time.Second, 300*time.Millisecond))))
 		for range 100 { // the ceiling counts for renewals
-			time.Sleep(100 * time.Millisecond)
-			require.NoError(t, k.Err())
+			staysHeld(t, 100*time.Millisecond, k)
 			require.LessOrEqual(t, time.Until(k.ValidUntil()), 3*time.Second)
 		}
 		// ... and for later Extends, because the first may be executed at any time.
@@ -156,8 +140,7 @@ func TestExtendAbandoned(t *testing.T) {
 		require.LessOrEqual(t, time.Until(k.ValidUntil()), 3*time.Second)
 		g.open()
 		for range 100 {
-			time.Sleep(100 * time.Millisecond)
-			require.NoError(t, k.Err())
+			staysHeld(t, 100*time.Millisecond, k)
 			require.GreaterOrEqual(t, s.server.left("k"), time.Until(k.ValidUntil()))
 		}
 	})
@@ -166,20 +149,12 @@ func TestExtendAbandoned(t *testing.T) {
 // One lost reply to an Extend to a shorter lease does not cost the lock.
 func TestExtendLostReply(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.extend = func(_ context.Context, l Lease) error {
-			err := s.server.Extend(l)
-			if s.count("extend") == 1 {
-				g.wait()
-			}
-			return err
-		}
+		s.inject("extend", nextCalls(1, newGate(t).holdReply))
 		l := fakeLocker(t, s, WithTTL(30*time.Second))
 		k := hold(t, l, "k")
 		err := k.Extend(t.Context(), 3*time.Second)
 		require.NotErrorIs(t, err, ErrLost)
-		time.Sleep(10 * time.Second)
-		require.NoError(t, k.Err())
+		staysHeld(t, 10*time.Second, k)
 	})
 }
 
@@ -187,15 +162,12 @@ func TestExtendLostReply(t *testing.T) {
 // the watchdog had meant to sleep for longer and no answer to the Extend came.
 func TestExtendShorterEndsInTime(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.extend = func(context.Context, Lease) error { g.wait(); return nil }
-		s.renew = func(_ context.Context, ls []Lease) []error { g.wait(); return each(ls, errors.New("down")) }
+		s.inject("extend", newGate(t).holdRequest)
+		s.inject("renew", newGate(t).holdAndFail)
 		l := fakeLocker(t, s, WithTTL(30*time.Second))
 		k := hold(t, l, "k")
 		time.Sleep(201 * time.Millisecond)
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
-		defer cancel()
-		require.ErrorIs(t, k.Extend(ctx, 50*time.Millisecond), ErrUnavailable)
+		require.ErrorIs(t, k.Extend(timeoutAfter(t, 5*time.Millisecond), 50*time.Millisecond), ErrUnavailable)
 		require.Equal(t, k.ValidUntil(), ends(k))
 	})
 }
@@ -231,78 +203,43 @@ func TestExtendShorterBelowCap(t *testing.T) {
 // Extend against renewals, with requests and answers delayed at random: validity
 // never outlives the key.
 func TestExtendAgainstRenewals(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	for i := range uint64(100) {
-		synctest.Test(t, func(t *testing.T) {
-			r := rand.New(rand.NewPCG(seed, i))
-			delay := func() time.Duration { return time.Duration(r.IntN(400)) * time.Millisecond }
-			s := &fakeStore{}
-			var delays []time.Duration
-			for range 1000 {
-				delays = append(delays, delay())
+	for r := range randomRounds(t, 100) {
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
+			delayed := func(c *fakeCall) error { // also late execution of what was given up
+				time.Sleep(r.millis(400))
+				return delayReply(r.millis(400))(c)
 			}
-			pause := func() { // also late execution of what was given up
-				s.mu.Lock()
-				d := delays[0]
-				delays = delays[1:]
-				s.mu.Unlock()
-				time.Sleep(d)
-			}
-			s.renew = func(_ context.Context, ls []Lease) []error {
-				pause()
-				defer pause()
-				return s.server.Renew(ls)
-			}
-			s.extend = func(_ context.Context, l Lease) error {
-				pause()
-				defer pause()
-				return s.server.Extend(l)
-			}
-			l := fakeLocker(t, s, WithTTL(2*time.Second))
-			k := hold(t, l, "k")
-			done := make(chan struct{})
-			go func() {
-				defer close(done)
+			s.inject("renew", delayed)
+			s.inject("extend", delayed)
+			k := hold(t, fakeLocker(t, s, WithTTL(2*time.Second)), "k")
+			var wg sync.WaitGroup
+			wg.Go(func() {
 				for range 5 {
-					ctx, cancel := context.WithTimeout(t.Context(), delay())
-					_ = k.Extend(ctx, 1500*time.Millisecond+2*delay())
-					cancel()
-					time.Sleep(delay())
+					_ = k.Extend(timeoutAfter(t, r.millis(400)), 1500*time.Millisecond+2*r.millis(400))
+					time.Sleep(r.millis(400))
 				}
-			}()
+			})
 			for range 500 {
 				time.Sleep(10 * time.Millisecond)
 				if k.Err() == nil {
-					require.GreaterOrEqual(t, s.server.left("k"), time.Until(k.ValidUntil()), "round %d", i)
+					require.GreaterOrEqual(t, s.server.left("k"), time.Until(k.ValidUntil()))
 				}
 			}
-			<-done
+			wg.Wait()
 			_ = k.Release()
-			time.Sleep(2 * time.Second)
 		})
 	}
 }
 
 // The two orders of one renewal in flight and one Extend, written out.
 func TestExtendAndRenewalInFlight(t *testing.T) {
-	for name, renewalFirst := range map[string]bool{"renewal executed first": true, "extend executed first": false} {
+	orders := map[string]func(gate, *fakeCall) error{"renewal executed first": gate.holdReply, "extend executed first": gate.holdRequest}
+	for name, delay := range orders {
 		for _, ttl := range []time.Duration{time.Second, time.Minute} {
 			t.Run(name+" "+ttl.String(), func(t *testing.T) {
 				fakeBubble(t, func(t *testing.T, s *fakeStore) {
-					g := s.newGate()
-					s.renew = func(_ context.Context, ls []Lease) []error {
-						if s.count("renew") > 1 {
-							return s.server.Renew(ls)
-						}
-						if renewalFirst {
-							errs := s.server.Renew(ls)
-							g.wait()
-							return errs
-						}
-						g.wait()
-						return s.server.Renew(ls)
-					}
+					g := newGate(t)
+					s.inject("renew", nextCalls(1, func(c *fakeCall) error { return delay(g, c) }))
 					l := fakeLocker(t, s, WithTTL(3*time.Second))
 					k := hold(t, l, "k")
 					time.Sleep(1100 * time.Millisecond)
@@ -313,8 +250,7 @@ func TestExtendAndRenewalInFlight(t *testing.T) {
 					synctest.Wait()
 					require.Equal(t, until, k.ValidUntil())
 					require.GreaterOrEqual(t, s.server.left("k"), time.Until(until))
-					time.Sleep(10 * time.Second)
-					require.NoError(t, k.Err())
+					staysHeld(t, 10*time.Second, k)
 				})
 			})
 		}
@@ -328,9 +264,9 @@ func TestLateCopyOfExtend(t *testing.T) {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := newTestLocker(t, n.client(t, impatient), WithTTL(10*time.Second), WithoutRenewal())
 			k := hold(t, l, "k")
-			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DelayRequest(time.Second)})
+			n.onNext(isScript, faultproxy.DelayRequest(time.Second))
 			if refuse {
-				n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+				n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
 				require.ErrorIs(t, k.Extend(t.Context(), 2*time.Second), ErrUnavailable)
 			} else {
 				require.NoError(t, k.Extend(t.Context(), 2*time.Second))
@@ -347,7 +283,7 @@ func TestLateCopyOfExtend(t *testing.T) {
 func TestRefusedExtendLimitsNothing(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second), WithoutRenewal()), "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
 		require.ErrorIs(t, k.Extend(t.Context(), 6*time.Second), ErrUnavailable)
 		require.NoError(t, k.Extend(t.Context(), time.Minute))
 		require.Greater(t, time.Until(k.ValidUntil()), 40*time.Second)
@@ -358,15 +294,13 @@ func TestRefusedExtendLimitsNothing(t *testing.T) {
 func TestExtendOvertakenByRelease(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t)), "k")
-		held := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldRequest()})
-		got := make(chan error, 1)
-		go func() { got <- k.Extend(t.Context(), time.Minute) }() // ends with its answer
+		held := n.onNext(isScript, faultproxy.HoldRequest())
+		got := inBackground(func() error { return k.Extend(t.Context(), time.Minute) }) // ends with its answer
 		synctest.Wait()
 		require.Equal(t, 1, held.Fired())
 		require.NoError(t, k.Release())
 		held.Release()
 		err := <-got
-		require.ErrorIs(t, err, ErrNotHeld)
-		require.NotErrorIs(t, err, ErrLost)
+		requireError(t, err, ErrNotHeld, ErrReleased)
 	})
 }

@@ -54,13 +54,9 @@ func TestManagedFailovers(t *testing.T) {
 		k := granted(t, during, patience)
 		require.NoError(t, before.Release())
 		renewed(t, append(lasting, k)...)
-		require.NoError(t, k.Release())
-		require.NoError(t, granted(t, waiter, patience).Release())
+		passThrough(t, k, patience, waiter)
 	}
-	for _, k := range lasting {
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Release())
-	}
+	releaseHeld(t, lasting...)
 	nothingLeft(t, pair[failovers%2])
 }
 
@@ -83,8 +79,7 @@ func TestClusterPrimaryIsReplaced(t *testing.T) {
 							return []redis.ClusterSlot{{End: keyspace.Slots - 1, Nodes: []redis.ClusterNode{{Addr: primary.Load().(string)}}}}, nil
 						},
 					})
-					t.Cleanup(func() { _ = c.Close() })
-					return newTestLocker(t, c)
+					return newTestLocker(t, closeAtEnd(t, c))
 				}
 				k := hold(t, process(), "k")
 				waiter := acquiring(t.Context(), process(), "k")
@@ -92,10 +87,8 @@ func TestClusterPrimaryIsReplaced(t *testing.T) {
 				die(old.Proxy)
 				time.Sleep(5 * time.Second)
 				primary.Store("192.0.2.1:2")
-				time.Sleep(30 * time.Second)
-				require.NoError(t, k.Err())
-				require.NoError(t, k.Release())
-				granted(t, waiter, time.Nanosecond)
+				staysHeld(t, 30*time.Second, k)
+				handOver(t, k, waiter, time.Nanosecond)
 			})
 		})
 	}

@@ -22,15 +22,13 @@ func TestLostAcquireReply(t *testing.T) {
 		for name, do := range map[string]faultproxy.Action{"held back": faultproxy.HoldReply(), "closed": faultproxy.DropReplyAndClose()} {
 			t.Run(fmt.Sprintf("retries %d %s", again, name), func(t *testing.T) {
 				networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-					l := newTestLocker(t, n.client(t, retries(again)))
-					warm(t, l)
-					lost := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: do})
+					l := n.warmLocker(t, again)
+					lost := n.onNext(isSet, do)
 					k, err := l.TryAcquire(t.Context(), "k")
 					require.Equal(t, 1, lost.Fired())
 					if err != nil {
 						require.Negative(t, again)
-						require.ErrorIs(t, err, ErrUnavailable)
-						require.NotErrorIs(t, err, ErrNotAcquired)
+						requireError(t, err, ErrUnavailable)
 						time.Sleep(100 * time.Millisecond)
 						require.False(t, m.Exists("k"))
 						return
@@ -48,9 +46,8 @@ func TestLostAcquireReply(t *testing.T) {
 func TestLostAcquireReplyWaiting(t *testing.T) {
 	for _, again := range []int{-1, 3} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t, retries(again)))
-			warm(t, l)
-			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldReply()})
+			l := n.warmLocker(t, again)
+			n.onNext(isSet, faultproxy.HoldReply())
 			k := hold(t, l, "k")
 			requireOwner(t, m, k)
 			require.LessOrEqual(t, time.Until(k.ValidUntil()), m.TTL("k"))
@@ -63,19 +60,14 @@ func TestLostAcquireReplyWaiting(t *testing.T) {
 func TestLateAcquire(t *testing.T) {
 	for _, late := range []time.Duration{0, 10 * time.Millisecond, time.Second, 5 * time.Second} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(time.Hour))
-			warm(t, l)
-			held := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
-			_, err := l.Acquire(t.Context(), "k", WithWait(100*time.Millisecond))
-			require.ErrorIs(t, err, ErrUnavailable)
-			require.NotErrorIs(t, err, context.DeadlineExceeded)
+			l := n.warmLocker(t, -1, WithTTL(time.Hour))
+			held := n.onNext(isSet, faultproxy.HoldRequest())
+			acquire(t.Context(), l, "k", WithWait(100*time.Millisecond)).fails(t, ErrUnavailable)
 			require.Equal(t, 1, held.Fired())
 			time.Sleep(late)
 			held.Release()
-			time.Sleep(10 * time.Second)
-			require.False(t, m.Exists("k"))
-			k, err := memLocker(t, m).TryAcquire(t.Context(), "k")
-			require.NoError(t, err)
+			cleanedUp(t, m)
+			k := tryAcquire(t.Context(), memLocker(t, m), "k").lock(t)
 			require.NoError(t, k.Release())
 		})
 	}
@@ -90,19 +82,16 @@ func TestCancelledInFlight(t *testing.T) {
 		taken := 0
 		for i := range 200 {
 			key := fmt.Sprint("k", i%20)
-			ctx, cancel := context.WithTimeout(t.Context(), rand.N(12*time.Millisecond))
-			k, err := l.Acquire(ctx, key)
+			k, err := l.Acquire(timeoutAfter(t, rand.N(12*time.Millisecond)), key)
 			if err == nil {
 				taken++
 				requireOwner(t, m, k)
 				_ = k.Release()
 			}
-			cancel()
 		}
 		require.Positive(t, taken)
 		require.Less(t, taken, 200)
-		time.Sleep(10 * time.Second)
-		require.Empty(t, m.Keys())
+		cleanedUp(t, m)
 	})
 }
 
@@ -116,15 +105,9 @@ func TestHangingServer(t *testing.T) {
 		n.Hang()
 
 		start := time.Now()
-		_, err := l.Acquire(t.Context(), "new", WithWait(200*time.Millisecond))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		acquire(t.Context(), l, "new", WithWait(200*time.Millisecond)).after(t, 200*time.Millisecond).fails(t, ErrUnavailable)
 
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		err = other.Extend(ctx, 2*time.Second)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		requireError(t, other.Extend(timeoutAfter(t, 100*time.Millisecond), 2*time.Second), ErrUnavailable, context.DeadlineExceeded)
 		require.Equal(t, 300*time.Millisecond, time.Since(start))
 
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
@@ -145,11 +128,9 @@ func TestHangingServer(t *testing.T) {
 // An Acquire that returned an error has no renewal running.
 func TestSlowAcquireIsNotRenewed(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(600*time.Millisecond))
-		warm(t, l)
+		l := n.warmLocker(t, -1, WithTTL(600*time.Millisecond))
 		slow := n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(400 * time.Millisecond)})
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		time.Sleep(600 * time.Millisecond)
 		require.False(t, m.Exists("k"))
 		slow.Remove()
@@ -162,10 +143,9 @@ func TestGrantedTooLate(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		warm(t, l)
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Delay(900 * time.Millisecond)})
+		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Delay(900 * time.Millisecond)})
 		start := time.Now()
-		_, err := l.TryAcquire(t.Context(), "k", WithTTL(time.Second)) // valid for 888 ms
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "k", WithTTL(time.Second)).fails(t, ErrUnavailable) // valid for 888 ms
 		time.Sleep(time.Until(start.Add(950 * time.Millisecond)))
 		require.False(t, m.Exists("k"))
 	})
@@ -177,18 +157,15 @@ func TestPassingAnswers(t *testing.T) {
 	for _, text := range []string{"BUSY Redis is busy", "LOADING Redis is loading", "CLUSTERDOWN The cluster is down",
 		"TRYAGAIN Multiple keys request during rehashing", "MASTERDOWN Link with MASTER is down"} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second))
-			warm(t, l)
-			n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.Refuse(text)})
-			k, err := l.Acquire(t.Context(), "k")
-			require.NoError(t, err, text)
-			renewal := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse(text)})
+			l := n.warmLocker(t, -1, WithTTL(10*time.Second))
+			n.onNext(isSet, faultproxy.Refuse(text))
+			k := hold(t, l, "k")
+			renewal := n.onNext(isScript, faultproxy.Refuse(text))
 			time.Sleep(time.Minute)
 			require.Equal(t, 1, renewal.Fired())
 			require.NoError(t, k.Err())
-			_, err = l.Acquire(t.Context(), "k", WithWait(0))
-			require.ErrorIs(t, err, ErrNotAcquired)
-			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse(text)})
+			acquire(t.Context(), l, "k", WithWait(0)).fails(t, ErrNotAcquired)
+			n.onNext(isScript, faultproxy.Refuse(text))
 			require.NoError(t, k.Release(), text)
 			require.False(t, m.Exists("k"))
 		})
@@ -201,13 +178,9 @@ func TestRefusalsAtOnce(t *testing.T) {
 	for _, text := range []string{"NOAUTH Authentication required.", "NOPERM this user has no permissions",
 		"ERR unknown command 'set'", "WRONGTYPE Operation against a key"} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t, retries(-1)))
-			warm(t, l)
-			set := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Do: faultproxy.Refuse(text)})
-			_, err := l.Acquire(t.Context(), "k")
-			require.ErrorIs(t, err, ErrUnavailable, text)
-			require.ErrorContains(t, err, text)
-			require.NotErrorIs(t, err, ErrNotAcquired)
+			l := n.warmLocker(t, -1)
+			set := n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Refuse(text)})
+			acquire(t.Context(), l, "k").fails(t, ErrUnavailable, text)
 			require.Equal(t, 1, set.Fired(), "no retries")
 		})
 	}
@@ -219,13 +192,13 @@ func TestGarbage(t *testing.T) {
 		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second))
 		k := hold(t, l, "k")
 		for _, raw := range []string{":7\r\n", "*0\r\n", "$3\r\nabc\r\n", "*1\r\n$1\r\nx\r\n", "?what\r\n", "$-1\r\n"} {
-			garbage := n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Times: 1, Do: faultproxy.RawInstead([]byte(raw))})
+			garbage := n.onNext(faultproxy.Any(), faultproxy.RawInstead([]byte(raw)))
 			_, err := l.TryAcquire(t.Context(), "k")
 			require.Error(t, err)
 			synctest.Wait() // the client may have read enough of what came before
 			require.Equal(t, 1, garbage.Fired())
 		}
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Do: faultproxy.RawInstead([]byte("*0\r\n"))})
+		n.Inject(faultproxy.Rule{Match: isScript, Do: faultproxy.RawInstead([]byte("*0\r\n"))})
 		<-k.Context().Done()
 		require.ErrorIs(t, k.Err(), ErrLost)
 		require.Error(t, k.Release())
@@ -259,17 +232,11 @@ func TestWaitersDoNotLoadTheServer(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		k := hold(t, l, "k")
-		asked := func() int { return n.CountMatch(faultproxy.Command("SET")) + n.CountMatch(faultproxy.Script()) }
+		asked := func() int { return n.CountMatch(isSet) + n.CountMatch(isScript) }
 		before := asked()
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
+		ctx := timeoutAfter(t, 10*time.Second)
 		together(100, func(int) {
-			_, err := l.Acquire(ctx, "k")
-			require.ErrorIs(t, err, ErrNotAcquired)
-			require.ErrorIs(t, err, context.DeadlineExceeded)
-			var held *HeldError
-			require.ErrorAs(t, err, &held)
-			require.NotEmpty(t, held.Holder)
+			require.NotEmpty(t, acquire(ctx, l, "k").refusal(t, context.DeadlineExceeded).Holder)
 		})
 		require.Less(t, asked()-before, 350, "at most one attempt each, and the calls that keep their places")
 		require.NoError(t, k.Release())

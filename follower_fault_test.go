@@ -21,8 +21,7 @@ func election(t *testing.T, leader, follower *Locker) (stopLeader func(), next c
 }
 
 func TestFollowerWhoseSubscriptionAProxyRefuses(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("subscribe"), Do: faultproxy.Refuse("ERR not on this plan")})
 		stop, next := election(t, memLocker(t, m), newTestLocker(t, n.client(t)))
 		stop()
@@ -36,7 +35,7 @@ func TestFollowerThatListensToTheWrongServer(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		n, bulk := newNetwork(t, m), faultproxy.BulkReply
 		confirmed := faultproxy.ArrayReply(bulk("subscribe"), bulk("holdfast:{k}:lead:k"), faultproxy.IntReply(1))
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("subscribe"), Times: 1, Do: faultproxy.Raw(confirmed)})
+		n.onNext(faultproxy.Command("subscribe"), faultproxy.Raw(confirmed))
 		stop, next := election(t, memLocker(t, m, WithTTL(6*time.Second)), newTestLocker(t, n.client(t)))
 		time.Sleep(8 * time.Second)
 		stop()
@@ -46,8 +45,7 @@ func TestFollowerThatListensToTheWrongServer(t *testing.T) {
 }
 
 func TestFollowerHearsOfAReleaseInTheBackground(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		n := newNetwork(t, m)
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		stop, next := election(t, newTestLocker(t, n.client(t)), memLocker(t, m))
 		time.Sleep(defaultTTL / 2)
 		n.readOnlyFor(releaseLimit + time.Second)

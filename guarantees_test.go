@@ -13,8 +13,7 @@ import (
 
 // What one Redis promises follows from the options.
 func TestGuaranteesOfRedis(t *testing.T) {
-	client := redis.NewClient(&redis.Options{})
-	defer client.Close()
+	client := unusedClient(t)
 	second := WithReplicas(1, time.Second)
 	for _, c := range []struct {
 		opts []Option
@@ -37,38 +36,31 @@ func TestGuaranteesOfRedis(t *testing.T) {
 // A constructor refuses what is not promised, and says where it can be had; so does a call
 // whose own options take it away.
 func TestRequireGuarantees(t *testing.T) {
-	client := redis.NewClient(&redis.Options{})
-	defer client.Close()
+	client := unusedClient(t)
 	for _, c := range []struct {
 		least Guarantees
-		words []string
+		words []any
 	}{
-		{Guarantees{Tokens: TokensCounter}, []string{"Tokens: none", "counter is required", "WithFencing"}},
-		{Guarantees{Tokens: TokensClockFloor}, []string{"WithFencing"}},
-		{Guarantees{Tokens: TokensQuorum}, []string{"package redlock"}},
-		{Guarantees{Tokens: TokensLinearizable}, []string{"linearizable", "etcd or ZooKeeper"}},
-		{Guarantees{Failover: KeptIfAcknowledged}, []string{"Failover: lost", "WithReplicas"}},
-		{Guarantees{TokensQuorum, KeptInFailover, true}, []string{"Tokens:", "Failover:", "a majority"}},
-		{Guarantees{Tokens: TokensLinearizable + 1}, []string{"unknown"}},
-		{Guarantees{Failover: KeptInFailover + 1}, []string{"unknown"}},
+		{Guarantees{Tokens: TokensCounter}, []any{"Tokens: none", "counter is required", "WithFencing"}},
+		{Guarantees{Tokens: TokensClockFloor}, []any{"WithFencing"}},
+		{Guarantees{Tokens: TokensQuorum}, []any{"package redlock"}},
+		{Guarantees{Tokens: TokensLinearizable}, []any{"linearizable", "etcd or ZooKeeper"}},
+		{Guarantees{Failover: KeptIfAcknowledged}, []any{"Failover: lost", "WithReplicas"}},
+		{Guarantees{TokensQuorum, KeptInFailover, true}, []any{"Tokens:", "Failover:", "a majority"}},
+		{Guarantees{Tokens: TokensLinearizable + 1}, []any{"unknown"}},
+		{Guarantees{Failover: KeptInFailover + 1}, []any{"unknown"}},
 	} {
 		l, err := New(client, RequireGuarantees(c.least))
 		require.Nil(t, l)
-		require.ErrorIs(t, err, ErrInvalid)
-		for _, word := range c.words {
-			require.ErrorContains(t, err, word)
-		}
+		requireError(t, err, append(c.words, ErrInvalid)...)
 	}
 	l := newTestLocker(t, client, WithReplicas(1, time.Second), RequireGuarantees(Guarantees{Failover: KeptIfAcknowledged}))
-	_, err := l.TryAcquire(t.Context(), "k", WithReplicas(0, 0))
-	require.ErrorIs(t, err, ErrInvalid)
-	require.ErrorContains(t, err, "RequireGuarantees")
+	tryAcquire(t.Context(), l, "k", WithReplicas(0, 0)).fails(t, ErrInvalid, "RequireGuarantees")
 }
 
 // Of several requirements all count.
 func TestRequireGuaranteesTwice(t *testing.T) {
-	client := redis.NewClient(&redis.Options{})
-	defer client.Close()
+	client := unusedClient(t)
 	for _, least := range []Guarantees{{Tokens: TokensQuorum}, {Failover: KeptInFailover}, {Tokens: TokensCounter}} {
 		_, err := New(client, RequireGuarantees(least), RequireGuarantees(Guarantees{Fair: true}))
 		require.ErrorIs(t, err, ErrInvalid)
@@ -92,9 +84,8 @@ func TestGuaranteesOfStores(t *testing.T) {
 // Tokens that come from a log need no counter, and so no room for one in the cluster slot of the key.
 func TestBracesWithTokensOfLog(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		_, err := fakeLocker(t, s, WithFencing()).TryAcquire(t.Context(), "templates/{}")
-		require.ErrorIs(t, err, ErrInvalid)
-		l := lockerOn(t, logged{s}, s)
+		tryAcquire(t.Context(), fakeLocker(t, s, WithFencing()), "templates/{}").fails(t, ErrInvalid)
+		l := fakeLocker(t, logged{s})
 		for _, opts := range [][]Option{{WithFencing()}, {WithFencing(), WithPrefix("}")}} {
 			require.NoError(t, hold(t, l, "templates/{}", opts...).Release())
 		}
@@ -141,7 +132,6 @@ func TestAllow(t *testing.T) {
 	for i, name := range names {
 		others := append(append([]string{}, names[:i]...), names[i+1:]...)
 		err := all.Allow("the sea", others...)
-		require.ErrorIs(t, err, ErrInvalid)
-		require.ErrorContains(t, err, name+": the sea does not have that")
+		requireError(t, err, ErrInvalid, name+": the sea does not have that")
 	}
 }

@@ -1,7 +1,6 @@
 package holdfast
 
 import (
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -30,17 +29,8 @@ func luaIndexes(text string) []string {
 
 // Each script begins with its contract: keys, arguments with units, answers.
 func TestScripts(t *testing.T) {
-	paths, err := filepath.Glob("lua/*.lua")
-	require.NoError(t, err)
-	below, err := filepath.Glob("fencing/*/lua/*.lua")
-	require.NoError(t, err)
-	require.NotEmpty(t, paths)
-	require.NotEmpty(t, below)
-	paths = append(paths, below...)
-	for _, path := range paths {
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	for path, text := range readFiles(t, "lua/*.lua", "fencing/*/lua/*.lua") {
+		lines := strings.Split(strings.TrimSpace(text), "\n")
 		n := slices.IndexFunc(lines, func(l string) bool { return !strings.HasPrefix(l, "--") })
 		require.Positive(t, n, "%s has no header", path)
 		header, code := strings.Join(lines[:n], "\n"), strings.Join(lines[n:], "\n")
@@ -70,16 +60,12 @@ func TestScripts(t *testing.T) {
 // scriptCommands returns the commands that scripts call, in lower case.
 func scriptCommands(t *testing.T, wanted func(name string) bool) []string {
 	t.Helper()
-	paths, err := filepath.Glob("lua/*.lua")
-	require.NoError(t, err)
 	var commands []string
-	for _, path := range paths {
+	for path, text := range readFiles(t, "lua/*.lua") {
 		if !wanted(strings.TrimSuffix(filepath.Base(path), ".lua")) {
 			continue
 		}
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		for _, call := range regexp.MustCompile(`redis\.p?call\('(\w+)'`).FindAllStringSubmatch(string(text), -1) {
+		for _, call := range regexp.MustCompile(`redis\.p?call\('(\w+)'`).FindAllStringSubmatch(text, -1) {
 			commands = append(commands, strings.ToLower(call[1]))
 		}
 	}

@@ -4,12 +4,12 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -50,9 +50,7 @@ func (s *source) line(p token.Pos) int { return s.fset.Position(p).Line }
 func sources(t *testing.T, dir string, keep func(path string) bool) (all []*source) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
+		require.NoError(t, err)
 		if d.IsDir() {
 			if name := d.Name(); path != dir && (strings.HasPrefix(name, ".") || name == "testdata" || name == "vendor" || name == "compat") {
 				return filepath.SkipDir
@@ -64,14 +62,10 @@ func sources(t *testing.T, dir string, keep func(path string) bool) (all []*sour
 			return nil
 		}
 		text, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
+		require.NoError(t, err)
 		fset := token.NewFileSet()
 		file, err := parser.ParseFile(fset, path, text, parser.ParseComments|parser.SkipObjectResolution)
-		if err != nil {
-			return err
-		}
+		require.NoError(t, err)
 		all = append(all, &source{path, string(text), fset, file})
 		return nil
 	})
@@ -106,8 +100,7 @@ func TestImports(t *testing.T) {
 		inDir := func(path string) bool { return isCode(path) && filepath.Dir(path) == filepath.Clean(dir) }
 		for _, s := range sources(t, dir, inDir) {
 			for _, spec := range s.file.Imports {
-				path, err := strconv.Unquote(spec.Path.Value)
-				require.NoError(t, err)
+				path := strings.Trim(spec.Path.Value, `"`)
 				first, _, _ := strings.Cut(path, "/")
 				own := strings.TrimPrefix(path, module+"/")
 				switch {
@@ -160,67 +153,47 @@ func TestEveryPackageHasComment(t *testing.T) {
 
 func TestExportedNamesAreDocumented(t *testing.T) {
 	for _, s := range sources(t, ".", isCode) {
-		for _, d := range s.file.Decls {
-			switch d := d.(type) {
-			case *ast.FuncDecl:
-				if d.Name.IsExported() && exportedReceiver(d) && d.Doc.Text() == "" && !isPlainMethod(d.Name.Name) {
-					t.Errorf("%s:%d: %s has no comment", s.path, s.line(d.Pos()), d.Name)
-				}
-			case *ast.GenDecl:
-				for _, spec := range d.Specs {
-					for _, name := range undocumented(d, spec) {
-						t.Errorf("%s:%d: %s has no comment", s.path, s.line(spec.Pos()), name)
-					}
-				}
+		for _, e := range exportedNames(s.file) {
+			if e.comment == "" && !isPlainMethod(e) {
+				t.Errorf("%s:%d: %s has no comment", s.path, s.line(e.Pos()), e.Name)
 			}
 		}
 	}
 }
 
 // isPlainMethod reports whether a method says by its name alone what it does.
-func isPlainMethod(name string) bool {
-	return slices.Contains([]string{"Error", "Unwrap", "String", "Len", "Less", "Swap", "Push", "Pop"}, name)
+func isPlainMethod(e exportedName) bool {
+	return e.method && slices.Contains([]string{"Error", "Unwrap", "String", "Len", "Less", "Swap", "Push", "Pop"}, e.Name)
 }
 
-// exportedReceiver reports whether d is a function, or a method of an exported type.
-func exportedReceiver(d *ast.FuncDecl) bool {
-	if d.Recv == nil {
-		return true
-	}
-	typ := d.Recv.List[0].Type
-	for {
-		switch x := typ.(type) {
-		case *ast.StarExpr:
-			typ = x.X
-		case *ast.IndexExpr:
-			typ = x.X
-		case *ast.IndexListExpr:
-			typ = x.X
-		case *ast.Ident:
-			return x.IsExported()
-		default:
-			return true
-		}
-	}
+// exportedName is a name of a package, or a method of an exported type.
+type exportedName struct {
+	*ast.Ident
+	comment string // its own, before or behind it, and that of its group
+	method  bool
 }
 
-// undocumented returns the exported names of spec that have no comment: neither
-// their own, before or behind them, nor that of their group.
-func undocumented(d *ast.GenDecl, spec ast.Spec) (names []string) {
-	group := d.Doc.Text() != ""
-	switch s := spec.(type) {
-	case *ast.TypeSpec:
-		if s.Name.IsExported() && s.Doc.Text() == "" && !group {
-			names = append(names, s.Name.Name)
-		}
-	case *ast.ValueSpec:
-		for _, n := range s.Names {
-			if n.IsExported() && s.Doc.Text() == "" && s.Comment.Text() == "" && !group {
-				names = append(names, n.Name)
+func exportedNames(f *ast.File) (names []exportedName) {
+	for _, d := range f.Decls {
+		switch d := d.(type) {
+		case *ast.FuncDecl:
+			if d.Recv == nil || ast.IsExported(strings.TrimLeft(types.ExprString(d.Recv.List[0].Type), "(*")) {
+				names = append(names, exportedName{d.Name, d.Doc.Text(), d.Recv != nil})
+			}
+		case *ast.GenDecl:
+			for _, spec := range d.Specs {
+				switch s := spec.(type) {
+				case *ast.TypeSpec:
+					names = append(names, exportedName{s.Name, d.Doc.Text() + s.Doc.Text(), false})
+				case *ast.ValueSpec:
+					for _, name := range s.Names {
+						names = append(names, exportedName{name, d.Doc.Text() + s.Doc.Text() + s.Comment.Text(), false})
+					}
+				}
 			}
 		}
 	}
-	return names
+	return slices.DeleteFunc(names, func(e exportedName) bool { return !e.IsExported() })
 }
 
 func TestSizes(t *testing.T) {
@@ -238,38 +211,13 @@ func TestSizes(t *testing.T) {
 				t.Errorf("%s:%d: %s has %d lines: at most %d", s.path, s.line(f.Pos()), f.Name, n, maxFuncLines)
 			}
 		}
-		if inRoot(s.path) {
-			exported += countExported(s.file)
+		for _, e := range exportedNames(s.file) {
+			if inRoot(s.path) && !e.method {
+				exported++
+			}
 		}
 	}
 	require.LessOrEqual(t, exported, maxExported, "exported names of the root package")
-}
-
-func countExported(f *ast.File) (n int) {
-	for _, d := range f.Decls {
-		switch d := d.(type) {
-		case *ast.FuncDecl:
-			if d.Recv == nil && d.Name.IsExported() {
-				n++
-			}
-		case *ast.GenDecl:
-			for _, spec := range d.Specs {
-				switch s := spec.(type) {
-				case *ast.TypeSpec:
-					if s.Name.IsExported() {
-						n++
-					}
-				case *ast.ValueSpec:
-					for _, name := range s.Names {
-						if name.IsExported() {
-							n++
-						}
-					}
-				}
-			}
-		}
-	}
-	return n
 }
 
 // Each goroutine has a comment, on its line or the one before, that says who ends

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"time"
@@ -14,9 +15,11 @@ import (
 // locker is that of the service. One for a process is enough.
 var locker *holdfast.Locker
 
-func startService() (err error) {
-	locker, err = holdfast.New(memoryRedis()) // of its own: some locks stay for a while
-	return err
+func startService() {
+	var err error
+	if locker, err = holdfast.New(memoryRedis()); err != nil { // of its own: some locks stay for a while
+		log.Fatal(err)
+	}
 }
 
 func shipOrder(w http.ResponseWriter, r *http.Request) {
@@ -37,10 +40,7 @@ func shipOrder(w http.ResponseWriter, r *http.Request) {
 }
 
 func Example_handler() {
-	if err := startService(); err != nil {
-		fmt.Println(err)
-		return
-	}
+	startService()
 	defer locker.Close()
 	service := http.NewServeMux()
 	service.HandleFunc("POST /orders/{id}/ship", shipOrder)

@@ -23,33 +23,32 @@ func TestReleaseHolder(t *testing.T) {
 		other := memLocker(t, m, WithHolder("pod-10"))
 		kept := hold(t, other, "other")
 		first := pod(n.client(t))
-		freed, err := first.ReleaseHolder(t.Context(), "pod-0")
-		require.NoError(t, err)
-		require.Zero(t, freed)
+		requireFrees(t, 0, first.ReleaseHolder, "pod-0")
 		held(t, first, 3)
 		time.Sleep(time.Minute)
-		_, err = memLocker(t, m, WithHolder("pod-0")).ReleaseHolder(t.Context(), "pod-0")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.ErrorContains(t, err, "in use")
+		_, err := memLocker(t, m, WithHolder("pod-0")).ReleaseHolder(t.Context(), "pod-0")
+		requireError(t, err, ErrNotAcquired, "in use")
 		require.True(t, m.Exists("k0"))
 
 		n.Down() // it is killed
 		start, second := time.Now(), pod(memClient(t, m))
-		freed, err = second.ReleaseHolder(t.Context(), "pod-0")
-		require.NoError(t, err)
-		require.Equal(t, 3, freed)
+		requireFrees(t, 3, second.ReleaseHolder, "pod-0")
 		require.LessOrEqual(t, time.Since(start), holderTTL+slack, "and not after an hour")
 		require.NoError(t, kept.Err())
 
 		held(t, second, 3)
-		freed, err = other.BreakHolder(t.Context(), "pod-0")
-		require.NoError(t, err)
-		require.Equal(t, 3, freed)
-		freed, err = other.BreakHolder(t.Context(), "pod-10")
-		require.NoError(t, err)
-		require.Zero(t, freed, "its own")
+		requireFrees(t, 3, other.BreakHolder, "pod-0")
+		requireFrees(t, 0, other.BreakHolder, "pod-10") // its own
 		require.NoError(t, kept.Err())
 	})
+}
+
+// requireFrees asserts that ReleaseHolder or BreakHolder frees so many locks of a holder.
+func requireFrees(t *testing.T, want int, free func(context.Context, string) (int, error), holder string) {
+	t.Helper()
+	freed, err := free(t.Context(), holder)
+	require.NoError(t, err)
+	require.Equal(t, want, freed)
 }
 
 // Locks of the Locker that breaks those of its own name stay, also one whose grant is on its way:
@@ -59,15 +58,12 @@ func TestBreakHolderWhileAcquiring(t *testing.T) {
 		l := newTestLocker(t, n.client(t), WithHolder("pod"))
 		require.NoError(t, hold(t, l, "first").Release())
 		left := hold(t, memLocker(t, m, WithHolder("pod")), "left")
-		late := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldReply()})
-		got := make(chan *Lock, 1)
-		go func() { got <- hold(t, l, "k") }() // ends with the answer
+		late := n.onNext(isSet, faultproxy.HoldReply())
+		got := acquiring(t.Context(), l, "k")
 		synctest.Wait()
-		broken, err := l.BreakHolder(t.Context(), "pod")
-		require.NoError(t, err)
-		require.Equal(t, 1, broken)
+		requireFrees(t, 1, l.BreakHolder, "pod")
 		late.Release()
-		k := <-got
+		k := granted(t, got, patience)
 		requireOwner(t, m, k)
 		require.NoError(t, k.Release())
 		require.ErrorIs(t, left.Release(), ErrLost)
@@ -82,8 +78,7 @@ func TestReleaseHolderAtOnce(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithHolder("pod"))
 		together(4, func(int) {
-			_, err := l.ReleaseHolder(t.Context(), "pod")
-			require.NoError(t, err)
+			requireFrees(t, 0, l.ReleaseHolder, "pod")
 		})
 	})
 }
@@ -98,13 +93,9 @@ func TestReleaseHolderLeavesWhatWasGivenUp(t *testing.T) {
 		require.NoError(t, left.Detach())
 		hold(t, before, "held")
 		l := memLocker(t, m, WithHolder("pod"))
-		n, err := l.ReleaseHolder(t.Context(), "pod")
-		require.NoError(t, err)
-		require.Equal(t, 1, n)
-		_, err = l.TryAcquire(t.Context(), "tick")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		k, err := l.Attach(t.Context(), "left", left.Owner())
-		require.NoError(t, err)
+		requireFrees(t, 1, l.ReleaseHolder, "pod")
+		tryAcquire(t.Context(), l, "tick").fails(t, ErrNotAcquired)
+		k := attach(t.Context(), l, "left", left.Owner()).lock(t)
 		require.NoError(t, k.Release())
 	})
 }
@@ -113,8 +104,7 @@ func TestReleaseHolderLeavesWhatWasGivenUp(t *testing.T) {
 func TestHolderIsRegained(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithHolder("pod"))
-		_, err := l.ReleaseHolder(t.Context(), "pod")
-		require.NoError(t, err)
+		requireFrees(t, 0, l.ReleaseHolder, "pod")
 		for range 2 {
 			m.FlushAll()
 			time.Sleep(holderTTL)
@@ -131,9 +121,7 @@ func TestReleaseHolderAgain(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithHolder("job"))
 		for range 2 {
-			n, err := l.ReleaseHolder(t.Context(), "job")
-			require.NoError(t, err)
-			require.Zero(t, n)
+			requireFrees(t, 0, l.ReleaseHolder, "job")
 		}
 		for range l.List(t.Context(), "*job*") {
 			t.Error("the name is no lock of anybody's")
@@ -146,9 +134,7 @@ func TestReleaseHolderAgain(t *testing.T) {
 			_, err := other.ReleaseHolder(t.Context(), name)
 			require.ErrorIs(t, err, ErrInvalid)
 		}
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		_, err := other.ReleaseHolder(ended, "x")
+		_, err := other.ReleaseHolder(cancelledAfter(t, 0), "x")
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }
@@ -157,11 +143,10 @@ func TestReleaseHolderAgain(t *testing.T) {
 func TestCloseKeepsTheNameForTheMargin(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithHolder("pod"), WithTTL(time.Minute), WithMargin(20*time.Second))
-		_, err := l.ReleaseHolder(t.Context(), "pod")
-		require.NoError(t, err)
+		requireFrees(t, 0, l.ReleaseHolder, "pod")
 		hold(t, l, "k")
 		require.ErrorContains(t, l.Close(), "WithMargin")
-		_, err = memLocker(t, m, WithHolder("pod")).ReleaseHolder(t.Context(), "pod")
+		_, err := memLocker(t, m, WithHolder("pod")).ReleaseHolder(t.Context(), "pod")
 		require.ErrorIs(t, err, ErrNotAcquired)
 		require.True(t, m.Exists("k"))
 	})

@@ -22,13 +22,11 @@ import (
 func renaming(t *testing.T, m *miniredis.Miniredis, names ...string) *redis.Client {
 	c := memClient(t, m)
 	c.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
-		args := cmd.Args()
-		first, n := 1, 1
-		if strings.HasPrefix(cmd.Name(), "eval") {
-			first, n = 3, args[2].(int)
-		}
-		for i := first; slices.Contains(names, cmd.Name()) && i < first+n; i++ {
-			args[i] = "p:" + args[i].(string)
+		if slices.Contains(names, cmd.Name()) {
+			keys := keysIn(cmd)
+			for i, key := range keys {
+				keys[i] = "p:" + key.(string)
+			}
 		}
 	}))
 	return c
@@ -43,8 +41,7 @@ func TestHookThatRenames(t *testing.T) {
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(100 * time.Millisecond)
 		require.ElementsMatch(t, []string{"k", "p:k", "p:{k}:queue", "p:{k}:waiters"}, m.Keys())
-		require.NoError(t, k.Release())
-		require.NoError(t, granted(t, got, patience).Release())
+		passThrough(t, k, patience, got)
 		require.NoError(t, plain.Release())
 	})
 }
@@ -54,9 +51,7 @@ func TestHookThatRenamesHalf(t *testing.T) {
 	for _, names := range [][]string{{"set"}, {"eval", "evalsha"}} {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 			for range 2 {
-				_, err := newTestLocker(t, renaming(t, m, names...)).Acquire(t.Context(), "k")
-				require.ErrorIs(t, err, ErrUnavailable)
-				require.ErrorContains(t, err, "WithPrefix")
+				acquire(t.Context(), newTestLocker(t, renaming(t, m, names...)), "k").fails(t, ErrUnavailable, "WithPrefix")
 				synctest.Wait()
 			}
 		})

@@ -14,7 +14,6 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
@@ -23,11 +22,9 @@ import (
 )
 
 func TestInspect(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithPrefix("p:"), WithHolder("web-1"), WithFencing())
-	info, err := l.Inspect(t.Context(), "k")
-	require.NoError(t, err)
+	info := infoOf(t, l, "k")
 	require.True(t, info.Free())
 	require.Equal(t, LockInfo{Key: "k", TTL: -1}, info)
 
@@ -35,18 +32,13 @@ func TestInspect(t *testing.T) {
 	waiter := newTestLocker(t, s.Client(), WithPrefix("p:"), WithHolder("web-2"))
 	odd := "a b:c,d{1}%+"
 	outer := hold(t, waiter, odd)
-	again, err := waiter.Acquire(outer.Context(), odd, Reentrant()) // which is told once
-	require.NoError(t, err)
-	results := make(chan *Lock, 2)
+	again := holdIn(t, outer.Context(), waiter, odd, Reentrant()) // which is told once
+	var waiting []<-chan outcome
 	for i, ctx := range []context.Context{again.Context(), t.Context()} {
-		go func() { // ends with its lock
-			k, err := waiter.Acquire(context.WithoutCancel(ctx), "k")
-			assert.NoError(t, err)
-			results <- k
-		}()
+		waiting = append(waiting, acquiring(context.WithoutCancel(ctx), waiter, "k"))
 		redistest.Eventually(t, patience, "it waits", func() bool {
-			info, err = l.Inspect(t.Context(), "k")
-			return err == nil && len(info.Waiters) == i+1
+			info, _ = l.Inspect(t.Context(), "k")
+			return len(info.Waiters) == i+1
 		})
 	}
 	require.Equal(t, k.Owner(), info.Owner)
@@ -60,52 +52,60 @@ func TestInspect(t *testing.T) {
 	require.GreaterOrEqual(t, info.Waiters[0].Waits, info.Waiters[1].Waits, "in order")
 	require.Equal(t, []string{odd}, info.Waiters[0].Holds)
 	require.Empty(t, info.Waiters[1].Holds)
-	require.NoError(t, k.Release())
-	first := <-results
+	results := inAnyOrder(waiting)
+	first := handOver(t, k, results, patience)
 	require.Equal(t, info.Waiters[0].Owner, first.Owner(), "the first in the list is the next")
-	require.NoError(t, first.Release())
-	require.NoError(t, (<-results).Release())
-	require.NoError(t, again.Release())
-	require.NoError(t, outer.Release())
+	passThrough(t, first, patience, results)
+	releaseHeld(t, again, outer)
+}
 
+func TestInspectErrors(t *testing.T) {
+	s := parallelServer(t)
+	l := newTestLocker(t, s.Client(), WithPrefix("p:"), WithFencing())
 	for _, key := range []string{"", strings.Repeat("x", maxKey)} {
-		_, err = l.Inspect(t.Context(), key)
+		_, err := l.Inspect(t.Context(), key)
 		require.ErrorIs(t, err, ErrInvalid)
 	}
-	_, err = newTestLocker(t, s.Client()).Inspect(t.Context(), "x}y") // without companions
-	require.NoError(t, err)
+	infoOf(t, newTestLocker(t, s.Client()), "x}y") // without companions
 	require.NoError(t, s.Admin().LPush(t.Context(), "p:list", "x").Err())
-	_, err = l.Inspect(t.Context(), "list")
+	_, err := l.Inspect(t.Context(), "list")
 	require.ErrorIs(t, err, ErrUnavailable)
 	stranger := newTestLocker(t, s.Client(func(o *redis.Options) { o.Username, o.Password = "nobody", "wrong" }))
 	_, err = stranger.Inspect(t.Context(), "k")
-	require.ErrorIs(t, err, ErrUnavailable, "and not free")
-	require.ErrorContains(t, err, "WRONGPASS")
-	for _, err := range stranger.List(t.Context(), "*") {
-		require.ErrorIs(t, err, ErrUnavailable)
-	}
+	requireError(t, err, ErrUnavailable, "WRONGPASS") // and not free
+	_, err = listKeys(t, t.Context(), stranger, "*")
+	require.ErrorIs(t, err, ErrUnavailable)
 	s.Kill()
 	_, err = newTestLocker(t, s.Client(once)).Inspect(t.Context(), "k")
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.NotContains(t, err.Error(), "\n", "it is told once")
 }
 
-// keysOf collects the keys of a List.
-func keysOf(t *testing.T, l *Locker, pattern string) (keys []string) {
+// listKeys collects the keys of a List, sorted, and the error that it ends with.
+func listKeys(t *testing.T, ctx context.Context, l *Locker, pattern string) (keys []string, last error) {
 	t.Helper()
-	for info, err := range l.List(t.Context(), pattern) {
-		require.NoError(t, err)
-		require.NotEmpty(t, info.Owner)
-		require.Positive(t, info.TTL)
-		keys = append(keys, info.Key)
+	for info, err := range l.List(ctx, pattern) {
+		require.NoError(t, last, "an error is the last")
+		if last = err; err == nil {
+			require.NotEmpty(t, info.Owner)
+			require.Positive(t, info.TTL)
+			keys = append(keys, info.Key)
+		}
 	}
 	slices.Sort(keys)
+	return keys, last
+}
+
+// keysOf returns the keys of a List that must succeed, each once.
+func keysOf(t *testing.T, l *Locker, pattern string) []string {
+	t.Helper()
+	keys, err := listKeys(t, t.Context(), l, pattern)
+	require.NoError(t, err)
 	return slices.Compact(keys)
 }
 
 func TestList(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithPrefix("[p]*:"), WithHolder("h"), WithFencing())
 	owner, admin := hold(t, l, "other").Owner(), s.Admin()
 	var want []string
@@ -133,21 +133,15 @@ func TestList(t *testing.T) {
 		}
 	}
 	require.Equal(t, 3, n)
-	last := func(ctx context.Context, l *Locker, pattern string) (err error) {
-		for _, err = range l.List(ctx, pattern) {
-		}
-		return err
-	}
-	require.ErrorIs(t, last(t.Context(), l, ""), ErrInvalid)
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.ErrorIs(t, last(ended, l, "*"), context.Canceled)
+	_, err = listKeys(t, t.Context(), l, "")
+	require.ErrorIs(t, err, ErrInvalid)
+	_, err = listKeys(t, cancelledAfter(t, 0), l, "*")
+	require.ErrorIs(t, err, context.Canceled)
 }
 
 // A server may be full of other data: of that no more is read than tells that it is no lock.
 func TestListReadsNoData(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	holder := strings.Repeat("n", identity.MaxHolder)
 	l := newTestLocker(t, s.Client(), WithHolder(holder))
 	k := hold(t, l, "longest")
@@ -169,9 +163,7 @@ func TestListReadsNoData(t *testing.T) {
 func TestInspectOnClusterAndRing(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 3)
-	a, b := redistest.Start(t), redistest.Start(t)
-	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": a.Addr(), "b": b.Addr()}})
-	t.Cleanup(func() { _ = ring.Close() })
+	ring := realRing(t, redistest.StartN(t, 2))
 	for name, client := range map[string]redis.UniversalClient{
 		"cluster": set.Client(), "ring": ring, "a wrapper": struct{ *redis.ClusterClient }{set.Client()},
 	} {
@@ -179,16 +171,12 @@ func TestInspectOnClusterAndRing(t *testing.T) {
 			prefix := WithPrefix(name) // two are clients of the same servers
 			l := newTestLocker(t, client, prefix)
 			var want []string
-			for i := range 20 {
-				key := fmt.Sprint("k", i)
-				want = append(want, key)
-				hold(t, l, key)
+			for _, k := range held(t, l, 20) {
+				want = append(want, k.Key())
 			}
-			slices.Sort(want)
-			require.Equal(t, want, keysOf(t, l, "k*"))
+			require.ElementsMatch(t, want, keysOf(t, l, "k*"))
 			k := hold(t, l, "broken", WithRenewEvery(100*time.Millisecond))
-			info, err := l.Inspect(t.Context(), "broken")
-			require.NoError(t, err)
+			info := infoOf(t, l, "broken")
 			require.Equal(t, k.Owner(), info.Owner)
 			require.NoError(t, newTestLocker(t, client, prefix).Break(t.Context(), "broken", info.Owner))
 			<-k.Context().Done() // with its next renewal, at the latest
@@ -205,8 +193,7 @@ func TestLabels(t *testing.T) {
 		labels := map[string]string{"request": "17"}
 		told := func(k *Lock, want map[string]string) {
 			t.Helper()
-			info, err := l.Inspect(t.Context(), "k")
-			require.NoError(t, err)
+			info := infoOf(t, l, "k")
 			require.Equal(t, k.Owner(), info.Owner)
 			require.Equal(t, os.Getpid(), info.PID)
 			require.NotEmpty(t, info.Host)
@@ -224,57 +211,44 @@ func TestLabels(t *testing.T) {
 		require.LessOrEqual(t, m.TTL("{k}:about"), 3*time.Second)
 		next := acquiring(t.Context(), l, "k", WithInspect())
 		time.Sleep(time.Second)
-		require.NoError(t, k.Release())
-		k = granted(t, next, slack)
+		k = handOver(t, k, next, slack)
 		time.Sleep(time.Second)
 		told(k, nil)
 		require.NoError(t, k.Release())
 		k = hold(t, l, "k")
-		info, err := l.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		info := infoOf(t, l, "k")
 		require.Zero(t, info.PID, "it tells nothing")
 		require.NoError(t, k.Release())
-		_, err = l.TryAcquire(t.Context(), "k", WithLabels(map[string]string{"x": strings.Repeat("y", maxLabels)}))
-		require.ErrorIs(t, err, ErrInvalid)
+		tryAcquire(t.Context(), l, "k", WithLabels(map[string]string{"x": strings.Repeat("y", maxLabels)})).fails(t, ErrInvalid)
 	})
 }
 
 func TestInspectOtherStores(t *testing.T) {
-	l, err := NewWithStore(&fakeStore{})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	_, err = l.Inspect(t.Context(), "k")
+	l := untouchedLocker(t)
+	_, err := l.Inspect(t.Context(), "k")
 	require.ErrorIs(t, err, ErrInvalid)
 	require.ErrorIs(t, l.Break(t.Context(), "k", "o"), ErrInvalid)
-	for _, err := range l.List(t.Context(), "*") {
-		require.ErrorIs(t, err, ErrInvalid)
-	}
+	_, err = listKeys(t, t.Context(), l, "*")
+	require.ErrorIs(t, err, ErrInvalid)
 }
 
 // A lock that may not be looked at is not left out in silence: a server full of locks would look
 // like one without any.
 func TestListWithoutRights(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client())
 	hold(t, l, "a:1")
 	hold(t, l, "b:1")
 	require.NoError(t, s.Admin().LPush(t.Context(), "a:list", "x").Err())
 	list := func(rules ...string) (keys []string, last error) {
-		for info, err := range newTestLocker(t, aclUser(t, s, rules...)).List(t.Context(), "*") {
-			if last = err; err == nil {
-				keys = append(keys, info.Key)
-			}
-		}
-		return keys, last
+		return listKeys(t, t.Context(), newTestLocker(t, aclUser(t, s, rules...)), "*")
 	}
 	keys, err := list("~*", "+scan", "+getrange", "+pttl")
 	require.NoError(t, err)
 	require.Len(t, keys, 2)
 	for _, missing := range []string{"-getrange", "-pttl"} {
 		keys, err = list("~*", "+scan", "+getrange", "+pttl", missing)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "NOPERM")
+		requireError(t, err, ErrUnavailable, "NOPERM")
 		require.Empty(t, keys)
 	}
 	keys, err = list("~a:*", "+scan", "+getrange", "+pttl")
@@ -298,26 +272,15 @@ func TestListWhileAMasterIsDown(t *testing.T) {
 	set := startPartial(t)
 	l := newTestLocker(t, set.Client(func(o *redis.ClusterOptions) { o.DialerRetries = 1 }))
 	var want []string
-	for i := range 20 {
-		key := fmt.Sprint("k", i)
-		hold(t, l, key, WithTTL(time.Hour))
-		if set.SlotOwner(keyspace.Slot(key)) != 0 {
-			want = append(want, key)
+	for _, k := range held(t, l, 20, WithTTL(time.Hour)) {
+		if set.SlotOwner(keyspace.Slot(k.Key())) != 0 {
+			want = append(want, k.Key())
 		}
 	}
-	slices.Sort(want)
 	set.Nodes[0].Kill()
 	for range 5 { // the masters come in any order
-		var keys []string
-		var last error
-		for info, err := range l.List(t.Context(), "*") {
-			require.NoError(t, last, "an error is the last")
-			if last = err; err == nil {
-				keys = append(keys, info.Key)
-			}
-		}
-		slices.Sort(keys)
-		require.Equal(t, want, keys)
+		keys, last := listKeys(t, t.Context(), l, "*")
+		require.ElementsMatch(t, want, keys)
 		require.ErrorIs(t, last, ErrUnavailable)
 	}
 }
@@ -325,8 +288,7 @@ func TestListWhileAMasterIsDown(t *testing.T) {
 // Data may have the names of a lock's companions, or that of a lock: there is nothing of ours in it, and it
 // keeps nobody from looking at the locks, or from breaking one.
 func TestInspectAmongData(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithFencing())
 	for i, companion := range []string{"queue", "waiters", "fence", "about"} {
 		k := hold(t, l, fmt.Sprint("k", i))
@@ -341,26 +303,19 @@ func TestInspectAmongData(t *testing.T) {
 	}
 	require.NoError(t, s.Admin().LPush(t.Context(), "jobs", "x").Err())
 	require.NoError(t, s.Admin().LPush(t.Context(), "{jobs}:queue", "x").Err())
-	cycles, err := l.Deadlocks(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, cycles)
+	require.Empty(t, deadlocksOf(t, l))
 }
 
 // An operator with the rights that the manual names can do all that operators do.
 func TestOperatorRights(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	line := regexp.MustCompile(`(?m)^ACL SETUSER operator on >password (.*)$`).FindStringSubmatch(manualText(t))
 	require.NotNil(t, line)
 	l := newTestLocker(t, aclUser(t, s, strings.Fields(line[1])...), WithPrefix("lock:"))
 	k := hold(t, newTestLocker(t, s.Client(), WithPrefix("lock:"), WithHolder("pod")), "k")
 	require.Equal(t, []string{"k"}, keysOf(t, l, "*"))
-	info, err := l.Inspect(t.Context(), "k")
-	require.NoError(t, err)
+	info := infoOf(t, l, "k")
 	require.Equal(t, k.Owner(), info.Owner)
-	_, err = l.Deadlocks(t.Context())
-	require.NoError(t, err)
-	n, err := l.BreakHolder(t.Context(), "pod")
-	require.NoError(t, err)
-	require.Equal(t, 1, n)
+	require.Empty(t, deadlocksOf(t, l))
+	requireFrees(t, 1, l.BreakHolder, "pod")
 }

@@ -81,20 +81,14 @@ func TestWaitingWriterStaysOutAfterShare(t *testing.T) {
 		require.NoError(t, k.Share(t.Context()))
 		time.Sleep(3 * time.Second)
 		require.Empty(t, writer)
-		require.NoError(t, k.Release())
-		granted(t, writer, slack)
+		handOver(t, k, writer, slack)
 	})
 }
 
 // A Share that has passed its checks must not overtake the release of the exclusive lock.
 func TestShareDuringRelease(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
-			if runs(cmd, lua.Release) {
-				time.Sleep(time.Second)
-			}
-			return next(ctx, cmd)
-		})
+		l := intercepted(t, m, delayScript(lua.Release, time.Second))
 		k := hold(t, l, "k")
 		time.AfterFunc(time.Millisecond, func() { _ = l.tryShare(t.Context(), k) })
 		require.NoError(t, k.Release())
@@ -119,12 +113,7 @@ func TestLeaderOfAnotherDatabase(t *testing.T) {
 
 func TestWaitBoundsAcquireAllOfFreeKeys(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
-			if runs(cmd, lua.Enter) {
-				time.Sleep(90 * time.Millisecond)
-			}
-			return next(ctx, cmd)
-		})
+		l := intercepted(t, m, delayScript(lua.Enter, 90*time.Millisecond))
 		keys, start := make([]string, 40), time.Now()
 		for i := range keys {
 			keys[i] = fmt.Sprint(i)

@@ -14,12 +14,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// restless returns a Locker whose leases are renewed all the time, and do not end on a busy machine.
-func restless(t *testing.T, c redis.UniversalClient, opts ...Option) *Locker {
-	t.Helper()
-	return newTestLocker(t, c, append(opts, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond), WithWait(patience))...)
-}
-
 // useAllKinds takes places, shared locks, several keys, a lead and a tick, with two Lockers.
 func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	opts = append(opts, WithPrefix("lock:"), WithFencing())
@@ -27,8 +21,7 @@ func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	two, third := hold(t, l, "p", WithLimit(3), WithPlaces(2), WithInspect()), hold(t, l, "p", WithLimit(3))
 	got := acquiring(ctx, other, "p", WithLimit(3))
 	queued(t, c, "lock:p", 1)
-	require.NoError(t, third.Release())
-	third = granted(t, got, patience)
+	third = handOver(t, third, got, patience)
 	require.Equal(t, 2, third.Slot())
 
 	writer := hold(t, l, "r")
@@ -39,24 +32,22 @@ func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	require.Equal(t, writer.Claim(), reader.Claim())
 	renewed(t, two, third, writer, reader)
 	for _, k := range []*Lock{two, third, writer, reader} {
-		_, err := l.TryAcquire(ctx, k.Key())
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(ctx, l, k.Key()).fails(t, ErrNotAcquired)
 		require.NoError(t, k.Release())
 	}
 
 	for _, keys := range [][]string{{"p", "r", "a", "b", "c", "d"}, {"{x}a", "{x}b"}} {
 		require.NoError(t, l.DoAll(ctx, keys, func(context.Context) error {
 			for _, key := range keys {
-				_, err := other.TryAcquire(ctx, key)
-				require.ErrorIs(t, err, ErrNotAcquired, key)
+				tryAcquire(ctx, other, key).fails(t, ErrNotAcquired)
 			}
 			return nil
 		}))
 	}
 
-	tick, job := ForTick(time.Now()), func(context.Context) error { return nil }
-	require.NoError(t, l.Do(ctx, "job", job, tick))
-	require.ErrorIs(t, other.Do(ctx, "job", job, tick), ErrNotAcquired)
+	tick := ForTick(time.Now())
+	require.NoError(t, l.Do(ctx, "job", noWork, tick))
+	require.ErrorIs(t, other.Do(ctx, "job", noWork, tick), ErrNotAcquired)
 
 	leads := make(chan int, 2)
 	stop := standing(t, l, 0, leads)
@@ -75,9 +66,7 @@ func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 
 func TestKindsOnARing(t *testing.T) {
 	t.Parallel()
-	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": redistest.Start(t).Addr(), "b": redistest.Start(t).Addr()}})
-	t.Cleanup(func() { _ = ring.Close() })
-	useAllKinds(t, ring)
+	useAllKinds(t, realRing(t, redistest.StartN(t, 2)))
 }
 
 func TestKindsWithTheDocumentedRights(t *testing.T) {
@@ -123,16 +112,14 @@ func TestKindsOnACluster(t *testing.T) {
 
 // A full server gives no place, but renews, takes back, and records a tick that has run.
 func TestKindsOnAFullServer(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l, three, tick := restless(t, s.Client()), WithLimit(3), ForTick(time.Now())
 	a, b := hold(t, l, "k", three), hold(t, l, "k", three)
 	fill := func(ctx context.Context) error { return s.Admin().ConfigSet(ctx, "maxmemory", "1").Err() }
 	require.NoError(t, l.Do(t.Context(), "job", fill, tick))
 	require.ErrorIs(t, l.Do(t.Context(), "job", fill, tick), ErrNotAcquired)
-	_, err := l.TryAcquire(t.Context(), "k", three)
-	require.ErrorContains(t, err, "OOM")
-	_, err = l.TryAcquireAll(t.Context(), []string{"a", "b"})
+	tryAcquire(t.Context(), l, "k", three).fails(t, ErrUnavailable, "OOM")
+	_, err := l.TryAcquireAll(t.Context(), []string{"a", "b"})
 	require.ErrorContains(t, err, "OOM")
 	renewed(t, a, b)
 	require.NoError(t, a.Release())

@@ -10,7 +10,6 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
@@ -29,8 +28,7 @@ func TestKindsThatMakeNoSense(t *testing.T) {
 		place := hold(t, l, "k", WithLimit(2))
 		require.ErrorIs(t, place.Share(t.Context()), ErrInvalid)
 		require.ErrorIs(t, place.Detach(), ErrInvalid)
-		_, err := fakeLocker(t, &fakeStore{}).Acquire(t.Context(), "k", Shared())
-		require.ErrorContains(t, err, "Shared: this store does not have that")
+		acquire(t.Context(), untouchedLocker(t), "k", Shared()).fails(t, ErrInvalid, "Shared: this store does not have that")
 	})
 }
 
@@ -95,8 +93,7 @@ func TestReadersOneAfterTheOtherShareAClaim(t *testing.T) {
 		first := hold(t, l, "k", Shared())
 		require.NoError(t, first.Release())
 		time.Sleep(time.Minute)
-		claim, _ := fencing.ClaimFrom(hold(t, l, "k", Shared()).Context())
-		require.Equal(t, first.Claim(), claim)
+		requireClaim(t, hold(t, l, "k", Shared()).Context(), first.Claim())
 	})
 }
 
@@ -118,18 +115,14 @@ func TestInspectAndBreakAPlace(t *testing.T) {
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Second)
 		for _, asker := range []*Locker{l, operator} {
-			_, err := asker.TryAcquire(t.Context(), "k")
-			require.ErrorContains(t, err, `held by "short"`)
+			tryAcquire(t.Context(), asker, "k").fails(t, ErrNotAcquired, `held by "short"`)
 		}
-		info, err := operator.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		info := infoOf(t, operator, "k")
 		require.Equal(t, short.Owner(), info.Owner)
 		require.Equal(t, []int{0, 1}, info.Holders[1].Slots)
 		require.Equal(t, "b", info.Holders[1].Labels["a"])
 		require.Equal(t, Kind{Limit: 3, Places: 1}, info.Waiters[0].Kind)
-		n, err := operator.BreakHolder(t.Context(), "long")
-		require.NoError(t, err)
-		require.Equal(t, 1, n)
+		requireFrees(t, 1, operator.BreakHolder, "long")
 		granted(t, got, slack)
 		ends(long)
 		lostBecause(t, long, LostBroken)
@@ -142,10 +135,7 @@ func TestShareAmongFaults(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		lost := false
 		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
-			if runs(cmd, lua.Renew) {
-				time.Sleep(time.Second)
-			}
-			err := next(ctx, cmd)
+			err := delayScript(lua.Renew, time.Second)(ctx, cmd, next)
 			if runs(cmd, lua.Enter) && err == nil && !lost {
 				lost, err = true, errDead
 			}
@@ -154,8 +144,7 @@ func TestShareAmongFaults(t *testing.T) {
 		k := hold(t, l, "k")
 		time.Sleep(defaultTTL/3 + time.Millisecond)
 		require.NoError(t, k.Share(t.Context()))
-		time.Sleep(time.Minute)
-		require.NoError(t, k.Err())
+		staysHeld(t, time.Minute, k)
 		require.NoError(t, k.Release())
 		require.Empty(t, m.Keys())
 	})
@@ -165,17 +154,14 @@ func TestNestedKinds(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
 		reader := hold(t, l, "r", Shared())
-		_, err := l.Acquire(reader.Context(), "r", Reentrant())
-		require.ErrorIs(t, err, ErrDeadlock, "a reader that asks to write")
+		acquire(reader.Context(), l, "r", Reentrant()).fails(t, ErrDeadlock) // a reader that asks to write
 		acquiring(t.Context(), l, "r")
 		time.Sleep(time.Second)
 		again, err := l.Acquire(reader.Context(), "r", Shared())
 		require.NoError(t, errors.Join(err, again.Release()), "it does not wait behind the writer")
 
-		second, err := l.Acquire(hold(t, l, "p", WithLimit(2)).Context(), "p", WithLimit(2))
-		require.NoError(t, err)
-		_, err = l.Acquire(second.Context(), "p", WithLimit(2))
-		require.ErrorIs(t, err, ErrDeadlock, "it has all places itself")
+		second := holdIn(t, hold(t, l, "p", WithLimit(2)).Context(), l, "p", WithLimit(2))
+		acquire(second.Context(), l, "p", WithLimit(2)).fails(t, ErrDeadlock) // it has all places itself
 	})
 }
 
@@ -196,9 +182,7 @@ func TestDeadlocksOfKinds(t *testing.T) {
 				require.Empty(t, youngest)
 				others = append(others, acquiring(k.Context(), l, "one"))
 				time.Sleep(100 * time.Millisecond)
-				cycles, err := l.Deadlocks(t.Context())
-				require.NoError(t, err)
-				require.Equal(t, i+1 == c.stuck, len(cycles) == 1)
+				require.Equal(t, i+1 == c.stuck, len(deadlocksOf(t, l)) == 1)
 			}
 			require.ErrorIs(t, (<-youngest).err, ErrDeadlock)
 			time.Sleep(10 * time.Second)

@@ -53,6 +53,21 @@ func (n *network) client(t *testing.T, change ...func(*redis.Options)) *redis.Cl
 	return memClient(t, n.m, append([]func(*redis.Options){through}, change...)...)
 }
 
+// warmLocker returns a Locker behind the network that has been through warm. Its client repeats a command so often.
+func (n *network) warmLocker(t *testing.T, again int, opts ...Option) *Locker {
+	t.Helper()
+	l := newTestLocker(t, n.client(t, retries(again)), opts...)
+	warm(t, l)
+	return l
+}
+
+var isSet, isScript = faultproxy.Command("SET"), faultproxy.Script()
+
+// onNext injects a fault for the next command that matches.
+func (n *network) onNext(match func(cmd []string) bool, do faultproxy.Action) *faultproxy.Handle {
+	return n.Inject(faultproxy.Rule{Match: match, Times: 1, Do: do})
+}
+
 // costs returns how often the server runs which command during fn, those of scripts included.
 func (n *network) costs(fn func()) map[string]int {
 	var mu sync.Mutex
@@ -90,9 +105,7 @@ func ringClient(t *testing.T, nets []*network) *redis.Ring {
 	for i, n := range nets {
 		o.Addrs[fmt.Sprint("shard", i)] = n.Addr()
 	}
-	c := redis.NewRing(o)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
+	return closeAtEnd(t, redis.NewRing(o))
 }
 
 // clusterClient returns a client of a Cluster of these servers, which share the slots.
@@ -115,9 +128,7 @@ func clusterClient(t *testing.T, nets []*network) *redis.ClusterClient {
 		}
 		return slots, nil
 	}
-	c := redis.NewClusterClient(o)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
+	return closeAtEnd(t, redis.NewClusterClient(o))
 }
 
 // dial connects through the network, whatever the address.

@@ -1,7 +1,9 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -13,19 +15,15 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 )
 
-// fakeStore is a server in memory, on virtual time. Each method may be replaced by
-// a function, to imitate a fault; the function may call the method of server.
+// fakeStore is a Store in memory, on virtual time. It records its calls, and a test may inject a fault
+// into each operation: "acquire", "renew", "extend", "release".
 type fakeStore struct {
-	acquire func(context.Context, Request) (Grant, error)
-	renew   func(context.Context, []Lease) []error
-	extend  func(context.Context, Lease) error
-	release func(context.Context, Lease) error
+	server  fakeServer
+	backend Store // in place of server, if set
 
-	server fakeServer
-
-	mu    sync.Mutex
-	calls []fakeCall
-	gates []*gate
+	mu     sync.Mutex
+	calls  []*fakeCall
+	faults sync.Map // of storeFault, by operation
 }
 
 // fakeBubble runs fn under virtual time, with a fakeStore.
@@ -34,8 +32,11 @@ func fakeBubble(t *testing.T, fn func(t *testing.T, s *fakeStore)) {
 	synctest.Test(t, func(t *testing.T) { fn(t, &fakeStore{}) })
 }
 
-// change changes the functions while the store is in use.
-func (s *fakeStore) change(fn func()) {
+// inject replaces the fault of an operation. nil heals it.
+func (s *fakeStore) inject(op string, fault storeFault) { s.faults.Store(op, fault) }
+
+// locked runs fn with mu held.
+func (s *fakeStore) locked(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn()
@@ -43,22 +44,31 @@ func (s *fakeStore) change(fn func()) {
 
 // fakeCall is one call that a fakeStore got.
 type fakeCall struct {
-	op   string
-	at   time.Time
-	keys int
-	ttl  time.Duration // of the first lease
+	Request // of a renewal the first lease
+	op      string
+	ctx     context.Context
+	at      time.Time
+	keys    int // of a renewal
+
+	run   func() error // at the server
+	grant Grant        // what run has got for an acquisition
+	errs  []error      // and for a renewal
 }
 
-// note writes a call down, and returns the function that stands for its method.
-func note[F any](s *fakeStore, fn *F, op string, leases ...Lease) F {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.calls = append(s.calls, fakeCall{op, time.Now(), len(leases), leases[0].TTL})
-	return *fn
+// serve records a call, and passes it through the fault of its operation to run.
+func (s *fakeStore) serve(ctx context.Context, c *fakeCall, run func(context.Context, Store) error) error {
+	c.ctx, c.at = ctx, time.Now()
+	c.run = func() error { return run(context.WithoutCancel(ctx), cmp.Or[Store](s.backend, &s.server)) }
+	s.locked(func() { s.calls = append(s.calls, c) })
+	injected, _ := s.faults.Load(c.op)
+	if fault, _ := injected.(storeFault); fault != nil {
+		return fault(c)
+	}
+	return c.run()
 }
 
 // got returns the calls of one operation.
-func (s *fakeStore) got(op string) (calls []fakeCall) {
+func (s *fakeStore) got(op string) (calls []*fakeCall) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range s.calls {
@@ -72,31 +82,37 @@ func (s *fakeStore) got(op string) (calls []fakeCall) {
 func (s *fakeStore) count(op string) int { return len(s.got(op)) }
 
 func (s *fakeStore) Acquire(ctx context.Context, r Request) (Grant, error) {
-	if fn := note(s, &s.acquire, "acquire", r.Lease); fn != nil {
-		return fn(ctx, r)
+	c := &fakeCall{op: "acquire", Request: r}
+	err := s.serve(ctx, c, func(ctx context.Context, to Store) (err error) {
+		c.grant, err = to.Acquire(ctx, c.Request)
+		return err
+	})
+	if err != nil {
+		return Grant{}, err
 	}
-	return s.server.Acquire(r)
+	return c.grant, nil
 }
 
 func (s *fakeStore) Renew(ctx context.Context, leases []Lease) []error {
-	if fn := note(s, &s.renew, "renew", leases...); fn != nil {
-		return fn(ctx, leases)
+	c := &fakeCall{op: "renew", Request: Request{Lease: leases[0]}, keys: len(leases), errs: make([]error, len(leases))}
+	err := s.serve(ctx, c, func(ctx context.Context, to Store) error {
+		c.errs = to.Renew(ctx, leases)
+		return nil
+	})
+	if err != nil {
+		return slices.Repeat([]error{err}, len(leases))
 	}
-	return s.server.Renew(leases)
+	return c.errs
 }
 
 func (s *fakeStore) Extend(ctx context.Context, l Lease) error {
-	if fn := note(s, &s.extend, "extend", l); fn != nil {
-		return fn(ctx, l)
-	}
-	return s.server.Extend(l)
+	c := &fakeCall{op: "extend", Request: Request{Lease: l}}
+	return s.serve(ctx, c, func(ctx context.Context, to Store) error { return to.Extend(ctx, l) })
 }
 
 func (s *fakeStore) Release(ctx context.Context, l Lease) error {
-	if fn := note(s, &s.release, "release", l); fn != nil {
-		return fn(ctx, l)
-	}
-	return s.server.Release(l)
+	c := &fakeCall{op: "release", Request: Request{Lease: l}}
+	return s.serve(ctx, c, func(ctx context.Context, to Store) error { return to.Release(ctx, l) })
 }
 
 // fakeServer keeps leases as a Redis does. The zero value is ready.
@@ -144,7 +160,7 @@ func (s *fakeServer) left(key string) time.Duration {
 	return left
 }
 
-func (s *fakeServer) Acquire(r Request) (Grant, error) {
+func (s *fakeServer) Acquire(_ context.Context, r Request) (Grant, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	token := fencing.Token(0)
@@ -174,7 +190,7 @@ func (s *fakeServer) owned(l Lease) (time.Duration, error) {
 	}
 }
 
-func (s *fakeServer) Renew(leases []Lease) []error {
+func (s *fakeServer) Renew(_ context.Context, leases []Lease) []error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	errs := make([]error, len(leases))
@@ -187,7 +203,7 @@ func (s *fakeServer) Renew(leases []Lease) []error {
 	return errs
 }
 
-func (s *fakeServer) Extend(l Lease) error {
+func (s *fakeServer) Extend(_ context.Context, l Lease) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, err := s.owned(l)
@@ -197,7 +213,7 @@ func (s *fakeServer) Extend(l Lease) error {
 	return err
 }
 
-func (s *fakeServer) Release(l Lease) error {
+func (s *fakeServer) Release(_ context.Context, l Lease) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, err := s.owned(l)
@@ -207,51 +223,11 @@ func (s *fakeServer) Release(l Lease) error {
 	return err
 }
 
-// each returns one error for each lease.
-func each(leases []Lease, err error) []error {
-	errs := make([]error, len(leases))
-	for i := range errs {
-		errs[i] = err
-	}
-	return errs
-}
-
-// gate holds up whoever waits at it until it is opened, at the end of the test at
-// the latest.
-type gate struct {
-	once sync.Once
-	ch   chan struct{}
-}
-
-func (s *fakeStore) newGate() *gate {
-	g := &gate{ch: make(chan struct{})}
-	s.change(func() { s.gates = append(s.gates, g) })
-	return g
-}
-
-func (g *gate) open() { g.once.Do(func() { close(g.ch) }) }
-func (g *gate) wait() { <-g.ch }
-
-// fakeLocker returns a Locker on s, closed at the end of the test.
-func fakeLocker(t *testing.T, s *fakeStore, opts ...Option) *Locker {
+// fakeLocker returns a Locker on a store in a bubble, closed at the end of the test.
+func fakeLocker(t *testing.T, s Store, opts ...Option) *Locker {
 	t.Helper()
-	return lockerOn(t, s, s, opts...)
-}
-
-// lockerOn is fakeLocker for a store that has s in it.
-func lockerOn(t *testing.T, store Store, s *fakeStore, opts ...Option) *Locker {
-	t.Helper()
-	l, err := NewWithStore(store, append([]Option{quiet()}, opts...)...)
+	l, err := NewWithStore(s, append([]Option{quiet()}, opts...)...)
 	require.NoError(t, err)
-	t.Cleanup(func() {
-		s.mu.Lock()
-		gates := s.gates
-		s.mu.Unlock()
-		for _, g := range gates {
-			g.open()
-		}
-		_ = l.Close()
-		time.Sleep(time.Minute) // for what ends by itself
-	})
-	return l
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // after Close, for what ends by itself
+	return closeAtEnd(t, l)
 }

@@ -3,7 +3,9 @@ package holdfast
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -48,7 +50,14 @@ func memClient(t *testing.T, m *miniredis.Miniredis, change ...func(*redis.Optio
 	for _, f := range change {
 		f(o)
 	}
-	c := redis.NewClient(o)
+	return closeAtEnd(t, redis.NewClient(o))
+}
+
+// unusedClient is for tests that send nothing.
+func unusedClient(t *testing.T) *redis.Client { return memClient(t, memredis.NewMiniredis(t)) }
+
+// closeAtEnd returns c, which is closed at the end of the test.
+func closeAtEnd[C io.Closer](t testing.TB, c C) C {
 	t.Cleanup(func() { _ = c.Close() })
 	return c
 }
@@ -57,6 +66,14 @@ func memClient(t *testing.T, m *miniredis.Miniredis, change ...func(*redis.Optio
 func memLocker(t *testing.T, m *miniredis.Miniredis, opts ...Option) *Locker {
 	t.Helper()
 	return newTestLocker(t, memClient(t, m), opts...)
+}
+
+// memLockers returns n of them, as of so many processes.
+func memLockers(t *testing.T, m *miniredis.Miniredis, n int, opts ...Option) (lockers []*Locker) {
+	for range n {
+		lockers = append(lockers, memLocker(t, m, opts...))
+	}
+	return lockers
 }
 
 // newTestLocker returns a Locker that is closed at the end of the test.
@@ -116,6 +133,16 @@ func intercepted(t *testing.T, m *miniredis.Miniredis, i interceptor, opts ...Op
 	return newTestLocker(t, c, opts...)
 }
 
+// delayScript holds up each run of a script.
+func delayScript(text string, d time.Duration) interceptor {
+	return func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+		if runs(cmd, text) {
+			time.Sleep(d)
+		}
+		return next(ctx, cmd)
+	}
+}
+
 // runs reports whether a command runs one of these scripts.
 func runs(cmd redis.Cmder, texts ...string) bool {
 	return strings.HasPrefix(cmd.Name(), "eval") &&
@@ -138,38 +165,40 @@ func entryOf(t *testing.T, c redis.Cmdable, key string) (owner string, call int,
 // quiet keeps expected warnings out of the test's output.
 func quiet() Option { return WithLogger(slog.New(slog.DiscardHandler)) }
 
-// hold acquires, and fails the test if it cannot.
-func hold(t *testing.T, l *Locker, key string, opts ...Option) *Lock {
+// timeoutAfter returns a context with a deadline.
+func timeoutAfter(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// cancelledAfter returns a context that is cancelled after d, with errCause. For 0 it has ended already.
+func cancelledAfter(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithCancelCause(t.Context())
+	if d == 0 {
+		cancel(errCause)
+	}
+	time.AfterFunc(d, func() { cancel(errCause) })
+	return ctx
+}
+
+var errCause = errors.New("the caller has gone")
+
+// noWork is a function for Do that succeeds at once.
+func noWork(context.Context) error { return nil }
+
+// infoOf inspects a lock, and fails the test if it cannot.
+func infoOf(t *testing.T, l *Locker, key string) LockInfo {
 	t.Helper()
-	k, err := l.Acquire(t.Context(), key, opts...)
+	info, err := l.Inspect(t.Context(), key)
 	require.NoError(t, err)
-	return k
+	return info
 }
 
 // ends waits for the end of a lock's context and returns when that was.
 func ends(k *Lock) time.Time {
 	<-k.Context().Done()
 	return time.Now()
-}
-
-// lostBecause asserts that a lock is lost, with a reason.
-func lostBecause(t *testing.T, k *Lock, reason string) {
-	t.Helper()
-	for _, err := range []error{k.Err(), context.Cause(k.Context())} {
-		var lost *LostError
-		require.ErrorAs(t, err, &lost)
-		require.Equal(t, reason, lost.Reason)
-		require.Equal(t, k.Key(), lost.Key)
-		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, ErrNotHeld)
-	}
-}
-
-// idleSoon asserts that a Locker has no goroutine left after a moment.
-func idleSoon(t *testing.T, l *Locker) {
-	t.Helper()
-	time.Sleep(10 * time.Second)
-	require.Zero(t, l.group.Running(), "goroutines of the Locker")
 }
 
 // patience ends a test that hangs. Nothing takes that long, however slow the machine is.
@@ -183,81 +212,8 @@ func warm(t *testing.T, l *Locker, opts ...Option) {
 	require.NoError(t, k.Release())
 }
 
-// absent waits until a key is gone. Its TTL must be longer than the patience of tests.
-func absent(t *testing.T, s *redistest.Server, key string) {
-	t.Helper()
-	redistest.Eventually(t, patience, key+" is gone", func() bool {
-		return s.Admin().Exists(context.Background(), key).Val() == 0
-	})
-}
-
-// requireOwner checks that a lock's key is its own.
-func requireOwner(t *testing.T, m *miniredis.Miniredis, k *Lock) {
-	t.Helper()
-	owner, err := m.Get(k.key)
-	require.NoError(t, err)
-	require.Equal(t, k.Owner(), owner)
-}
-
 // slack is what a call may take under virtual time, in which all of them take none.
 const slack = 10 * time.Millisecond
-
-// outcome is what came of an Acquire on a goroutine of its own.
-type outcome struct {
-	k   *Lock
-	err error
-}
-
-// acquiring starts an Acquire.
-func acquiring(ctx context.Context, l *Locker, key string, opts ...Option) <-chan outcome {
-	got := make(chan outcome, 1)
-	go func() { // ends with ctx, at the latest
-		k, err := l.Acquire(ctx, key, opts...)
-		got <- outcome{k, err}
-	}()
-	return got
-}
-
-// acquiringMany starts n of them, of several Lockers in turn, and returns when all have
-// a place, which they have got in that order.
-func acquiringMany(t *testing.T, c redis.Cmdable, n int, key string, lockers ...*Locker) (waiting []<-chan outcome) {
-	t.Helper()
-	for i := range n {
-		waiting = append(waiting, acquiring(t.Context(), lockers[i%len(lockers)], key))
-		queued(t, c, key, int64(i+1))
-	}
-	return waiting
-}
-
-// queued waits until n are in the queue of key.
-func queued(t *testing.T, c redis.Cmdable, key string, n int64) {
-	t.Helper()
-	names, ok := keyspace.CompanionsOf(key)
-	require.True(t, ok)
-	redistest.Eventually(t, patience, fmt.Sprintf("%d wait for %s", n, key), func() bool {
-		return c.ZCard(context.Background(), names.Queue).Val() == n
-	})
-}
-
-// granted returns the lock that an Acquire has got within a time that is far more
-// than it needs.
-func granted(t *testing.T, got <-chan outcome, within time.Duration) *Lock {
-	t.Helper()
-	select {
-	case o := <-got:
-		require.NoError(t, o.err)
-		return o.k
-	case <-time.After(within):
-		require.FailNow(t, "still waiting", "after %v", within)
-		return nil
-	}
-}
-
-// idle waits until a Locker has no goroutine.
-func idle(t *testing.T, l *Locker) {
-	t.Helper()
-	redistest.Eventually(t, patience, "the Locker is idle", func() bool { return l.group.Running() == 0 })
-}
 
 // together runs fn n times at the same time.
 func together(n int, fn func(i int)) {
@@ -274,49 +230,9 @@ func cycles(t *testing.T, l *Locker, n, times int) {
 	together(n, func(i int) {
 		for range times {
 			k, err := l.Acquire(context.Background(), fmt.Sprint("k", i))
-			if !assert.NoError(t, err) {
-				return
-			}
-			if err := k.Release(); err != nil {
-				t.Error(err)
+			if !assert.NoError(t, err) || !assert.NoError(t, k.Release()) {
 				return
 			}
 		}
 	})
-}
-
-// held takes n locks.
-func held(t *testing.T, l *Locker, n int) []*Lock {
-	t.Helper()
-	locks := make([]*Lock, n)
-	for i := range locks {
-		locks[i] = hold(t, l, fmt.Sprint("k", i))
-	}
-	return locks
-}
-
-// aclUser gives the server a user with these rights and returns its client.
-func aclUser(t *testing.T, s *redistest.Server, rules ...string) *redis.Client {
-	t.Helper()
-	args := []any{"ACL", "SETUSER", "app", "reset", "resetchannels", "on", ">secret"} // Redis 6.2 begins with all channels
-	for _, r := range rules {
-		args = append(args, r)
-	}
-	require.NoError(t, s.Admin().Do(t.Context(), args...).Err())
-	return s.Client(func(o *redis.Options) { o.Username, o.Password = "app", "secret" })
-}
-
-// renewed waits until all locks have been renewed by calls that began after this one.
-func renewed(t *testing.T, locks ...*Lock) {
-	t.Helper()
-	for range 2 { // the first may have been under way
-		before := make([]time.Time, len(locks))
-		for i, k := range locks {
-			before[i] = k.ValidUntil()
-		}
-		for i, k := range locks {
-			redistest.Eventually(t, patience, "a renewal of "+k.Key(), func() bool { return k.ValidUntil().After(before[i]) })
-			require.NoError(t, k.Err())
-		}
-	}
 }

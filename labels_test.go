@@ -29,8 +29,7 @@ func TestLabelsOutlastShare(t *testing.T) {
 		l, labels := memLocker(t, m), map[string]string{"a": "b"}
 		require.NoError(t, hold(t, l, "k", WithLabels(labels)).Share(t.Context()))
 		time.Sleep(time.Second)
-		info, err := l.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		info := infoOf(t, l, "k")
 		require.Equal(t, labels, info.Labels)
 	})
 }

@@ -84,9 +84,7 @@ func TestWhatEndsALead(t *testing.T) {
 		require.False(t, m.Exists("k"))
 
 		idle := func(ctx context.Context) error { <-ctx.Done(); return nil }
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.ErrorIs(t, l.Lead(ctx, "k", idle), context.DeadlineExceeded)
+		require.ErrorIs(t, l.Lead(timeoutAfter(t, time.Second), "k", idle), context.DeadlineExceeded)
 		require.ErrorIs(t, l.Lead(t.Context(), "k", idle, Shared()), ErrInvalid)
 		time.AfterFunc(time.Second, func() { _ = l.Close() })
 		require.ErrorIs(t, l.Lead(t.Context(), "k", idle), ErrClosed)
@@ -122,8 +120,7 @@ func TestLeadersYieldsEachChange(t *testing.T) {
 			l := memLocker(t, m)
 			time.AfterFunc(time.Duration(2*i+1)*time.Minute, func() { time.AfterFunc(time.Minute, standing(t, l, i, leads)) })
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-		defer cancel()
+		ctx := timeoutAfter(t, 5*time.Minute)
 		var seen []string
 		for leader, err := range memLocker(t, m).Leaders(ctx, "k") {
 			require.Equal(t, leader == Leader{}, errors.Is(err, ErrNotHeld))
@@ -139,9 +136,8 @@ func TestLeadInsideItself(t *testing.T) {
 		require.NoError(t, l.Lead(t.Context(), "k", func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()
-			nothing := func(context.Context) error { return nil }
-			assert.NoError(t, l.Lead(ctx, "other", nothing))
-			assert.ErrorIs(t, l.Lead(ctx, "k", nothing), ErrDeadlock)
+			assert.NoError(t, l.Lead(ctx, "other", noWork))
+			assert.ErrorIs(t, l.Lead(ctx, "k", noWork), ErrDeadlock)
 			return nil
 		}))
 	})

@@ -12,10 +12,8 @@ func TestHoldAndRelease(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithTTL(3*time.Second))
 		k := hold(t, l, "a")
-		time.Sleep(5 * time.Minute)
-		require.NoError(t, k.Err(), "the watchdog renews")
-		_, err := l.TryAcquire(t.Context(), "a")
-		require.ErrorIs(t, err, ErrNotAcquired)
+		staysHeld(t, 5*time.Minute, k) // the watchdog renews
+		tryAcquire(t.Context(), l, "a").fails(t, ErrNotAcquired)
 		require.NoError(t, k.Release())
 		require.False(t, m.Exists("a"))
 		require.ErrorIs(t, k.Err(), ErrReleased)

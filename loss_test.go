@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -21,11 +20,7 @@ func TestLossAtValidUntil(t *testing.T) {
 	for _, n := range []int{1, 1000} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			fakeBubble(t, func(t *testing.T, s *fakeStore) {
-				g := s.newGate()
-				s.renew = func(_ context.Context, ls []Lease) []error {
-					g.wait()
-					return each(ls, errors.New("too late"))
-				}
+				s.inject("renew", newGate(t).holdAndFail)
 				l := fakeLocker(t, s, WithTTL(3*time.Second))
 				locks := make([]*Lock, n)
 				for i := range locks {
@@ -33,13 +28,9 @@ func TestLossAtValidUntil(t *testing.T) {
 					time.Sleep(200 * time.Microsecond)
 				}
 				for _, k := range locks {
-					until := k.ValidUntil()
-					require.NoError(t, k.Err())
-					require.Equal(t, until, ends(k))
-					lostBecause(t, k, LostExpired)
+					expires(t, k)
 				}
 				require.LessOrEqual(t, s.count("renew"), maxCalls)
-				g.open()
 			})
 		})
 	}
@@ -61,12 +52,8 @@ func TestErrNeedsNoTimer(t *testing.T) {
 // key is compare-and-deleted, when its holder has had the margin to stop.
 func TestLateRenewalDoesNotRevive(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			errs := s.server.Renew(ls) // the server renews, the answer is on its way
-			g.wait()
-			return errs
-		}
+		g := newGate(t)
+		s.inject("renew", g.holdReply) // the server renews, the answer is on its way
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		ends(k)
@@ -94,7 +81,7 @@ func TestNotYours(t *testing.T) {
 	} {
 		t.Run(reason, func(t *testing.T) {
 			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-				l := memLocker(t, m, WithTTL(3*time.Second), quiet())
+				l := memLocker(t, m, WithTTL(3*time.Second))
 				k := hold(t, l, "k")
 				time.Sleep(1500 * time.Millisecond)
 				admin(m)
@@ -116,7 +103,7 @@ func TestNotYours(t *testing.T) {
 // The cap on the hold.
 func TestMaxHold(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(2*time.Second), quiet())
+		l := memLocker(t, m, WithTTL(2*time.Second))
 		k := hold(t, l, "k", WithMaxHold(7*time.Second))
 		start := time.Now()
 		require.Equal(t, 7*time.Second, ends(k).Sub(start))
@@ -137,7 +124,7 @@ func TestMaxHold(t *testing.T) {
 // A fixed lease.
 func TestWithoutRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l := memLocker(t, m, WithTTL(3*time.Second), WithoutRenewal(), quiet())
+		l := memLocker(t, m, WithTTL(3*time.Second), WithoutRenewal())
 		k := hold(t, l, "k")
 		start := time.Now()
 		deadline, ok := k.Context().Deadline()
@@ -151,10 +138,7 @@ func TestWithoutRenewal(t *testing.T) {
 		require.False(t, m.Exists("k"))
 		require.ErrorIs(t, k.Release(), ErrLost)
 		// A parent's earlier deadline counts.
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		k, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
+		k = holdIn(t, timeoutAfter(t, time.Second), l, "k")
 		deadline, _ = k.Context().Deadline()
 		require.Equal(t, time.Now().Add(time.Second), deadline)
 		// With renewal there is none.
@@ -169,14 +153,12 @@ func TestParentEnds(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var lost atomic.Int32
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
-		mine := errors.New("mine")
 		ctx, cancel := context.WithCancelCause(t.Context())
-		k, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
+		k := holdIn(t, ctx, l, "k")
 		time.Sleep(1500 * time.Millisecond)
-		cancel(mine)
-		require.ErrorIs(t, k.Err(), mine)
-		require.ErrorIs(t, context.Cause(k.Context()), mine)
+		cancel(errCause)
+		require.ErrorIs(t, k.Err(), errCause)
+		require.ErrorIs(t, context.Cause(k.Context()), errCause)
 		require.NotErrorIs(t, k.Err(), ErrLost)
 		n := s.count("renew")
 		time.Sleep(2400 * time.Millisecond)
@@ -184,7 +166,7 @@ func TestParentEnds(t *testing.T) {
 		require.Positive(t, s.server.left("k"))
 		require.NoError(t, k.Release())
 		require.Zero(t, s.server.left("k"))
-		require.ErrorIs(t, k.Err(), mine, "the first cause stays")
+		require.ErrorIs(t, k.Err(), errCause, "the first cause stays")
 		require.Zero(t, lost.Load())
 		idleSoon(t, l)
 	})
@@ -192,15 +174,12 @@ func TestParentEnds(t *testing.T) {
 
 // What a renewal's own limit ended is not the caller's context error.
 func TestLossIsNoContextError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{renew: func(_ context.Context, ls []Lease) []error {
-			return each(ls, fmt.Errorf("dial: %w", context.DeadlineExceeded))
-		}}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("renew", failWith(fmt.Errorf("dial: %w", context.DeadlineExceeded)))
 		var told error
 		l := fakeLocker(t, s, WithTTL(2*time.Second), WithObserver(Observer{Lost: func(_ string, err error) { told = err }}))
 		k := hold(t, l, "k")
-		ends(k)
-		lostBecause(t, k, LostExpired)
+		expires(t, k)
 		synctest.Wait()
 		for _, err := range []error{k.Err(), told} {
 			require.ErrorContains(t, err, "dial")

@@ -19,8 +19,7 @@ func TestNestedReleaseAfterLossOfTheOuter(t *testing.T) {
 		lost := make(chan string, 4)
 		l := memLocker(t, m, WithObserver(Observer{Lost: func(key string, _ error) { lost <- key }}))
 		outer := hold(t, l, "outer")
-		inner, err := l.Acquire(outer.Context(), "inner")
-		require.NoError(t, err)
+		inner := holdIn(t, outer.Context(), l, "inner")
 		require.NoError(t, l.Break(t.Context(), "outer", outer.Owner()))
 		<-inner.Context().Done()
 		require.ErrorIs(t, context.Cause(inner.Context()), ErrLost)
@@ -38,8 +37,7 @@ func TestNestedReleaseAfterLossOfBoth(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
 		outer := hold(t, l, "outer")
-		inner, err := l.Acquire(outer.Context(), "inner")
-		require.NoError(t, err)
+		inner := holdIn(t, outer.Context(), l, "inner")
 		require.NoError(t, l.Break(t.Context(), "outer", outer.Owner()))
 		<-inner.Context().Done()
 		m.Del("inner")
@@ -54,39 +52,29 @@ func TestNested(t *testing.T) {
 		client := memClient(t, m)
 		l, other := newTestLocker(t, client), newTestLocker(t, client)
 		a := hold(t, l, "a", WithHolder("me"))
-		b, err := l.Acquire(a.Context(), "b")
-		require.NoError(t, err)
+		b := holdIn(t, a.Context(), l, "b")
 		type tag struct{}
 		derived, cancel := context.WithTimeout(context.WithValue(b.Context(), tag{}, 1), time.Hour)
 		defer cancel()
 		for _, ctx := range []context.Context{a.Context(), b.Context(), derived} {
 			for _, locker := range []*Locker{l, other} {
-				start := time.Now()
-				_, err = locker.Acquire(ctx, "a")
-				require.Zero(t, time.Since(start))
-				require.ErrorIs(t, err, ErrDeadlock)
-				require.NotErrorIs(t, err, ErrNotAcquired)
-				var dead *DeadlockError
-				require.ErrorAs(t, err, &dead)
+				o := acquire(ctx, locker, "a")
+				o.after(t, 0).fails(t, ErrDeadlock)
+				dead := errorAs[*DeadlockError](t, o.err)
 				require.Equal(t, "a", dead.Key)
 				require.Len(t, dead.Cycle, 1)
 				require.Equal(t, "me", dead.Cycle[0].Holder)
 				require.Equal(t, "a", dead.Cycle[0].Key)
 				require.Equal(t, "a", dead.Cycle[0].WaitsFor)
-				_, err = locker.TryAcquire(ctx, "a")
-				require.ErrorIs(t, err, ErrDeadlock)
-				require.ErrorIs(t, err, ErrNotAcquired)
+				tryAcquire(ctx, locker, "a").fails(t, ErrDeadlock, ErrNotAcquired)
 			}
 		}
-		_, err = l.TryAcquire(derived, "b")
-		require.ErrorIs(t, err, ErrDeadlock)
-		_, err = l.TryAcquire(derived, "a", WithPrefix("x:"))
-		require.NoError(t, err, "another key")
+		tryAcquire(derived, l, "b").fails(t, ErrDeadlock, ErrNotAcquired)
+		tryAcquire(derived, l, "a", WithPrefix("x:")).lock(t) // another key
 		kept := context.WithoutCancel(derived)
 		require.NoError(t, a.Release())
 		require.Error(t, b.Err(), "its parent is a's context")
-		again, err := l.Acquire(kept, "a")
-		require.NoError(t, err)
+		again := holdIn(t, kept, l, "a")
 		require.NoError(t, again.Release())
 	})
 }
@@ -102,8 +90,7 @@ func TestUncomparableClient(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := newTestLocker(t, tagged{UniversalClient: memClient(t, m)})
 		k := hold(t, l, "k")
-		_, err := l.TryAcquire(k.Context(), "k")
-		require.ErrorIs(t, err, ErrDeadlock)
+		tryAcquire(k.Context(), l, "k").fails(t, ErrDeadlock, ErrNotAcquired)
 		require.NoError(t, k.Release())
 	})
 }
@@ -126,9 +113,8 @@ func TestContextThatAsksALock(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
 		outer := hold(t, l, "outer", WithTTL(300*time.Millisecond), WithoutRenewal())
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.Delay(400 * time.Millisecond)})
-		_, err := l.Acquire(askingContext{t.Context(), outer}, "inner")
-		require.ErrorIs(t, err, ErrLost, "the cause of the context that ended the call")
+		n.onNext(isSet, faultproxy.Delay(400*time.Millisecond))
+		acquire(askingContext{t.Context(), outer}, l, "inner").fails(t, ErrUnavailable, ErrLost) // the cause of the context that ended the call
 		require.NoError(t, hold(t, l, "unrelated").Release())
 	})
 }

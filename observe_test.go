@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -47,33 +46,28 @@ func (e *events) observer() Observer {
 		Refused:       func(key string, err error) { e.add("refused %s %v", key, errors.Is(err, ErrNotAcquired)) },
 		Renewed:       func(key string) { e.add("renewed %s", key) },
 		RenewalFailed: func(key string, err error) { e.add("failed %s %v", key, err) },
-		Lost: func(key string, err error) {
-			var lost *LostError
-			e.add("lost %s %v", key, errors.As(err, &lost))
-		},
-		Released: func(key string, d time.Duration) { e.add("released %s %v", key, d) },
+		Lost:          func(key string, err error) { e.add("lost %s %v", key, errors.As(err, new(*LostError))) },
+		Released:      func(key string, d time.Duration) { e.add("released %s %v", key, d) },
 	}
 }
 
 // Every event is told, once.
 func TestObserver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var e events
 		var log bytes.Buffer
-		s := &fakeStore{}
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(e.observer()),
 			WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 		k := hold(t, l, "k")
 		require.Equal(t, []string{"acquired k 0s 1"}, e.take())
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
 		require.Equal(t, []string{"refused k true"}, e.take())
 		time.Sleep(1500 * time.Millisecond)
 		require.Equal(t, []string{"renewed k"}, e.take())
-		s.change(func() { s.renew = func(_ context.Context, ls []Lease) []error { return each(ls, errors.New("BUSY")) } })
+		s.inject("renew", failWith(errors.New("BUSY")))
 		time.Sleep(550 * time.Millisecond)
 		require.Equal(t, []string{"failed k BUSY"}, e.take())
-		s.change(func() { s.renew = nil })
+		s.inject("renew", nil)
 		time.Sleep(150 * time.Millisecond)
 		require.Equal(t, []string{"renewed k"}, e.take())
 		require.NoError(t, k.Release())
@@ -103,23 +97,17 @@ func TestObserver(t *testing.T) {
 
 // Refused tells of every Acquire that ended without the lock.
 func TestObserverRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var e events
-		s := &fakeStore{}
 		l := fakeLocker(t, s, WithObserver(e.observer()))
 		k := hold(t, l, "k")
 		e.take()
-		_, err := l.Acquire(t.Context(), "k", WithWait(time.Second))
-		require.ErrorIs(t, err, ErrNotAcquired)
+		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
 		require.Equal(t, []string{"refused k true"}, e.take())
-		_, err = l.Acquire(k.Context(), "k")
-		require.ErrorIs(t, err, ErrDeadlock)
+		acquire(k.Context(), l, "k").fails(t, ErrDeadlock)
 		require.Equal(t, []string{"refused k false"}, e.take())
-		s.change(func() {
-			s.acquire = func(context.Context, Request) (Grant, error) { return Grant{}, errors.New("down") }
-		})
-		_, err = l.TryAcquire(t.Context(), "other")
-		require.ErrorIs(t, err, ErrUnavailable)
+		s.inject("acquire", failWith(errDead))
+		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable)
 		require.Equal(t, []string{"refused other false"}, e.take())
 	})
 }
@@ -127,25 +115,20 @@ func TestObserverRefused(t *testing.T) {
 // An observer that blocks delays neither renewals nor the loss.
 func TestObserverBlocks(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
+		g := newGate(t)
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{
 			Renewed:       func(string) { g.wait() },
 			RenewalFailed: func(string, error) { g.wait() },
 			Lost:          func(string, error) { g.wait() },
 		}))
 		a, b := hold(t, l, "a"), hold(t, l, "b")
-		time.Sleep(9 * time.Minute)
-		require.NoError(t, a.Err())
+		staysHeld(t, 9*time.Minute, a)
 		s.server.set("a", "", 0)
 		start := time.Now()
 		require.LessOrEqual(t, ends(a).Sub(start), time.Second)
-		s.change(func() { s.renew = func(_ context.Context, ls []Lease) []error { return each(ls, errors.New("down")) } })
+		s.inject("renew", failWith(errDead))
 		time.Sleep(time.Until(b.ValidUntil()) - 1)
-		until := b.ValidUntil()
-		require.NoError(t, b.Err())
-		require.Equal(t, until, ends(b))
-		lostBecause(t, b, LostExpired)
-		g.open()
+		expires(t, b)
 	})
 }
 
@@ -163,15 +146,12 @@ func TestObserverPanics(t *testing.T) {
 				Released:      func(string, time.Duration) { panic("boo") },
 			}))
 		k := hold(t, l, "k")
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		time.Sleep(time.Minute)
-		require.NoError(t, k.Err())
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
+		staysHeld(t, time.Minute, k)
 		require.NoError(t, k.Release())
 		k = hold(t, l, "k")
-		s.change(func() { s.renew = func(_ context.Context, ls []Lease) []error { return each(ls, errors.New("down")) } })
-		until := k.ValidUntil()
-		require.Equal(t, until, ends(k))
+		s.inject("renew", failWith(errDead))
+		expires(t, k)
 		synctest.Wait()
 		require.Contains(t, log.String(), "observer panicked")
 	})
@@ -180,20 +160,19 @@ func TestObserverPanics(t *testing.T) {
 // A store that panics is an error, not the end of the process.
 func TestStorePanics(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.change(func() { s.renew = func(context.Context, []Lease) []error { panic("boo") } })
-		s.extend = func(context.Context, Lease) error { panic("boo") }
+		panics := func(*fakeCall) error { panic("boo") }
+		s.inject("renew", panics)
+		s.inject("extend", panics)
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		require.ErrorContains(t, k.Extend(t.Context(), time.Minute), "boo")
 		ends(k)
-		s.change(func() { s.acquire = func(context.Context, Request) (Grant, error) { panic("boo") } })
-		s.change(func() { s.release = func(context.Context, Lease) error { panic("boo") } })
-		_, err := l.TryAcquire(t.Context(), "x")
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "boo")
+		s.inject("acquire", panics)
+		s.inject("release", panics)
+		tryAcquire(t.Context(), l, "x").fails(t, ErrUnavailable, "boo")
 		require.ErrorContains(t, k.Release(), "boo")
-		s.change(func() { s.renew = func(context.Context, []Lease) []error { return nil } })
-		s.change(func() { s.acquire, s.release = nil, nil })
+		s.faults.Clear()
+		s.inject("renew", func(c *fakeCall) error { c.errs = nil; return nil })
 		k = hold(t, l, "y")
 		ends(k)
 		require.ErrorContains(t, k.Err(), "wrong number")

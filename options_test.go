@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
@@ -18,42 +18,25 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// untouchable is a Store that must not be asked anything.
-type untouchable struct{ t *testing.T }
-
-func (s untouchable) Acquire(context.Context, Request) (Grant, error) {
-	s.t.Error("Acquire was sent")
-	return Grant{}, errors.New("untouchable")
-}
-
-func (s untouchable) Renew(_ context.Context, leases []Lease) []error {
-	s.t.Error("Renew was sent")
-	return make([]error, len(leases))
-}
-
-func (s untouchable) Extend(context.Context, Lease) error {
-	s.t.Error("Extend was sent")
-	return errors.New("untouchable")
-}
-
-func (s untouchable) Release(context.Context, Lease) error {
-	s.t.Error("Release was sent")
-	return errors.New("untouchable")
+// untouchable returns a Store that must not be asked anything.
+func untouchable(t *testing.T) Store {
+	s := &fakeStore{}
+	t.Cleanup(func() { assert.Empty(t, s.calls, "nothing may be sent") })
+	return s
 }
 
 func untouchedLocker(t *testing.T, opts ...Option) *Locker {
 	t.Helper()
-	l, err := NewWithStore(untouchable{t}, append([]Option{quiet()}, opts...)...)
+	l, err := NewWithStore(untouchable(t), append([]Option{quiet()}, opts...)...)
 	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() })
-	return l
+	return closeAtEnd(t, l)
 }
 
 // refused asserts that opts are ErrInvalid, for New and for a call, that the text
 // has all words, and that nothing was sent.
-func refused(t *testing.T, words []string, opts ...Option) {
+func refused(t *testing.T, words []any, opts ...Option) {
 	t.Helper()
-	_, atNew := NewWithStore(untouchable{t}, opts...)
+	_, atNew := NewWithStore(untouchable(t), opts...)
 	l := untouchedLocker(t)
 	k, atAcquire := l.Acquire(t.Context(), "k", opts...)
 	require.Nil(t, k)
@@ -61,12 +44,8 @@ func refused(t *testing.T, words []string, opts ...Option) {
 	require.Nil(t, k)
 	atDo := l.Do(t.Context(), "k", func(context.Context) error { t.Error("ran"); return nil }, opts...)
 	for _, err := range []error{atNew, atAcquire, atTry, atDo} {
-		require.ErrorIs(t, err, ErrInvalid)
-		require.NotErrorIs(t, err, ErrUnavailable)
+		requireError(t, err, append(words, ErrInvalid)...)
 		require.True(t, strings.HasPrefix(err.Error(), "holdfast: "), err.Error())
-		for _, word := range words {
-			require.ErrorContains(t, err, word)
-		}
 	}
 }
 
@@ -79,7 +58,7 @@ func resolved(t *testing.T, opts ...Option) *config {
 	return c
 }
 
-func words(w ...string) []string { return w }
+func words(w ...any) []any { return w }
 
 func TestDefaults(t *testing.T) {
 	c := resolved(t)
@@ -142,6 +121,7 @@ func TestMargin(t *testing.T) {
 	refused(t, words("WithMargin(-1ns)"), WithMargin(-1))
 	refused(t, words("WithMargin"), WithMargin(math.MinInt64))
 	// 1 s - 10 ms - 2 ms: all of it as margin leaves nothing.
+	refused(t, nil, WithTTL(time.Second), WithMargin(988*time.Millisecond))
 	refused(t, words("WithMargin(988ms)", "WithTTL(1s)"), WithTTL(time.Second), WithMargin(988*time.Millisecond), WithoutRenewal())
 	c := resolved(t, WithTTL(time.Second), WithMargin(988*time.Millisecond-1), WithoutRenewal())
 	require.Equal(t, time.Duration(1), c.validity(c.ttl))
@@ -256,10 +236,8 @@ func TestKeys(t *testing.T) {
 	}
 	l := untouchedLocker(t)
 	for _, key := range []string{"", strings.Repeat("k", maxKey+1)} {
-		_, err := l.Acquire(t.Context(), key)
-		require.ErrorIs(t, err, ErrInvalid)
-		_, err = l.TryAcquire(t.Context(), key, WithPrefix("p"))
-		require.ErrorIs(t, err, ErrInvalid, "a prefix does not make a key")
+		acquire(t.Context(), l, key).fails(t, ErrInvalid)
+		tryAcquire(t.Context(), l, key, WithPrefix("p")).fails(t, ErrInvalid) // a prefix does not make a key
 	}
 }
 
@@ -284,9 +262,7 @@ func TestPrefixCountsAsKey(t *testing.T) {
 func TestKeysWithCompanion(t *testing.T) {
 	l := untouchedLocker(t, WithFencing())
 	for _, key := range []string{"}", "a}b", "{}", "{}a", "a{}{b}"} {
-		_, err := l.Acquire(t.Context(), key)
-		require.ErrorIs(t, err, ErrInvalid)
-		require.ErrorContains(t, err, fmt.Sprintf("%q", key))
+		acquire(t.Context(), l, key).fails(t, ErrInvalid, fmt.Sprintf("%q", key))
 	}
 	c := resolved(t, WithFencing())
 	for _, key := range []string{"k", "a{b}c", "{a}", "a{b", "\x00"} {
@@ -297,38 +273,14 @@ func TestKeysWithCompanion(t *testing.T) {
 
 func TestInvalidCallsSendNothing(t *testing.T) {
 	l := untouchedLocker(t)
-	var none context.Context
-	_, err := l.Acquire(none, "k")
-	require.ErrorIs(t, err, ErrInvalid)
-	_, err = l.TryAcquire(none, "k")
-	require.ErrorIs(t, err, ErrInvalid)
 	require.ErrorIs(t, l.Do(t.Context(), "k", nil), ErrInvalid)
 
-	_, err = NewWithStore(nil)
+	_, err := NewWithStore(nil)
 	require.ErrorIs(t, err, ErrInvalid)
-	_, err = New(nil)
-	require.ErrorIs(t, err, ErrInvalid)
-	_, err = New((*redis.Client)(nil))
-	require.ErrorIs(t, err, ErrInvalid)
-	_, err = New((*redis.ClusterClient)(nil))
-	require.ErrorIs(t, err, ErrInvalid)
-	_, err = New((*redis.Ring)(nil))
-	require.ErrorIs(t, err, ErrInvalid)
-}
-
-func TestInvalidExtendSendsNothing(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		l := fakeLocker(t, s, WithTTL(time.Minute), WithRenewEvery(10*time.Second))
-		k := hold(t, l, "k")
-		for _, d := range []time.Duration{math.MinInt64, -time.Second, 0, 1, minTTL - 1, maxTTL + 1, 11 * time.Second} {
-			require.ErrorIs(t, k.Extend(t.Context(), d), ErrInvalid, "%v", d)
-		}
-		var none context.Context
-		require.ErrorIs(t, k.Extend(none, time.Minute), ErrInvalid)
-		require.Zero(t, s.count("extend"))
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Extend(t.Context(), 12*time.Second))
-	})
+	for _, client := range []redis.UniversalClient{nil, (*redis.Client)(nil), (*redis.ClusterClient)(nil), (*redis.Ring)(nil)} {
+		_, err = New(client)
+		require.ErrorIs(t, err, ErrInvalid, "%T", client)
+	}
 }
 
 func TestMillis(t *testing.T) {
@@ -347,17 +299,12 @@ func FuzzMillis(f *testing.F) {
 	f.Fuzz(func(t *testing.T, n int64) {
 		d := time.Duration(n)
 		if checkTTL(d) != nil {
-			if d >= minTTL && d <= maxTTL {
-				t.Fatalf("%v is refused", d)
-			}
+			require.False(t, d >= minTTL && d <= maxTTL, "%v is refused", d)
 			return
 		}
-		ms := time.Duration(clock.Millis(d)) * time.Millisecond
-		if ms < d || ms-d >= time.Millisecond || ms <= 0 {
-			t.Fatalf("%v became %v on the server", d, ms)
-		}
-		if v := validityOf(d, d/10); v <= 0 || v >= d {
-			t.Fatalf("%v has a validity of %v", d, v)
-		}
+		require.Positive(t, d)
+		onServer := time.Duration(clock.Millis(d)) * time.Millisecond
+		requireBetween(t, onServer, d, d+time.Millisecond-1)
+		requireBetween(t, validityOf(d, d/10), 1, d-1)
 	})
 }

@@ -18,8 +18,7 @@ func TestOwnersDoNotUseTheSourceOfOthers(t *testing.T) {
 		for range 2 { // processes
 			uuid.SetRand(rand.NewChaCha8([32]byte{7}))
 			l := memLocker(t, m, WithHolder("billing"))
-			k, err := l.TryAcquire(t.Context(), "k")
-			require.NoError(t, err)
+			k := tryAcquire(t.Context(), l, "k").lock(t)
 			owners[k.Owner()] = true
 			require.NoError(t, k.Release())
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"testing"
 	"time"
@@ -20,9 +19,7 @@ import (
 func childHolder() {
 	ttl, err := time.ParseDuration(os.Getenv("TTL"))
 	check(err)
-	c := redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")})
-	l, err := New(c, WithTTL(ttl), WithLogger(slog.New(slog.DiscardHandler)))
-	check(err)
+	l := childLocker(WithTTL(ttl))
 	k, err := l.Acquire(context.Background(), os.Getenv("KEY"))
 	check(err)
 	fmt.Println("held", k.Owner())
@@ -43,26 +40,37 @@ func check(err error) {
 	}
 }
 
+// childLocker returns the Locker of a child process, on the server that its test has named.
+func childLocker(opts ...Option) *Locker {
+	l, err := New(redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")}), append([]Option{quiet()}, opts...)...)
+	check(err)
+	return l
+}
+
+// proceed sends a child the line that it waits for.
+func proceed(t *testing.T, child *redistest.Process) {
+	t.Helper()
+	_, err := fmt.Fprintln(child.Stdin, "go")
+	require.NoError(t, err)
+}
+
 // A holder that was stopped for longer than its validity knows it at
 // its first look, and does not touch the key that others have had since.
 func TestStoppedHolderKnows(t *testing.T) {
 	t.Parallel()
 	for _, retaken := range []bool{true, false} {
 		t.Run(fmt.Sprintf("retaken=%t", retaken), func(t *testing.T) {
-			t.Parallel()
-			s := redistest.Start(t)
+			s := parallelServer(t)
 			p := redistest.Child(t, "holder", "ADDR="+s.Addr(), "KEY=k", "TTL=1s")
 			require.Contains(t, p.ReadLine(patience), "held")
 			p.Stop()
 			l := newTestLocker(t, s.Client(), WithTTL(time.Hour))
-			k, err := l.Acquire(t.Context(), "k") // waits for the child's lease to end
-			require.NoError(t, err)
+			k := hold(t, l, "k") // waits for the child's lease to end
 			if !retaken {
 				require.NoError(t, k.Release())
 			}
 			s.ResetStats()
-			_, err = fmt.Fprintln(p.Stdin, "look")
-			require.NoError(t, err)
+			proceed(t, p)
 			p.Cont()
 			require.Equal(t, "lost=true cause=true release=true", p.ReadLine(patience))
 			if retaken {
@@ -79,21 +87,17 @@ const killedTTL = 5 * time.Second
 
 // childKilled takes and gives back locks until it is killed.
 func childKilled() {
-	l, err := New(redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")}), WithLogger(slog.New(slog.DiscardHandler)), WithTTL(killedTTL))
-	check(err)
+	l := childLocker(WithTTL(killedTTL))
 	fmt.Println("running")
 	for {
-		k, err := l.Acquire(context.Background(), "k")
-		check(err)
-		check(k.Release())
+		check(l.Do(context.Background(), "k", noWork))
 	}
 }
 
 // Value and TTL are one step: a holder killed at any moment leaves no key
 // without expiry, and none beyond its TTL.
 func TestKilledHolderLeavesNoKeyForEver(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	for range rounds(10) {
 		p := redistest.Child(t, "killed", "ADDR="+s.Addr())
 		require.Equal(t, "running", p.ReadLine(patience))
@@ -110,8 +114,7 @@ func TestKilledHolderLeavesNoKeyForEver(t *testing.T) {
 
 // childFIPS takes and gives back a lock where SHA-1 may not be computed.
 func childFIPS() {
-	l, err := New(redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")}), WithLogger(slog.New(slog.DiscardHandler)))
-	check(err)
+	l := childLocker()
 	k, err := l.Acquire(context.Background(), "k", WithFencing())
 	check(err)
 	check(k.Extend(context.Background(), time.Minute))
@@ -122,8 +125,7 @@ func childFIPS() {
 
 // It works under GODEBUG=fips140=only, with the scripts' text.
 func TestFIPSOnly(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	p := redistest.Child(t, "fips", "ADDR="+s.Addr(), "GODEBUG=fips140=only")
 	require.Equal(t, "fine", p.ReadLine(patience))
 	require.Zero(t, p.Wait())
@@ -132,9 +134,7 @@ func TestFIPSOnly(t *testing.T) {
 
 // childJob runs jobs under a lock, and says if another ran.
 func childJob() {
-	c := redis.NewClient(&redis.Options{Addr: os.Getenv("ADDR")})
-	l, err := New(c, WithTTL(time.Hour))
-	check(err)
+	l := childLocker(WithTTL(time.Hour))
 	for range 10 {
 		check(l.Do(context.Background(), "job", func(ctx context.Context) error {
 			f, err := os.OpenFile(os.Getenv("FILE"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -150,8 +150,7 @@ func childJob() {
 
 // Do keeps the lock for the whole callback, in three processes at once.
 func TestJobsDoNotOverlap(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	file := "FILE=" + t.TempDir() + "/running"
 	var children []*redistest.Process
 	for range 3 {

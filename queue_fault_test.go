@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/queue"
-	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -24,18 +22,7 @@ func digestOf(text string) string { return script.New(text).Digest().(string) }
 
 // isWait matches the calls of those who wait.
 func isWait(cmd []string) bool {
-	return len(cmd) > 2 && faultproxy.Script()(cmd) && (cmd[1] == digestOf(lua.Wait) || cmd[1] == digestOf(lua.Heartbeat))
-}
-
-// nothingLeft waits until no key is left but some.
-func nothingLeft(t *testing.T, s *redistest.Server, but ...string) {
-	t.Helper()
-	var keys []string
-	redistest.Eventually(t, patience, fmt.Sprintf("no key is left but %q", but), func() bool {
-		keys = s.Admin().Keys(context.Background(), "*").Val()
-		return len(keys) == len(but)
-	})
-	require.ElementsMatch(t, but, keys)
+	return len(cmd) > 2 && isScript(cmd) && (cmd[1] == digestOf(lua.Wait) || cmd[1] == digestOf(lua.Heartbeat))
 }
 
 // A message is all that a waiter needs: it has the lock although no call of it gets
@@ -48,41 +35,32 @@ func TestQueueByMessageAlone(t *testing.T) {
 		held := n.Inject(faultproxy.Rule{Match: isWait, Do: faultproxy.HoldRequest()}) // one that is late would be too late
 		time.Sleep(time.Second)
 		require.Positive(t, held.Fired())
-		require.NoError(t, k.Release())
-		next := granted(t, got, slack)
+		next := handOver(t, k, got, slack)
 		held.Remove()
 		held.Release()
 		require.NoError(t, next.Release())
-		time.Sleep(10 * time.Second)
-		require.Empty(t, m.Keys())
+		cleanedUp(t, m)
 	})
 }
 
 // A message that the server may not send, because the user of the releasing
 // client may not, costs the time to the next call, no more.
 func TestQueuePublishForbidden(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	k := hold(t, newTestLocker(t, aclUser(t, s, "~*", "&*", "+@all", "-publish")), "k")
 	got := acquiring(t.Context(), newTestLocker(t, s.Client()), "k")
 	queued(t, s.Admin(), "k", 1)
-	require.NoError(t, k.Release())
-	require.NoError(t, granted(t, got, patience).Release())
+	passThrough(t, k, patience, got)
 	nothingLeft(t, s)
 }
 
 // A subscription that is killed again and again costs nobody the lock, and
 // is made anew.
 func TestQueueSubscriberKilled(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	k := hold(t, newTestLocker(t, s.Client(), unsubscribed), "k")
 	l := newTestLocker(t, s.Client())
-	var waiting []<-chan outcome
-	for i := range 10 {
-		waiting = append(waiting, acquiring(t.Context(), l, "k"))
-		queued(t, s.Admin(), "k", int64(i+1))
-	}
+	waiting := acquiringMany(t, s.Admin(), 10, "k", l)
 	for range 3 {
 		subscribedTo(t, s.Admin(), 1)
 		require.NoError(t, s.Admin().ClientKillByFilter(t.Context(), "TYPE", "pubsub").Err())
@@ -90,8 +68,7 @@ func TestQueueSubscriberKilled(t *testing.T) {
 	subscribedTo(t, s.Admin(), 1)
 	for _, got := range waiting {
 		require.NoError(t, s.Admin().ClientKillByFilter(t.Context(), "TYPE", "pubsub").Err())
-		require.NoError(t, k.Release())
-		k = granted(t, got, patience)
+		k = handOver(t, k, got, patience)
 	}
 	require.NoError(t, k.Release())
 	nothingLeft(t, s)
@@ -103,25 +80,18 @@ func TestQueueFrozenSubscription(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
 		subscribes := faultproxy.Command("SUBSCRIBE")
-		frozen := n.Inject(faultproxy.Rule{Match: subscribes, Times: 1, Do: faultproxy.Hang()})
+		frozen := n.onNext(subscribes, faultproxy.Hang())
 		k := hold(t, other, "k")
-		var waiting []<-chan outcome
-		for i := range 5 { // the frozen Locker's between those of the other one, which must tell it
-			waiting = append(waiting, acquiring(t.Context(), []*Locker{l, other}[i%2], "k"))
-			time.Sleep(time.Millisecond)
-		}
+		waiting := lineUp(t.Context(), 5, l, other) // the frozen Locker's between those of the other one, which must tell it
 		require.Equal(t, 1, frozen.Fired())
 		for i, got := range waiting {
-			require.NoError(t, k.Release())
-			k = granted(t, got, []time.Duration{queue.MaxClaim/3 + slack, slack}[i%2])
+			k = handOver(t, k, got, []time.Duration{queue.MaxClaim/3 + slack, slack}[i%2])
 		}
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Second)
 		require.Equal(t, 2, n.CountMatch(subscribes), "another subscription")
-		require.NoError(t, k.Release())
-		require.NoError(t, granted(t, got, slack).Release())
-		time.Sleep(10 * time.Second)
-		require.Empty(t, m.Keys())
+		passThrough(t, k, slack, got)
+		cleanedUp(t, m)
 	})
 }
 
@@ -136,9 +106,7 @@ func TestQueueErrorAtEachStep(t *testing.T) {
 				warm(t, l)
 				k := hold(t, other, "k")
 				failing := n.Inject(faultproxy.Rule{Match: isWait, Skip: skip, Do: do})
-				_, err := l.Acquire(t.Context(), "k")
-				require.ErrorIs(t, err, ErrUnavailable)
-				require.ErrorContains(t, err, text)
+				acquire(t.Context(), l, "k").fails(t, ErrUnavailable, text)
 				require.LessOrEqual(t, failing.Fired(), 2, "a heartbeat, and the waiter for itself")
 				failing.Remove()
 				time.Sleep(3 * time.Second)
@@ -165,8 +133,7 @@ func TestQueueCallsThatFail(t *testing.T) {
 			for skip := range 3 {
 				t.Run(fmt.Sprint(name, " retries ", again, " skip ", skip), func(t *testing.T) {
 					networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-						l := newTestLocker(t, n.client(t, retries(again)))
-						warm(t, l)
+						l := n.warmLocker(t, again)
 						k := hold(t, memLocker(t, m), "k")
 						failing := n.Inject(faultproxy.Rule{Match: isWait, Times: 1, Skip: skip, Do: do})
 						quits := acquiring(t.Context(), l, "k", WithWait(400*time.Millisecond))
@@ -174,12 +141,10 @@ func TestQueueCallsThatFail(t *testing.T) {
 						require.Error(t, (<-quits).err)
 						time.Sleep(time.Duration(skip) * queue.MaxClaim / 3)
 						require.Equal(t, 1, failing.Fired())
-						require.NoError(t, k.Release())
-						next := granted(t, stays, 2*queue.MaxClaim)
+						next := handOver(t, k, stays, 2*queue.MaxClaim)
 						requireOwner(t, m, next)
 						require.NoError(t, next.Release())
-						time.Sleep(10 * time.Second)
-						require.Empty(t, m.Keys())
+						cleanedUp(t, m)
 					})
 				})
 			}
@@ -195,25 +160,16 @@ func TestQueueHangingServer(t *testing.T) {
 		l := newTestLocker(t, n.client(t, retries(3)))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		var waiting []<-chan outcome
-		for range 8 {
-			waiting = append(waiting, acquiring(ctx, l, "k"))
-		}
+		waiting := lineUp(ctx, 8, l)
 		time.Sleep(time.Second)
 		n.Hang()
 		start := time.Now()
-		o := <-acquiring(ctx, l, "k", WithWait(200*time.Millisecond))
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
-		require.ErrorIs(t, o.err, ErrUnavailable)
-		require.NotErrorIs(t, o.err, context.DeadlineExceeded)
+		acquire(ctx, l, "k", WithWait(200*time.Millisecond)).after(t, 200*time.Millisecond).fails(t, ErrUnavailable)
 		cancel()
-		for _, got := range waiting {
-			require.ErrorIs(t, (<-got).err, context.Canceled)
-		}
+		allCancelled(t, waiting)
 		require.Equal(t, 200*time.Millisecond, time.Since(start))
 		n.Heal()
-		time.Sleep(10 * time.Second)
-		require.Equal(t, []string{"k"}, m.Keys())
+		cleanedUp(t, m, "k")
 		require.NoError(t, k.Release())
 	})
 }
@@ -221,23 +177,12 @@ func TestQueueHangingServer(t *testing.T) {
 // Waiters without a limit outlast a restart of the server that forgets everything,
 // and all are served.
 func TestQueueServerRestarts(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	k := hold(t, newTestLocker(t, s.Client(), WithRenewEvery(100*time.Millisecond)), "k")
-	var waiting []<-chan outcome
-	for i := range 3 {
-		l := newTestLocker(t, s.Client())
-		for range 5 {
-			waiting = append(waiting, acquiring(t.Context(), l, "k"))
-		}
-		queued(t, s.Admin(), "k", int64(5*i+5))
-	}
+	waiting := acquiringMany(t, s.Admin(), 15, "k", newTestLocker(t, s.Client()), newTestLocker(t, s.Client()), newTestLocker(t, s.Client()))
 	s.Kill()
 	s.Restart()
-	all := make(chan outcome, len(waiting))
-	for _, got := range waiting {
-		go func() { all <- <-got }() // ends with the test's Acquires
-	}
+	all := inAnyOrder(waiting)
 	for range waiting {
 		next := granted(t, all, patience)
 		require.Equal(t, next.Owner(), s.Admin().Get(t.Context(), "k").Val())
@@ -256,8 +201,7 @@ func TestQueueFlushed(t *testing.T) {
 		l := memLocker(t, m)
 		served := make(chan error, 30)
 		for range cap(served) {
-			got := acquiring(t.Context(), l, "k")
-			go func() { o := <-got; served <- errors.Join(o.err, o.k.Release()) }() // ends when it was served
+			go func() { served <- l.Do(t.Context(), "k", noWork) }() // ends when it was served
 		}
 		time.Sleep(5 * time.Second)
 		m.FlushAll()
@@ -266,16 +210,14 @@ func TestQueueFlushed(t *testing.T) {
 		for range cap(served) {
 			require.NoError(t, <-served)
 		}
-		time.Sleep(10 * time.Second)
-		require.Empty(t, m.Keys())
+		cleanedUp(t, m)
 	})
 }
 
 // Each of what stands beside a lock may be missing, or be something else, in
 // the middle of a wait: the waiter has a lock of its own or a clear error.
 func TestQueueCompanionsGone(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	a, l := s.Admin(), newTestLocker(t, s.Client(), WithFencing())
 	var waiting []<-chan outcome
 	var locks []*Lock
@@ -325,8 +267,7 @@ func TestPlaceWithoutAReply(t *testing.T) {
 		})
 		acquiring(t.Context(), l, "k")
 		time.Sleep(2 * queue.MaxClaim)
-		info, err := l.Inspect(t.Context(), "k")
-		require.NoError(t, err)
+		info := infoOf(t, l, "k")
 		require.Len(t, info.Waiters, 1)
 	})
 }

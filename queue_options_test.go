@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/queue"
@@ -24,25 +26,17 @@ import (
 // dead for longer than their place is kept.
 func TestQueueMaxWaiters(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		a, b := memLocker(t, m), memLocker(t, m)
+		a, b := memLocker(t, m, WithMaxWaiters(4)), memLocker(t, m, WithMaxWaiters(4))
 		k := hold(t, a, "k")
 		ctx, cancel := context.WithCancel(t.Context())
-		var waiting []<-chan outcome
-		for i := range 4 {
-			waiting = append(waiting, acquiring(ctx, []*Locker{a, b}[i%2], "k", WithMaxWaiters(4)))
-			synctest.Wait()
-		}
+		waiting := lineUp(ctx, 4, a, b)
 		refused := func(l *Locker, n int) bool {
 			t.Helper()
-			start := time.Now()
-			got, err := l.Acquire(t.Context(), "k", WithMaxWaiters(n), WithWait(time.Second))
-			require.Nil(t, got)
-			var held *HeldError
-			require.ErrorAs(t, err, &held)
-			require.ErrorIs(t, err, ErrNotAcquired)
+			o := acquire(t.Context(), l, "k", WithMaxWaiters(n), WithWait(time.Second))
+			held := o.refusal(t)
 			require.Equal(t, k.config.holder, held.Holder)
 			require.Positive(t, held.TTL)
-			return time.Since(start) == 0
+			return o.took == 0
 		}
 		for range 3 {
 			require.True(t, refused(a, 4))
@@ -51,9 +45,7 @@ func TestQueueMaxWaiters(t *testing.T) {
 			time.Sleep(slack) // its place is given up
 		}
 		cancel() // all four, and their places are free
-		for _, got := range waiting {
-			require.Error(t, (<-got).err)
-		}
+		allCancelled(t, waiting)
 		time.Sleep(time.Second)
 		deadWaiters(t, a, "k", 4, queue.Entry{Claim: 2 * time.Second})
 		require.True(t, refused(b, 4))
@@ -71,29 +63,23 @@ func TestQueueMinHold(t *testing.T) {
 		start := time.Now()
 		k := hold(t, l, "k", WithTTL(2*time.Second))
 		got := acquiring(t.Context(), other, "k")
-		time.Sleep(4 * time.Second)
-		require.NoError(t, k.Err(), "renewed as usual")
+		staysHeld(t, 4*time.Second, k) // renewed as usual
 		require.NoError(t, k.Release())
 		require.ErrorIs(t, k.Err(), ErrReleased)
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
 		require.InDelta(t, 6, m.TTL("k").Seconds(), 0.01)
 		time.Sleep(3 * time.Second)
 		require.InDelta(t, 3, m.TTL("k").Seconds(), 0.01, "nothing renews or ends it")
-		_, err := other.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), other, "k").fails(t, ErrNotAcquired)
 		next := granted(t, got, time.Minute)
-		require.GreaterOrEqual(t, time.Since(start), 10*time.Second)
-		require.LessOrEqual(t, time.Since(start), 10*time.Second+2*5*time.Millisecond)
+		requireBetween(t, time.Since(start), 10*time.Second, 10*time.Second+2*5*time.Millisecond)
 		require.NoError(t, next.Release())
 		require.Empty(t, m.Keys())
 
 		k = hold(t, l, "k")
 		got = acquiring(t.Context(), other, "k")
 		time.Sleep(11 * time.Second) // the least time is over already
-		start = time.Now()
-		require.NoError(t, k.Release())
-		require.NoError(t, granted(t, got, time.Minute).Release())
-		require.LessOrEqual(t, time.Since(start), slack, "handed over")
+		passThrough(t, k, slack, got)
 
 		require.NoError(t, m.Set("k", "dead/1"))
 		m.SetTTL("k", 2*time.Second)
@@ -122,36 +108,24 @@ func TestQueueShortLeases(t *testing.T) {
 						lockers[i] = newTestLocker(t, c, opts...)
 					}
 					var inside atomic.Int32
-					done := make(chan struct{}, 20)
+					var wg sync.WaitGroup
 					for i := range 20 {
-						go func() { // ends when it was served
-							defer func() { done <- struct{}{} }()
-							k, err := lockers[i%4].Acquire(t.Context(), "k")
-							if !assert.NoError(t, err) {
-								return
-							}
-							if inside.Add(1) > 1 {
-								t.Error("two at once")
-							}
-							select {
-							case <-time.After(ttl / 3):
-							case <-k.Context().Done():
-							}
+						wg.Go(func() { // ends when it was served
+							k := hold(t, lockers[i%4], "k")
+							assert.EqualValues(t, 1, inside.Add(1), "two at once")
+							bound.Sleep(k.Context(), ttl/3)
 							inside.Add(-1)
 							_ = k.Release()
-						}()
+						})
 						time.Sleep(100 * time.Microsecond)
 					}
 					start := time.Now()
-					for range 20 {
-						<-done
-					}
+					wg.Wait()
 					took := time.Since(start)
 					require.LessOrEqual(t, took, 20*(ttl/3+slack))
 					perSecond := float64(calls.Load()) / (took.Seconds() + 1)
 					require.Less(t, perSecond, 2000.0)
-					time.Sleep(10 * time.Second)
-					require.Empty(t, m.Keys())
+					cleanedUp(t, m)
 				})
 			})
 		}
@@ -172,10 +146,7 @@ func TestQueueMargin(t *testing.T) {
 			k, l := hold(t, memLocker(t, m), "k"), memLocker(t, m, opts...)
 			got := acquiring(t.Context(), l, "k")
 			time.Sleep(time.Second)
-			start := time.Now()
-			require.NoError(t, k.Release())
-			next := granted(t, got, time.Minute)
-			require.LessOrEqual(t, time.Since(start), slack)
+			next := handOver(t, k, got, slack)
 			require.NoError(t, next.Err())
 			require.LessOrEqual(t, time.Until(next.ValidUntil()), m.TTL("k"))
 			require.NoError(t, next.Release())
@@ -195,9 +166,10 @@ func TestQueueClose(t *testing.T) {
 					holder, l, outside := memLocker(t, m), memLocker(t, m), memLocker(t, m)
 					k := hold(t, holder, "k")
 					own := hold(t, l, "own")
-					var waiting []<-chan outcome
+					var ofClosed, ofOthers []<-chan outcome
 					for range n {
-						waiting = append(waiting, acquiring(t.Context(), l, "k"), acquiring(t.Context(), holder, "own"))
+						ofClosed = append(ofClosed, acquiring(t.Context(), l, "k"))
+						ofOthers = append(ofOthers, acquiring(t.Context(), holder, "own"))
 						synctest.Wait()
 					}
 					last := acquiring(t.Context(), outside, "k")
@@ -209,16 +181,13 @@ func TestQueueClose(t *testing.T) {
 					require.NoError(t, l.Close())
 					require.LessOrEqual(t, time.Since(start), 5*time.Second)
 					require.ErrorIs(t, context.Cause(own.Context()), ErrClosed)
-					for i, got := range waiting {
-						if i%2 == 0 {
-							if o := <-got; o.err == nil {
-								require.ErrorIs(t, context.Cause(o.k.Context()), ErrClosed)
-							} else {
-								require.ErrorIs(t, o.err, ErrClosed)
-							}
-							continue
+					for i := range n {
+						if o := <-ofClosed[i]; o.err == nil {
+							require.ErrorIs(t, context.Cause(o.k.Context()), ErrClosed)
+						} else {
+							require.ErrorIs(t, o.err, ErrClosed)
 						}
-						require.NoError(t, granted(t, got, 10*time.Second).Release())
+						require.NoError(t, granted(t, ofOthers[i], 10*time.Second).Release())
 					}
 					if !handed {
 						require.NoError(t, k.Release())
@@ -241,14 +210,10 @@ func TestQueueWithoutQueue(t *testing.T) {
 		a, b := memLocker(t, m), memLocker(t, m)
 		for _, key := range []string{"x}y", "{}", "}"} {
 			k := hold(t, a, key)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err := b.Acquire(ctx, key)
-			cancel()
-			require.ErrorIs(t, err, ErrNotAcquired)
+			acquire(timeoutAfter(t, time.Second), b, key).fails(t, ErrNotAcquired, context.DeadlineExceeded)
 			got := acquiring(t.Context(), b, key)
 			time.Sleep(5 * time.Second)
-			require.NoError(t, k.Release())
-			require.NoError(t, granted(t, got, 2*schedule.MaxPause).Release())
+			passThrough(t, k, 2*schedule.MaxPause, got)
 			require.Empty(t, m.Keys())
 		}
 	})
@@ -260,9 +225,7 @@ func TestQueueForeignValue(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
 		require.NoError(t, m.Set("k", "data"))
-		_, err := l.Acquire(t.Context(), "k", WithWait(5*time.Second))
-		var held *HeldError
-		require.ErrorAs(t, err, &held)
+		held := acquire(t.Context(), l, "k", WithWait(5*time.Second)).refusal(t)
 		require.Negative(t, held.TTL)
 		require.Equal(t, "data", held.Holder)
 		got := acquiring(t.Context(), l, "k")
@@ -287,8 +250,7 @@ func TestQueueScriptFlush(t *testing.T) {
 				got := acquiring(t.Context(), []*Locker{b, a}[i%2], "k")
 				synctest.Wait()
 				flush()
-				require.NoError(t, k.Release())
-				k = granted(t, got, slack)
+				k = handOver(t, k, got, slack)
 			}
 		}
 		pass(func() { require.NoError(t, admin.ScriptFlush(t.Context()).Err()) })

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,19 +25,18 @@ func TestQueueReleaseReplyLost(t *testing.T) {
 			k := hold(t, l, "k")
 			got := acquiring(t.Context(), l, "k")
 			time.Sleep(time.Second)
-			lost := n.Inject(faultproxy.Rule{Match: isRelease, Times: 1, Do: do})
+			lost := n.onNext(isRelease, do)
 			require.NoError(t, k.Release(), "it was ours")
 			require.Equal(t, 1, lost.Fired())
 			require.NoError(t, granted(t, got, queue.MaxClaim).Release())
-			time.Sleep(10 * time.Second)
-			require.Empty(t, m.Keys())
+			cleanedUp(t, m)
 		})
 	}
 }
 
 // isRelease matches releases.
 func isRelease(cmd []string) bool {
-	return len(cmd) > 2 && faultproxy.Script()(cmd) && cmd[1] == digestOf(lua.Release)
+	return len(cmd) > 2 && isScript(cmd) && cmd[1] == digestOf(lua.Release)
 }
 
 // With no connection left for a subscription, and with a refusal that passes,
@@ -45,17 +45,15 @@ func TestQueueSubscribeRefused(t *testing.T) {
 	for _, text := range []string{"ERR max number of clients reached", "CLUSTERDOWN The cluster is down", "LOADING Redis is loading"} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
-			refusal := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Times: 1, Do: faultproxy.Refuse(text)})
+			refusal := n.onNext(faultproxy.Command("SUBSCRIBE"), faultproxy.Refuse(text))
 			k := hold(t, other, "k")
 			got := acquiring(t.Context(), l, "k")
 			synctest.Wait()
 			require.Equal(t, 1, refusal.Fired())
-			require.NoError(t, k.Release())
-			k = granted(t, got, queue.MaxClaim)
+			k = handOver(t, k, got, queue.MaxClaim)
 			got = acquiring(t.Context(), l, "k")
 			time.Sleep(2 * time.Second)
-			require.NoError(t, k.Release())
-			require.NoError(t, granted(t, got, slack).Release(), "by a message")
+			passThrough(t, k, slack, got) // by a message
 		})
 	}
 }
@@ -68,16 +66,13 @@ func TestQueueMinHoldShort(t *testing.T) {
 			k := hold(t, l, "k")
 			got := acquiring(t.Context(), other, "k")
 			time.Sleep(5*time.Second - left)
-			require.NoError(t, k.Release())
-			start := time.Now()
-			require.NoError(t, granted(t, got, time.Minute).Release())
-			require.LessOrEqual(t, time.Since(start), left+2*5*time.Millisecond, "%v were left", left)
+			passThrough(t, k, left+slack, got)
 		})
 	}
 }
 
 // In a slot that is moving, and stays so, locks are taken and given back all the
-// same.
+// same, also one with a description: that needs a second key, which such a slot refuses.
 func TestQueueReleaseInMovingSlot(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 2)
@@ -88,8 +83,7 @@ func TestQueueReleaseInMovingSlot(t *testing.T) {
 	set.BeginMove(slot, 1-home)
 	require.NoError(t, before.Release())
 	require.NoError(t, hold(t, l, "{k}during").Release())
-	described, err := l.TryAcquire(t.Context(), "{k}described", WithInspect())
-	require.NoError(t, err, "a description is not worth a lock")
+	described := tryAcquire(t.Context(), l, "{k}described", WithInspect()).lock(t) // a description is not worth a lock
 	require.NoError(t, described.Release())
 }
 
@@ -99,18 +93,16 @@ func TestQueueMissingRights(t *testing.T) {
 	t.Parallel()
 	for _, missing := range []string{"-time", "-zadd", "-zcard", "-zrange", "-zrank", "-zrem", "-zpopmin", "-zscore", "-hget", "-hset", "-hdel"} {
 		t.Run(missing, func(t *testing.T) {
-			t.Parallel()
-			s := redistest.Start(t)
+			s := parallelServer(t)
 			dead := newTestLocker(t, s.Client(), WithPrefix("locks:"))
 			k := hold(t, dead, "k", WithoutRenewal())
 			deadWaiters(t, dead, "locks:k", 2, queue.Entry{Claim: time.Second})
 			require.NoError(t, s.Admin().PExpire(t.Context(), "locks:k", 100*time.Millisecond).Err())
-			c := aclUser(t, s, append(append([]string(nil), documentedRights...), missing)...)
+			c := aclUser(t, s, append(slices.Clone(documentedRights), missing)...)
 			l := newTestLocker(t, c, WithPrefix("locks:"), WithTTL(2*time.Second))
 			o := <-acquiring(t.Context(), l, "k", WithWait(patience), WithMaxWaiters(10))
 			if o.err != nil {
-				require.ErrorIs(t, o.err, ErrUnavailable)
-				require.ErrorContains(t, o.err, "NOPERM")
+				requireError(t, o.err, ErrUnavailable, "NOPERM")
 			} else if err := o.k.Release(); err != nil {
 				require.ErrorContains(t, err, "NOPERM")
 			}

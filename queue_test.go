@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/queue"
@@ -21,31 +19,15 @@ import (
 // the moment it is released.
 func TestQueueOrder(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		first := hold(t, memLocker(t, m), "k")
-		var mu sync.Mutex
-		var order []int
-		var wg sync.WaitGroup
-		for i := range 8 {
-			l := memLocker(t, m)
-			wg.Go(func() {
-				k, err := l.Acquire(t.Context(), "k")
-				if !assert.NoError(t, err) {
-					return
-				}
-				mu.Lock()
-				order = append(order, i)
-				mu.Unlock()
-				time.Sleep(time.Second)
-				require.NoError(t, k.Err())
-				require.NoError(t, k.Release())
-			})
-			time.Sleep(5 * time.Millisecond)
-		}
+		k := hold(t, memLocker(t, m), "k")
+		waiting := lineUp(t.Context(), 8, memLockers(t, m, 8)...)
 		time.Sleep(10 * time.Second)
 		start := time.Now()
-		require.NoError(t, first.Release())
-		wg.Wait()
-		require.Equal(t, []int{0, 1, 2, 3, 4, 5, 6, 7}, order)
+		for _, next := range waiting {
+			k = handOver(t, k, next, slack)
+			staysHeld(t, time.Second, k)
+		}
+		require.NoError(t, k.Release())
 		require.Less(t, time.Since(start), 8*time.Second+10*time.Millisecond, "no time between holds")
 		require.Empty(t, m.Keys())
 	})
@@ -97,32 +79,18 @@ func TestDeadWaiters(t *testing.T) {
 		dead := newTestLocker(t, mortal)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		var wg sync.WaitGroup
-		for range 50 {
-			wg.Go(func() {
-				_, err := dead.Acquire(ctx, "k")
-				require.Error(t, err)
-			})
-		}
+		waiting := lineUp(ctx, 50, dead)
 		time.Sleep(time.Second)
 		require.NoError(t, mortal.Close()) // from now on nothing is sent
-		got := make(chan time.Time, 1)
-		wg.Go(func() {
-			k := hold(t, memLocker(t, m), "k")
-			got <- time.Now()
-			require.NoError(t, k.Release())
-		})
+		got := acquiring(t.Context(), memLocker(t, m), "k")
 		time.Sleep(time.Second)
-		start := time.Now()
-		require.NoError(t, held.Release())
-		waited := (<-got).Sub(start)
-		require.LessOrEqual(t, waited, queue.MaxClaim+queue.MaxClaim/3+10*time.Millisecond, "one claim, and the next call")
+		passThrough(t, held, queue.MaxClaim+queue.MaxClaim/3+slack, got) // one claim, and the next call
 		cancel()
-		wg.Wait()
+		for _, got := range waiting {
+			require.Error(t, (<-got).err)
+		}
 	})
 }
-
-var errDead = errors.New("connection refused")
 
 // With a fixed lease, or little left of the claim, the lease is made full before
 // the work starts.
@@ -133,35 +101,33 @@ func TestWeakGrants(t *testing.T) {
 			"large margin": {WithMargin(5 * time.Second)},
 		} {
 			held := hold(t, memLocker(t, m), "k")
-			l := memLocker(t, m, opts...)
-			done := make(chan struct{})
-			go func() {
-				defer close(done)
-				k := hold(t, l, "k")
-				require.Equal(t, 30*time.Second, m.TTL("k"), name)
-				require.Greater(t, time.Until(k.ValidUntil()), 20*time.Second, name)
-				require.NoError(t, k.Release())
-			}()
+			got := acquiring(t.Context(), memLocker(t, m, opts...), "k")
 			time.Sleep(5 * time.Second)
-			require.NoError(t, held.Release())
-			<-done
+			k := handOver(t, held, got, patience)
+			require.Equal(t, 30*time.Second, m.TTL("k"), name)
+			require.Greater(t, time.Until(k.ValidUntil()), 20*time.Second, name)
+			require.NoError(t, k.Release())
 		}
 	})
+}
+
+// handedTo returns a lock of "k" that l has waited a second for, and was handed by another Locker.
+func handedTo(t *testing.T, m *miniredis.Miniredis, l *Locker) *Lock {
+	t.Helper()
+	k := hold(t, memLocker(t, m), "k")
+	got := acquiring(t.Context(), l, "k")
+	time.Sleep(time.Second)
+	return handOver(t, k, got, patience)
 }
 
 // A handed lock that is held for longer gets its full TTL soon, and keeps it.
 func TestHandedLockIsRenewed(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held := hold(t, memLocker(t, m), "k")
-		got := acquiring(t.Context(), memLocker(t, m), "k")
-		time.Sleep(time.Second)
-		require.NoError(t, held.Release())
-		k := granted(t, got, patience)
+		k := handedTo(t, m, memLocker(t, m))
 		require.LessOrEqual(t, m.TTL("k"), queue.MaxClaim)
 		time.Sleep(maxSleep + 10*time.Millisecond)
 		require.Greater(t, m.TTL("k"), 29*time.Second)
-		time.Sleep(5 * time.Minute)
-		require.NoError(t, k.Err())
+		staysHeld(t, 5*time.Minute, k)
 		require.NoError(t, k.Release())
 	})
 }
@@ -170,30 +136,19 @@ func TestMaxWaiters(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		held := hold(t, memLocker(t, m), "k", WithHolder("first"))
 		ctx, cancel := context.WithCancel(t.Context())
-		var wg sync.WaitGroup
-		for range 2 {
-			l := memLocker(t, m, WithMaxWaiters(2))
-			wg.Go(func() {
-				_, err := l.Acquire(ctx, "k")
-				require.ErrorIs(t, err, context.Canceled)
-			})
-		}
+		waiting := lineUp(ctx, 2, memLockers(t, m, 2, WithMaxWaiters(2))...)
 		time.Sleep(time.Second)
 		start := time.Now()
 		l := memLocker(t, m, WithMaxWaiters(2))
-		_, err := l.Acquire(ctx, "k")
-		var refused *HeldError
-		require.ErrorAs(t, err, &refused)
-		require.ErrorIs(t, err, ErrNotAcquired)
+		refused := acquire(ctx, l, "k").refusal(t)
 		require.Equal(t, "first", refused.Holder)
 		require.Equal(t, "k", refused.Key)
 		require.Less(t, time.Since(start), 100*time.Millisecond)
 		cancel()
-		wg.Wait()
+		allCancelled(t, waiting)
 		time.Sleep(time.Second)
 		require.Equal(t, []string{"k"}, m.Keys(), "who gives up leaves the queue")
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second))
-		require.ErrorIs(t, err, ErrNotAcquired)
+		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
 		require.GreaterOrEqual(t, time.Since(start), 2*time.Second, "there is room again")
 		require.NoError(t, held.Release())
 	})
@@ -210,9 +165,7 @@ func TestMinHold(t *testing.T) {
 			require.ErrorIs(t, k.Release(), ErrNotHeld)
 			require.ErrorIs(t, context.Cause(k.Context()), ErrReleased)
 			require.Equal(t, min-time.Second, m.TTL("k").Round(10*time.Millisecond))
-			_, err := b.TryAcquire(t.Context(), "k")
-			var refused *HeldError
-			require.ErrorAs(t, err, &refused)
+			refused := tryAcquire(t.Context(), b, "k").refusal(t)
 			require.Equal(t, "first", refused.Holder)
 			next := hold(t, b, "k")
 			require.GreaterOrEqual(t, time.Since(start), min)
@@ -231,22 +184,15 @@ func TestMinHold(t *testing.T) {
 // is left of its lease is much less than a TTL.
 func TestHandedLockOutlivesAHungRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held := hold(t, memLocker(t, m), "k")
 		var renewals atomic.Int32
-		open := make(chan struct{})
-		defer close(open)
 		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 			if runs(cmd, lua.Renew) && renewals.Add(1) == 1 {
-				<-open
+				<-t.Context().Done()
 			}
 			return next(ctx, cmd)
 		})
-		got := acquiring(t.Context(), l, "k")
-		time.Sleep(time.Second)
-		require.NoError(t, held.Release())
-		k := granted(t, got, patience)
-		time.Sleep(10 * time.Second)
-		require.NoError(t, k.Err())
+		k := handedTo(t, m, l)
+		staysHeld(t, 10*time.Second, k)
 		require.GreaterOrEqual(t, renewals.Load(), int32(2))
 		require.NoError(t, k.Release())
 	})
@@ -255,7 +201,6 @@ func TestHandedLockOutlivesAHungRenewal(t *testing.T) {
 // What makes a weak grant full may run late, after an Extend: it must not shorten that.
 func TestConfirmationThatRunsLate(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		held := hold(t, memLocker(t, m), "k")
 		var late func()
 		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 			if late != nil || !runs(cmd, lua.Renew, lua.Extend) {
@@ -264,10 +209,7 @@ func TestConfirmationThatRunsLate(t *testing.T) {
 			late = func() { require.NoError(t, next(t.Context(), redis.NewCmd(ctx, cmd.Args()...))) }
 			return errDead
 		}, WithoutRenewal())
-		got := acquiring(t.Context(), l, "k")
-		time.Sleep(time.Second)
-		require.NoError(t, held.Release())
-		k := granted(t, got, patience)
+		k := handedTo(t, m, l)
 		require.NotNil(t, late)
 		require.NoError(t, k.Extend(t.Context(), time.Hour))
 		late()

@@ -1,7 +1,7 @@
 package holdfast
 
 import (
-	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,8 +35,7 @@ func slotMoves(t *testing.T, set *redistest.ClusterSet) {
 			require.NoError(t, k.Err())
 			require.EqualValues(t, 10-i, c.ZCard(t.Context(), "{k}:queue").Val(), "nobody was dropped")
 		}
-		require.NoError(t, k.Release())
-		k = granted(t, got, patience)
+		k = handOver(t, k, got, patience)
 		require.Equal(t, k.Owner(), c.Get(t.Context(), "k").Val())
 	}
 	got := acquiring(t.Context(), b, "k")
@@ -44,8 +43,7 @@ func slotMoves(t *testing.T, set *redistest.ClusterSet) {
 	if !redistest.Before(t, 7, 0) { // where channels have no slots
 		subscribedTo(t, set.Nodes[(home+1)%3].Admin(), 1)
 	}
-	require.NoError(t, k.Release())
-	require.NoError(t, granted(t, got, patience).Release())
+	passThrough(t, k, patience, got)
 }
 
 // Keys of all slots of a cluster, or of several servers: waiters are told by messages, on
@@ -55,11 +53,7 @@ func TestQueueSharded(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 3)
 	servers := redistest.StartN(t, 2)
-	ring := func() redis.UniversalClient {
-		c := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"x": servers[0].Addr(), "y": servers[1].Addr()}})
-		t.Cleanup(func() { _ = c.Close() })
-		return c
-	}
+	ring := func() redis.UniversalClient { return realRing(t, servers) }
 	t.Run("cluster", func(t *testing.T) {
 		redistest.NeedVersion(t, 7, 0)
 		sharded(t, func() redis.UniversalClient { return set.Client() }, set.Nodes, "spublish", "publish")
@@ -74,12 +68,10 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 		Acquired: func(_ string, _ time.Duration, n int) { attempts <- n },
 	}))
 	c := client()
-	var locks []*Lock
+	locks := held(t, holder, 30)
 	var waiting []<-chan outcome
-	for i := range 30 {
-		locks = append(locks, hold(t, holder, fmt.Sprint("k", i)))
-		waiting = append(waiting, acquiring(t.Context(), l, locks[i].key))
-		queued(t, c, locks[i].key, 1)
+	for _, k := range locks {
+		waiting = append(waiting, acquiringMany(t, c, 1, k.key, l)...)
 	}
 	redistest.Eventually(t, patience, "a channel for each key", func() bool {
 		n := 0
@@ -94,8 +86,7 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 	asked, told := 0, int64(0)
 	for i, got := range waiting {
 		before := 1 + callsOf(l, locks[i].key) // the SET that was refused
-		require.NoError(t, locks[i].Release())
-		next := granted(t, got, patience)
+		next := handOver(t, locks[i], got, patience)
 		asked += <-attempts - before
 		require.NoError(t, next.Release())
 	}
@@ -138,9 +129,7 @@ func TestQueueWithoutShardedChannels(t *testing.T) {
 	redistest.Long(t)
 	s := startWithoutShardedChannels(t)
 	client := func() redis.UniversalClient {
-		c := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.Addr()}})
-		t.Cleanup(func() { _ = c.Close() })
-		return c
+		return closeAtEnd(t, redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.Addr()}}))
 	}
 	a, b := newTestLocker(t, client(), unsubscribed), newTestLocker(t, client())
 	for round := range 2 {
@@ -173,16 +162,10 @@ func TestQueueFailover(t *testing.T) {
 	waiting := acquiringMany(t, set.Primary.Admin(), 5, "k", l)
 	set.Primary.Kill()
 	set.WaitFailover(patience)
-	redistest.Eventually(t, patience, "all are back in the queue", func() bool {
-		return set.Replica.Admin().ZCard(t.Context(), "{k}:queue").Val() == 5
-	})
+	queued(t, set.Replica.Admin(), "k", 5)
 	subscribedTo(t, set.Replica.Admin(), 1)
-	require.NoError(t, k.Err())
-	require.NoError(t, k.Release())
-	all, tokens := make(chan outcome, 5), map[int64]bool{}
-	for _, got := range waiting {
-		go func() { all <- <-got }() // ends when it was served
-	}
+	releaseHeld(t, k)
+	all, tokens := inAnyOrder(waiting), map[int64]bool{}
 	for range waiting { // order is kept only if the replica had all of it
 		next := granted(t, all, patience)
 		tokens[int64(next.Token())] = true
@@ -200,27 +183,17 @@ func TestQueueRights(t *testing.T) {
 		"all": nil, "no subscribe": {"-subscribe"}, "no publish": {"-publish"}, "no channels": {"resetchannels"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := redistest.Start(t)
-			c := aclUser(t, s, append(append([]string(nil), documentedRights...), without...)...)
+			s := parallelServer(t)
+			c := aclUser(t, s, append(slices.Clone(documentedRights), without...)...)
 			a, b := newTestLocker(t, c, WithPrefix("locks:"), unsubscribed), newTestLocker(t, c, WithPrefix("locks:"))
 			k := hold(t, a, "k")
-			var waiting []<-chan outcome
-			for i := range 3 {
-				waiting = append(waiting, acquiring(t.Context(), b, "k"))
-				queued(t, s.Admin(), "locks:k", int64(i+1))
-			}
+			waiting := acquiringMany(t, s.Admin(), 3, "k", b)
 			if without == nil {
 				subscribedTo(t, s.Admin(), 1)
 			}
 			s.ResetStats()
-			for _, got := range waiting {
-				require.NoError(t, k.Release())
-				k = granted(t, got, patience)
-				require.NoError(t, k.Err())
-			}
+			passThrough(t, k, patience, waiting...)
 			require.Less(t, s.CommandStats()["subscribe"], int64(3), "a refused one is not tried again and again")
-			require.NoError(t, k.Release())
 			nothingLeft(t, s)
 		})
 	}
@@ -229,8 +202,7 @@ func TestQueueRights(t *testing.T) {
 // A hand-over to one that wants acknowledgements is acknowledged, or goes on to the
 // next.
 func TestQueueReplicas(t *testing.T) {
-	t.Parallel()
-	primary := redistest.Start(t)
+	primary := parallelServer(t)
 	replica := redistest.Start(t, redistest.ReplicaOf(primary))
 	acknowledged(t, primary)
 	a, b := newTestLocker(t, primary.Client()), newTestLocker(t, primary.Client())
@@ -238,8 +210,7 @@ func TestQueueReplicas(t *testing.T) {
 		k := hold(t, a, "k")
 		got := acquiring(t.Context(), b, "k", append(opts, WithReplicas(1, 10*time.Second))...)
 		queued(t, primary.Admin(), "k", 1)
-		require.NoError(t, k.Release())
-		k = granted(t, got, patience)
+		k = handOver(t, k, got, patience)
 		require.Equal(t, k.Owner(), replica.Admin().Get(t.Context(), "k").Val())
 		require.Greater(t, primary.Admin().PTTL(t.Context(), "k").Val(), queue.MaxClaim)
 
@@ -249,8 +220,7 @@ func TestQueueReplicas(t *testing.T) {
 		queued(t, primary.Admin(), "k", 2)
 		replica.Stop()
 		require.NoError(t, k.Release())
-		var few *ReplicaError
-		require.ErrorAs(t, (<-got).err, &few)
+		require.ErrorAs(t, (<-got).err, new(*ReplicaError))
 		k = granted(t, next, patience)
 		replica.Cont()
 		require.NoError(t, k.Release())
@@ -272,7 +242,6 @@ func TestQueueNULChannel(t *testing.T) {
 		names, _ := keyspace.CompanionsOf(key)
 		place := strings.Join(c.HVals(t.Context(), names.Waiters).Val(), "")
 		require.Contains(t, place, " SPUBLISH holdfast:{"+keyspace.Tag(key)+"}:")
-		require.NoError(t, k.Release())
-		require.NoError(t, granted(t, got, patience).Release())
+		passThrough(t, k, patience, got)
 	}
 }

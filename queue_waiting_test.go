@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,17 +21,11 @@ import (
 func TestQueueOutlivesTTL(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		k := hold(t, memLocker(t, m, WithTTL(500*time.Millisecond)), "k")
-		time.AfterFunc(20*time.Second, func() { _ = k.Release() })
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-		defer cancel()
-		for _, with := range []context.Context{t.Context(), ctx} {
-			l, start := memLocker(t, m, WithTTL(500*time.Millisecond)), time.Now()
-			got := acquiring(with, l, "k")
-			time.Sleep(time.Second)
-			next := granted(t, got, time.Hour)
-			require.InDelta(t, 20, time.Since(start).Seconds(), 0.01)
-			k = next
-			time.AfterFunc(20*time.Second, func() { _ = next.Release() })
+		for _, ctx := range []context.Context{t.Context(), timeoutAfter(t, 10*time.Minute)} {
+			got := acquiring(ctx, memLocker(t, m, WithTTL(500*time.Millisecond)), "k")
+			time.Sleep(20 * time.Second)
+			require.Empty(t, got)
+			k = handOver(t, k, got, slack)
 		}
 		require.NoError(t, k.Release())
 	})
@@ -44,14 +39,10 @@ func TestQueueWaitEnds(t *testing.T) {
 		l := memLocker(t, m, WithWait(10*time.Second))
 		took := func(want time.Duration, ctx context.Context, opts ...Option) {
 			t.Helper()
-			start := time.Now()
-			_, err := l.Acquire(ctx, "k", opts...)
-			require.Equal(t, want, time.Since(start))
-			require.ErrorIs(t, err, ErrNotAcquired)
-			var held *HeldError
-			require.ErrorAs(t, err, &held)
-			require.NotEmpty(t, held.Holder)
-			require.Equal(t, ctx.Err() != nil, errors.Is(err, context.DeadlineExceeded))
+			o := acquire(ctx, l, "k", opts...).after(t, want)
+			require.ErrorIs(t, o.err, ErrNotAcquired)
+			require.NotEmpty(t, errorAs[*HeldError](t, o.err).Holder)
+			require.Equal(t, ctx.Err() != nil, errors.Is(o.err, context.DeadlineExceeded))
 			time.Sleep(time.Second)
 			require.Equal(t, []string{"k"}, m.Keys(), "nothing is left")
 		}
@@ -59,9 +50,7 @@ func TestQueueWaitEnds(t *testing.T) {
 		took(200*time.Millisecond, t.Context(), WithWait(200*time.Millisecond))
 		took(1200*time.Millisecond, t.Context(), WithWait(1200*time.Millisecond))
 		took(0, t.Context(), WithWait(0))
-		ctx, cancel := context.WithTimeout(t.Context(), 1234*time.Millisecond)
-		defer cancel()
-		took(1234*time.Millisecond, ctx, WithWait(time.Hour))
+		took(1234*time.Millisecond, timeoutAfter(t, 1234*time.Millisecond), WithWait(time.Hour))
 		require.NoError(t, k.Release())
 	})
 }
@@ -70,15 +59,10 @@ func TestQueueWaitEnds(t *testing.T) {
 func TestQueuePlaceIsKept(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		first := hold(t, memLocker(t, m, WithMaxHold(Unlimited)), "k")
-		var waiting []<-chan outcome
-		for range 5 {
-			waiting = append(waiting, acquiring(t.Context(), memLocker(t, m), "k", WithTTL(time.Second)))
-			time.Sleep(time.Millisecond)
-		}
+		waiting := lineUp(t.Context(), 5, memLockers(t, m, 5, WithTTL(time.Second))...)
 		time.Sleep(time.Minute)
 		for i, got := range waiting {
-			require.NoError(t, first.Release())
-			first = granted(t, got, time.Second)
+			first = handOver(t, first, got, time.Second)
 			for _, later := range waiting[i+1:] {
 				require.Empty(t, later)
 			}
@@ -109,11 +93,7 @@ func TestQueueOfTheDead(t *testing.T) {
 				deadWaiters(t, l, "k", 50, s)
 				got := acquiring(t.Context(), other, "k")
 				time.Sleep(after)
-				require.NoError(t, k.Release())
-				start := time.Now()
-				next := granted(t, got, time.Minute)
-				require.LessOrEqual(t, time.Since(start), s.Window()*4/3+s.Claim+slack)
-				require.NoError(t, next.Release())
+				passThrough(t, k, s.Window()*4/3+s.Claim+slack, got)
 			})
 		}
 	}
@@ -126,12 +106,7 @@ func TestQueueAfterDeadHolder(t *testing.T) {
 		require.NoError(t, m.Set("k", "dead/1"))
 		m.SetTTL("k", 7*time.Second)
 		end := time.Now().Add(7 * time.Second)
-		l := memLocker(t, m)
-		var waiting []<-chan outcome
-		for range 5 {
-			waiting = append(waiting, acquiring(t.Context(), l, "k", WithWait(20*time.Second)))
-			time.Sleep(time.Millisecond)
-		}
+		waiting := lineUp(t.Context(), 5, memLocker(t, m, WithWait(20*time.Second)))
 		for _, got := range waiting {
 			k := granted(t, got, time.Minute)
 			require.LessOrEqual(t, time.Since(end), 10*time.Millisecond)
@@ -168,8 +143,7 @@ func TestQueueMessagesFromElsewhere(t *testing.T) {
 		before := calls
 		_, calls, _ = entryOf(t, c, "k")
 		require.Less(t, calls-before, 105+10*10, "at most one call for a message")
-		require.NoError(t, k.Release())
-		next := granted(t, got, time.Second)
+		next := handOver(t, k, got, time.Second)
 		m.Publish(channel, fmt.Sprint(calls, " 1 ", owner))
 		require.NoError(t, next.Release())
 		m.Publish(channel, fmt.Sprint(calls, " 1 ", owner))
@@ -182,36 +156,24 @@ func TestQueueMessagesFromElsewhere(t *testing.T) {
 func TestQueueTryAcquire(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		k, l := hold(t, memLocker(t, m), "k"), memLocker(t, m)
-		var waiting []<-chan outcome
-		for range 20 {
-			waiting = append(waiting, acquiring(t.Context(), l, "k"))
-			time.Sleep(time.Millisecond)
-		}
-		stop := make(chan struct{})
+		waiting := lineUp(t.Context(), 20, l)
+		var stop atomic.Bool
 		var wg sync.WaitGroup
-		for range 3 {
-			other := memLocker(t, m)
+		for _, other := range memLockers(t, m, 3) {
 			wg.Go(func() {
-				for {
-					select {
-					case <-stop:
-						return
-					default:
-					}
-					_, err := other.TryAcquire(t.Context(), "k")
-					require.ErrorIs(t, err, ErrNotAcquired)
+				for !stop.Load() {
+					tryAcquire(t.Context(), other, "k").fails(t, ErrNotAcquired)
 					time.Sleep(100 * time.Microsecond)
 				}
 			})
 		}
 		for i, got := range waiting {
-			require.NoError(t, k.Release())
-			k = granted(t, got, time.Second)
+			k = handOver(t, k, got, time.Second)
 			time.Sleep(time.Millisecond)
 			n, _ := m.ZMembers("{k}:queue")
 			require.Len(t, n, 19-i)
 		}
-		close(stop)
+		stop.Store(true)
 		wg.Wait()
 		require.NoError(t, k.Release())
 	})
@@ -234,11 +196,8 @@ func TestQueueTokensGrow(t *testing.T) {
 		for _, got := range waiting {
 			require.Greater(t, k.Token(), last)
 			last = k.Token()
-			counter, err := m.Get("{k}:fence")
-			require.NoError(t, err)
-			require.Equal(t, counter, fmt.Sprint(last))
-			require.NoError(t, k.Release())
-			k = granted(t, got, time.Second)
+			m.CheckGet(t, "{k}:fence", fmt.Sprint(last))
+			k = handOver(t, k, got, time.Second)
 			ctxToken, ok := fencing.FromContext(k.Context())
 			require.True(t, ok)
 			require.Equal(t, k.Token(), ctxToken)
@@ -257,7 +216,6 @@ func TestOldKnowledgeIsNoSilence(t *testing.T) {
 		synctest.Wait()
 		_, err := memLocker(t, m).Acquire(t.Context(), "k", WithWait(600*time.Millisecond))
 		require.NoError(t, granted(t, first, slack).Err())
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.NotErrorIs(t, err, ErrUnavailable)
+		requireError(t, err, ErrNotAcquired)
 	})
 }

@@ -1,182 +1,198 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"iter"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/fencing"
 )
 
 // Random schedules on an adverse network: no two handles of a key are valid at the
 // same time, but for the time until the next renewal after an admin took the key
 // away; and in the end no key is left.
 func TestExclusionAtRandom(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	for round := range uint64(rounds(6)) {
-		bubble(t, func(t *testing.T, m *miniredis.Miniredis) { exclusion(t, m, rand.New(rand.NewPCG(seed, round))) })
+	for r := range randomRounds(t, rounds(6)) {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) { exclusion(t, m, r) })
 	}
 }
 
 const exclusionTTL = 300 * time.Millisecond
 
-func exclusion(t *testing.T, m *miniredis.Miniredis, r *rand.Rand) {
-	var mu sync.Mutex
-	random := func(n int) int { mu.Lock(); defer mu.Unlock(); return r.IntN(n) }
-	pause := func(most int) { time.Sleep(time.Duration(random(most)) * time.Millisecond) }
-	var handles sync.Map // *Lock → *time.Time: when its key was tampered with
-	tampered := func(k *Lock) bool { at, _ := handles.Load(k); return !at.(time.Time).IsZero() }
-	check := func() {
-		var valid []*Lock
-		handles.Range(func(h, at any) bool {
-			k := h.(*Lock)
-			if k.Err() != nil {
-				return true
-			}
-			// The next renewal tells, if one gets through; else the validity ends.
-			if since := at.(time.Time); !since.IsZero() {
-				require.Less(t, time.Since(since), 10*exclusionTTL)
-				return true
-			}
-			valid = append(valid, k)
-			return true
-		})
-		require.LessOrEqual(t, len(valid), 1)
-		if len(valid) == 1 && !tampered(valid[0]) && valid[0].Err() == nil {
-			owner, err := m.Get("k")
-			require.NoError(t, err)
-			require.Equal(t, valid[0].Owner(), owner)
+func exclusion(t *testing.T, m *miniredis.Miniredis, r *dice) {
+	all := &handles{t: t, m: m, tampered: map[*Lock]time.Time{}}
+	lossy := &lossyNetwork{dice: r, bad: 20, longest: 400}
+	compete := func(ctx context.Context, l *Locker) {
+		before := all.tamperings.Load()
+		k, err := l.Acquire(ctx, "k", r.someOf(WithoutRenewal(), WithMaxHold(2*exclusionTTL))...)
+		if err != nil {
+			return
 		}
-	}
-	tamper := func(fn func()) {
-		// What is on its way may still be granted before; so stop the world for it.
-		mu.Lock()
-		defer mu.Unlock()
-		fn()
-		handles.Range(func(h, at any) bool {
-			if at.(time.Time).IsZero() {
-				handles.Store(h, time.Now())
+		all.add(k, before)
+		for range r.intN(4) {
+			time.Sleep(r.millis(200))
+			all.check()
+			if r.oneIn(2) {
+				_ = k.Extend(ctx, 50*time.Millisecond+r.millis(600))
+				all.check()
 			}
-			return true
-		})
+		}
+		if !r.oneIn(5) {
+			_ = k.Release()
+		} // else it is left to the end of ctx
 	}
-	var wg sync.WaitGroup
-	var flushed atomic.Int64
+	var lockers []*Locker
 	for range 3 {
-		inner := memLocker(t, m).Store()
-		s := &fakeStore{}
-		net := func(fn func() error) error { // request and answer are late or lost
-			if pause(20); random(20) == 0 {
-				pause(400)
-			}
-			if random(20) == 0 {
-				return errors.New("connection reset")
-			}
-			err := fn()
-			if pause(20); random(20) == 0 {
-				pause(400)
-			}
-			if random(20) == 0 {
-				return errors.New("i/o timeout")
-			}
-			return err
+		s := &fakeStore{backend: memLocker(t, m).Store()}
+		for _, op := range []string{"acquire", "renew", "extend", "release"} {
+			s.inject(op, func(c *fakeCall) error { return lossy.send(c.run) })
 		}
-		free := context.WithoutCancel
-		s.acquire = func(ctx context.Context, q Request) (g Grant, err error) {
-			err = net(func() (err error) { g, err = inner.Acquire(free(ctx), q); return err })
-			return g, err
+		lockers = append(lockers, fakeLocker(t, s, WithTTL(exclusionTTL)))
+	}
+	stop := all.watch(r, func(n int) {
+		if r.oneIn(100) {
+			all.tamper(n % 3)
 		}
-		s.renew = func(ctx context.Context, ls []Lease) (errs []error) {
-			if err := net(func() error { errs = inner.Renew(free(ctx), ls); return nil }); err != nil {
-				return each(ls, err)
+	})
+	together(2*len(lockers), func(i int) {
+		for range 8 {
+			ctx, cancel := context.WithTimeout(t.Context(), r.millis(2000))
+			defer cancel()
+			compete(ctx, lockers[i/2])
+			if time.Sleep(r.millis(50)); r.oneIn(2) {
+				cancel()
 			}
-			return errs
 		}
-		s.extend = func(ctx context.Context, q Lease) error {
-			return net(func() error { return inner.Extend(free(ctx), q) })
-		}
-		s.release = func(ctx context.Context, q Lease) error {
-			return net(func() error { return inner.Release(free(ctx), q) })
-		}
-		l := fakeLocker(t, s, WithTTL(exclusionTTL))
-		for range 2 {
-			wg.Go(func() {
-				for range 8 {
-					var opts []Option
-					if random(4) == 0 {
-						opts = append(opts, WithoutRenewal())
-					}
-					if random(4) == 0 {
-						opts = append(opts, WithMaxHold(exclusionTTL*2))
-					}
-					before := flushed.Load()
-					ctx, cancel := context.WithTimeout(t.Context(), time.Duration(random(2000))*time.Millisecond)
-					k, err := l.Acquire(ctx, "k", opts...)
-					if err == nil {
-						at := time.Time{}
-						if flushed.Load() != before { // granted before, told after
-							at = time.Now()
-						}
-						handles.Store(k, at)
-						check()
-						for range random(4) {
-							pause(200)
-							check()
-							if random(2) == 0 {
-								_ = k.Extend(ctx, time.Duration(50+random(600))*time.Millisecond)
-								check()
-							}
-						}
-						if random(5) > 0 {
-							_ = k.Release()
-						} // else it is left to the end of ctx
-					}
-					if pause(50); random(2) == 0 {
-						cancel()
-					} else {
-						defer cancel()
-					}
-				}
-			})
+	})
+	stop()
+	time.Sleep(5 * time.Second)
+	all.check()
+	require.Empty(t, m.Keys())
+}
+
+// handles are all Locks of "k" that a random test has been granted.
+type handles struct {
+	t          *testing.T
+	m          *miniredis.Miniredis
+	tamperings atomic.Int64
+
+	mu       sync.Mutex
+	tampered map[*Lock]time.Time // when an admin took its key away; zero if nobody has
+	token    fencing.Token       // the latest
+}
+
+// add takes a new lock, which was asked for after so many tamperings.
+func (h *handles) add(k *Lock, tamperings int64) {
+	defer h.check()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.tampered[k] = time.Time{}
+	if h.tamperings.Load() != tamperings { // granted before, told after
+		h.tampered[k] = time.Now()
+	}
+	if k.config.fencing && k.Err() == nil { // else another may have come in between
+		assert.Greater(h.t, k.Token(), h.token, "tokens grow")
+		h.token = k.Token()
+	}
+}
+
+// check asserts that at most one is valid, and that the key is its own.
+func (h *handles) check() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	valid := 0
+	for k, tampered := range h.tampered {
+		switch {
+		case k.Err() != nil:
+		case !tampered.IsZero(): // the next renewal tells, if one gets through; else the validity ends
+			assert.Less(h.t, time.Since(tampered), 10*exclusionTTL)
+		default:
+			valid++
+			if owner, _ := h.m.Get("k"); k.Err() == nil {
+				assert.Equal(h.t, k.Owner(), owner, "a valid lock outlives its key")
+			}
 		}
 	}
-	stop := make(chan struct{})
-	watched := make(chan struct{})
-	go func() {
-		defer close(watched)
-		for n := 0; ; n++ {
-			select {
-			case <-stop:
+	assert.LessOrEqual(h.t, valid, 1)
+}
+
+// watch checks at random moments until it is stopped, and calls fn with the number of each check.
+func (h *handles) watch(r *dice, fn func(n int)) (stop func()) {
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for n := 0; !stopped.Load(); n++ {
+			h.check()
+			fn(n)
+			time.Sleep(time.Millisecond + r.millis(20))
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		wg.Wait()
+	}
+}
+
+// tamper takes the key away, in one of three ways.
+func (h *handles) tamper(way int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch way {
+	case 0:
+		h.m.Del("k")
+	case 1:
+		h.m.FlushAll()
+	default:
+		_ = h.m.Set("k", "thief/1")
+		h.m.SetTTL("k", 100*time.Millisecond)
+	}
+	h.tamperings.Add(1)
+	for k, at := range h.tampered {
+		h.tampered[k] = cmp.Or(at, time.Now())
+	}
+}
+
+// dice are seeded random numbers for several goroutines.
+type dice struct {
+	mu   sync.Mutex
+	rand *rand.Rand
+}
+
+// randomRounds yields dice for n rounds, and logs their seed.
+func randomRounds(t *testing.T, n int) iter.Seq[*dice] {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	return func(yield func(*dice) bool) {
+		for round := range uint64(n) {
+			if !yield(&dice{rand: rand.New(rand.NewPCG(seed, round))}) {
 				return
-			case <-time.After(time.Duration(1+random(20)) * time.Millisecond):
-			}
-			check()
-			if random(100) == 0 {
-				tamper(func() {
-					flushed.Add(1)
-					switch n % 3 {
-					case 0:
-						m.Del("k")
-					case 1:
-						m.FlushAll()
-					default:
-						_ = m.Set("k", "thief/1")
-						m.SetTTL("k", 100*time.Millisecond)
-					}
-				})
 			}
 		}
-	}()
-	wg.Wait()
-	close(stop)
-	<-watched
-	time.Sleep(5 * time.Second)
-	check()
-	require.Empty(t, m.Keys())
+	}
+}
+
+func (d *dice) intN(n int) int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.rand.IntN(n)
+}
+
+func (d *dice) oneIn(n int) bool { return d.intN(n) == 0 }
+
+// millis returns fewer than n milliseconds.
+func (d *dice) millis(n int) time.Duration { return time.Duration(d.intN(n)) * time.Millisecond }
+
+// someOf picks each option in one of four cases.
+func (d *dice) someOf(opts ...Option) []Option {
+	return slices.DeleteFunc(opts, func(Option) bool { return !d.oneIn(4) })
 }

@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -22,10 +21,8 @@ func TestReentrant(t *testing.T) {
 		l, other := newTestLocker(t, client, WithFencing()), newTestLocker(t, client)
 		for _, order := range [][]int{{2, 1, 0}, {0, 1, 2}, {1, 0, 2}, {0, 2, 1}} {
 			root := hold(t, l, "k")
-			inner, err := l.Acquire(root.Context(), "k", Reentrant())
-			require.NoError(t, err)
-			deep, err := other.TryAcquire(root.Context(), "k", Reentrant(), WithFencing())
-			require.NoError(t, err)
+			inner := holdIn(t, root.Context(), l, "k", Reentrant())
+			deep := tryAcquire(root.Context(), other, "k", Reentrant(), WithFencing()).lock(t)
 			all := []*Lock{root, inner, deep}
 			for _, k := range all {
 				require.NoError(t, k.Err())
@@ -33,8 +30,7 @@ func TestReentrant(t *testing.T) {
 				require.Equal(t, "k", k.Key())
 				require.Equal(t, root.Token(), k.Token())
 				require.Equal(t, root.ValidUntil(), k.ValidUntil())
-				claim, _ := fencing.ClaimFrom(k.Context())
-				require.Equal(t, fencing.Claim{Token: root.Token(), Owner: root.Owner()}, claim)
+				requireClaim(t, k.Context(), fencing.Claim{Token: root.Token(), Owner: root.Owner()})
 				require.NoError(t, k.Extend(t.Context(), time.Minute))
 			}
 			for n, i := range order {
@@ -61,8 +57,7 @@ func TestReentrantLoss(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, Reentrant())
 		root := hold(t, l, "k")
-		inner, err := l.Acquire(root.Context(), "k")
-		require.NoError(t, err)
+		inner := holdIn(t, root.Context(), l, "k")
 		m.Del("k")
 		<-inner.Context().Done()
 		for _, k := range []*Lock{inner, root} {
@@ -83,23 +78,18 @@ func TestReentrantContexts(t *testing.T) {
 		l := memLocker(t, m, Reentrant())
 		root := hold(t, l, "k")
 		ctx, cancel := context.WithCancelCause(root.Context())
-		inner, err := l.Acquire(ctx, "k")
-		require.NoError(t, err)
-		reason := errors.New("reason")
-		cancel(reason)
+		inner := holdIn(t, ctx, l, "k")
+		cancel(errCause)
 		<-inner.Context().Done()
-		require.ErrorIs(t, inner.Err(), reason)
+		require.ErrorIs(t, inner.Err(), errCause)
 		require.NoError(t, root.Err())
 		require.NoError(t, inner.Release())
-		_, err = l.Acquire(inner.Context(), "k")
+		_, err := l.Acquire(inner.Context(), "k")
 		require.Error(t, err, "that context has ended")
 
-		inner, err = l.Acquire(root.Context(), "k")
-		require.NoError(t, err)
-		_, err = l.Acquire(root.Context(), "k", WithFencing())
-		require.ErrorIs(t, err, ErrInvalid, "the grant has no token")
-		_, err = memLocker(t, m).TryAcquire(root.Context(), "k", Reentrant())
-		require.ErrorIs(t, err, ErrNotAcquired, "on another client it is another's lock")
+		inner = holdIn(t, root.Context(), l, "k")
+		acquire(root.Context(), l, "k", WithFencing()).fails(t, ErrInvalid)                    // the grant has no token
+		tryAcquire(root.Context(), memLocker(t, m), "k", Reentrant()).fails(t, ErrNotAcquired) // on another client it is another's lock
 		require.NoError(t, l.Close())
 		require.ErrorIs(t, inner.Err(), ErrClosed)
 		require.ErrorIs(t, root.Err(), ErrClosed)
@@ -116,13 +106,8 @@ func TestReentrantAtOnce(t *testing.T) {
 			root := hold(t, l, "k")
 			together(8, func(int) { // ends with its rounds
 				for range 20 {
-					k, err := l.Acquire(root.Context(), "k")
-					if !assert.NoError(t, err) {
-						return
-					}
-					if !m.Exists("k") {
-						t.Error("the key has gone under a Lock")
-					}
+					k := holdIn(t, root.Context(), l, "k")
+					assert.True(t, m.Exists("k"), "the key has gone under a Lock")
 					assert.NoError(t, k.Release())
 				}
 			})
@@ -137,10 +122,9 @@ func TestReentrantReleaseAgain(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), Reentrant())
 		k := hold(t, l, "k")
-		inner, err := l.Acquire(k.Context(), "k")
-		require.NoError(t, err)
+		inner := holdIn(t, k.Context(), l, "k")
 		require.NoError(t, k.Release())
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
 		require.ErrorIs(t, inner.Release(), ErrUnavailable)
 		require.NoError(t, inner.Release())
 		require.Empty(t, m.Keys())
@@ -154,8 +138,7 @@ func TestReentrantReleaseAfterClose(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, Reentrant())
 		k := hold(t, l, "k")
-		inner, err := l.Acquire(k.Context(), "k")
-		require.NoError(t, err)
+		inner := holdIn(t, k.Context(), l, "k")
 		require.NoError(t, l.Close())
 		require.ErrorIs(t, inner.Release(), ErrNotHeld)
 		require.ErrorIs(t, k.Release(), ErrNotHeld)

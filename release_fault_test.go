@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -33,7 +32,7 @@ func TestReleaseAgain(t *testing.T) {
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
 
 		first := hold(t, l, "k")
-		lost := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.HoldReply()})
+		lost := n.onNext(isScript, faultproxy.HoldReply())
 		require.NoError(t, first.Release(), "absent counts as released when an earlier try may have deleted it")
 		require.Equal(t, 1, lost.Fired())
 		second := hold(t, l, "k")
@@ -48,10 +47,8 @@ func TestReleaseAgain(t *testing.T) {
 func TestReleaseRefused(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t)), "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
-		err := k.Release()
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "NOPERM")
+		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
+		requireError(t, k.Release(), ErrUnavailable, "NOPERM")
 		require.True(t, m.Exists("k"))
 		require.NoError(t, k.Release())
 	})
@@ -66,7 +63,7 @@ func TestNoRenewalStartsAfterRelease(t *testing.T) {
 		batches := l.takeDue(clock.Now().Add(time.Second))
 		l.mu.Unlock()
 		require.Len(t, batches, 1)
-		s.change(func() { s.release = func(context.Context, Lease) error { return errors.New("down") } })
+		s.inject("release", failWith(errDead))
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
 		l.renewAll(batches[0])
 		require.Zero(t, s.count("renew"))
@@ -76,14 +73,12 @@ func TestNoRenewalStartsAfterRelease(t *testing.T) {
 // Renewal is off from the moment Release is called, whatever comes of it.
 func TestNoRenewalAfterRelease(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("broken pipe") }
+		s.inject("release", newGate(t).holdAndFail)
 		l := fakeLocker(t, s, WithTTL(2*time.Second))
 		k := hold(t, l, "k")
 		time.Sleep(3 * time.Second)
 		n, left, start := s.count("renew"), s.server.left("k"), time.Now()
-		released := make(chan error, 1)
-		go func() { released <- k.Release() }()
+		released := inBackground(k.Release)
 		for s.server.left("k") > 0 {
 			time.Sleep(50 * time.Millisecond)
 			require.LessOrEqual(t, s.server.left("k"), left)
@@ -99,10 +94,7 @@ func TestNoRenewalAfterRelease(t *testing.T) {
 // A renewal in flight that finds the key deleted by Release reports nothing.
 func TestRenewalMeetsRelease(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			time.Sleep(300 * time.Microsecond)
-			return s.server.Renew(ls)
-		}
+		s.inject("renew", delayRequest(300*time.Microsecond))
 		var lost atomic.Int32
 		l := fakeLocker(t, s, WithTTL(time.Second), WithRenewEvery(time.Millisecond),
 			WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
@@ -124,7 +116,7 @@ func TestReleaseRepeatedByClient(t *testing.T) {
 		var lost int
 		l := newTestLocker(t, n.client(t), WithObserver(Observer{Lost: func(string, error) { lost++ }}))
 		k := hold(t, l, "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.DropReplyAndClose()})
+		n.onNext(isScript, faultproxy.DropReplyAndClose())
 		require.NoError(t, k.Release())
 		require.Zero(t, lost)
 	})
@@ -136,10 +128,10 @@ func TestRenewalIsCalledBack(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 500 * time.Millisecond }), WithTTL(6*time.Second))
 		k := hold(t, l, "k")
-		hung := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Hang()})
+		hung := n.onNext(isScript, faultproxy.Hang())
 		time.Sleep(2100 * time.Millisecond)
 		require.Equal(t, 1, hung.Fired())
-		n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
+		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
 		for left := m.TTL("k"); left > 0; left = m.TTL("k") {
 			time.Sleep(50 * time.Millisecond)
@@ -170,7 +162,7 @@ func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			k := hold(t, newTestLocker(t, n.client(t)), "k")
 			m.Del("k")
-			n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse(text)})
+			n.onNext(isScript, faultproxy.Refuse(text))
 			require.ErrorIs(t, k.Release(), ErrLost)
 		})
 	}
@@ -190,8 +182,7 @@ func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 // Locker that is not used has none.
 func TestNoGoroutineIsLeft(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second))
-		warm(t, l)
+		l := n.warmLocker(t, -1, WithTTL(5*time.Second))
 		for i := range 100 {
 			key := fmt.Sprint("k", i)
 			k := hold(t, l, key)
@@ -201,7 +192,7 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 			case 2:
 				require.NoError(t, m.Set(key, "x/1"))
 			case 3:
-				n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Cut()})
+				n.onNext(isScript, faultproxy.Cut())
 			}
 			err := k.Release()
 			if i%4 == 1 || i%4 == 2 {
@@ -221,13 +212,11 @@ func TestReleaseThatWasNotSent(t *testing.T) {
 		l := newTestLocker(t, n.client(t, retries(-1)))
 		k := hold(t, l, "k")
 		n.Down()
-		_, err := l.TryAcquire(t.Context(), "other") // else it would go out on a connection that is broken
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable) // else it would go out on a connection that is broken
 		// As in a failover to a server without the lock: somebody else takes it.
 		m.FlushAll()
 		other := hold(t, memLocker(t, m), "k")
-		got := make(chan error, 1)
-		go func() { got <- k.Release() }() // ends with its limit
+		got := inBackground(k.Release) // ends with its limit
 		time.Sleep(time.Second)
 		require.NoError(t, n.Up())
 		require.ErrorIs(t, <-got, ErrLost)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -20,8 +19,7 @@ func TestReleaseAfterCancel(t *testing.T) {
 		l := memLocker(t, m, WithTTL(time.Minute))
 		for range 3 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			k, err := l.Acquire(ctx, "k")
-			require.NoError(t, err)
+			k := holdIn(t, ctx, l, "k")
 			cancel()
 			require.NoError(t, k.Release())
 			require.False(t, m.Exists("k"))
@@ -34,10 +32,7 @@ func TestReleaseAfterCancel(t *testing.T) {
 // Of many concurrent Releases one is nil, others say that nothing is held.
 func TestReleaseConcurrently(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.release = func(_ context.Context, l Lease) error {
-			time.Sleep(time.Millisecond)
-			return s.server.Release(l)
-		}
+		s.inject("release", delayRequest(time.Millisecond))
 		l := fakeLocker(t, s, WithTTL(time.Second), WithRenewEvery(time.Millisecond))
 		for i := range 200 {
 			k := hold(t, l, "k")
@@ -48,8 +43,7 @@ func TestReleaseConcurrently(t *testing.T) {
 				if err := k.Release(); err == nil {
 					ok.Add(1)
 				} else {
-					require.ErrorIs(t, err, ErrNotHeld)
-					require.NotErrorIs(t, err, ErrLost)
+					requireError(t, err, ErrNotHeld)
 				}
 			})
 			require.EqualValues(t, 1, ok.Load())
@@ -61,16 +55,12 @@ func TestReleaseConcurrently(t *testing.T) {
 // Release without an answer may be called again.
 func TestReleaseAfterUnavailable(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		down := errors.New("connection refused")
-		s.release = func(context.Context, Lease) error { return down }
+		s.inject("release", failWith(errDead))
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
-		err := k.Release()
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorIs(t, err, down)
-		require.NotErrorIs(t, err, ErrNotHeld)
+		requireError(t, k.Release(), ErrUnavailable, errDead)
 		require.Positive(t, s.server.left("k"))
-		s.change(func() { s.release = nil })
+		s.inject("release", nil)
 		require.NoError(t, k.Release())
 		require.Zero(t, s.server.left("k"))
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
@@ -79,33 +69,24 @@ func TestReleaseAfterUnavailable(t *testing.T) {
 
 // A lost reply: absent counts as released while validity lasts, and not after it.
 func TestReleaseLostReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		const ttl = 10 * time.Second // the background asks several times within it
-		s := &fakeStore{}
 		l := fakeLocker(t, s, WithTTL(ttl))
-		var lost atomic.Int32
-		s.release = func(_ context.Context, l Lease) error {
-			err := s.server.Release(l)
-			if lost.Add(-1) >= 0 {
-				return errors.New("broken pipe")
-			}
-			return err
-		}
 		k := hold(t, l, "k")
-		lost.Store(1)
+		s.inject("release", nextCalls(1, loseReply))
 		require.NoError(t, k.Release())
 
 		k = hold(t, l, "k")
-		lost.Store(1000)
+		s.inject("release", loseReply)
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
 		time.Sleep(ttl)
-		lost.Store(0)
+		s.inject("release", nil)
 		require.ErrorIs(t, k.Release(), ErrLost, "the key may have been anybody's")
 
 		k = hold(t, l, "k")
-		lost.Store(1000)
+		s.inject("release", loseReply)
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
-		lost.Store(0)
+		s.inject("release", nil)
 		time.Sleep(ttl)
 		require.NoError(t, k.Release(), "the background has found it absent in time")
 
@@ -124,13 +105,10 @@ func TestReleaseLostReply(t *testing.T) {
 func TestReleaseTouchesNoLaterOne(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
-		s.release = func(_ context.Context, l Lease) error {
-			_ = s.server.Release(l)
-			return errors.New("broken pipe")
-		}
+		s.inject("release", loseReply)
 		k := hold(t, l, "k")
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
-		s.change(func() { s.release = nil })
+		s.inject("release", nil)
 		next := hold(t, l, "k")
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
 		require.NoError(t, next.Err())
@@ -142,16 +120,12 @@ func TestReleaseTouchesNoLaterOne(t *testing.T) {
 // Release is bounded by 5 s and by the validity, but tries once.
 func TestReleaseBound(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("x") }
-		s.renew = func(_ context.Context, ls []Lease) []error { return each(ls, errors.New("x")) }
+		s.inject("release", newGate(t).holdAndFail)
+		s.inject("renew", failWith(errDead))
 		l := fakeLocker(t, s)
 		k := hold(t, l, "a", WithTTL(time.Minute))
 		start := time.Now()
-		err := k.Release()
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, context.DeadlineExceeded)
-		require.NotErrorIs(t, err, context.Canceled)
+		requireError(t, k.Release(), ErrUnavailable)
 		require.LessOrEqual(t, time.Since(start), 5*time.Second)
 		require.Greater(t, time.Since(start), 4*time.Second)
 		require.Greater(t, s.count("release"), 1, "a lost reply does not cost the whole time")
@@ -179,21 +153,12 @@ func TestReleaseErrors(t *testing.T) {
 		l := fakeLocker(t, s)
 		for _, text := range []string{"BUSY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN"} {
 			k := hold(t, l, "k")
-			var bad atomic.Int32
-			bad.Store(3)
-			s.change(func() {
-				s.release = func(_ context.Context, l Lease) error {
-					if bad.Add(-1) >= 0 {
-						return errors.New(text)
-					}
-					return s.server.Release(l)
-				}
-			})
+			s.inject("release", nextCalls(3, failWith(errors.New(text))))
 			require.NoError(t, k.Release())
 			require.Zero(t, s.server.left("k"))
 		}
 		for _, err := range []error{refusal.Final(errors.New("MISCONF")), &LostError{Reason: LostGone}, &LostError{Reason: LostTaken}} {
-			s.change(func() { s.release = func(context.Context, Lease) error { return err } })
+			s.inject("release", failWith(err))
 			k := hold(t, l, err.Error())
 			n, start := s.count("release"), time.Now()
 			got := k.Release()
@@ -211,21 +176,14 @@ func TestDoTellsOfLoss(t *testing.T) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		untilTheEnd := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 		err := l.Do(t.Context(), "k", untilTheEnd, WithMaxHold(4*time.Second))
-		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, ErrMaxHold)
-		require.ErrorIs(t, err, context.Canceled)
+		requireError(t, err, ErrLost, ErrMaxHold, context.Canceled)
 		require.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error { <-ctx.Done(); return nil }, WithMaxHold(4*time.Second)),
 			"the key was ours to the end")
-		ctx, cancel := context.WithCancel(t.Context())
-		time.AfterFunc(time.Second, cancel)
-		require.NotErrorIs(t, l.Do(ctx, "k", untilTheEnd), ErrLost, "the caller has ended it")
-		s.change(func() {
-			s.renew = func(_ context.Context, leases []Lease) []error { return each(leases, errors.New("down")) }
-			s.release = func(context.Context, Lease) error { return errors.New("down") }
-		})
+		require.NotErrorIs(t, l.Do(cancelledAfter(t, time.Second), "k", untilTheEnd), ErrLost, "the caller has ended it")
+		s.inject("renew", failWith(errDead))
+		s.inject("release", failWith(errDead))
 		err = l.Do(t.Context(), "k", untilTheEnd)
-		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, ErrUnavailable)
+		requireError(t, err, ErrLost, ErrUnavailable, context.Canceled)
 	})
 }
 
@@ -234,7 +192,6 @@ func TestDoTellsOfLoss(t *testing.T) {
 func TestDo(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
-		mine := errors.New("mine")
 		require.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error {
 			time.Sleep(time.Minute)
 			return ctx.Err()
@@ -246,15 +203,14 @@ func TestDo(t *testing.T) {
 		require.Zero(t, s.server.left("k"))
 		ctx, cancel := context.WithCancelCause(t.Context())
 		err := l.Do(ctx, "k", func(ctx context.Context) error {
-			cancel(mine)
+			cancel(errCause)
 			return context.Cause(ctx)
 		})
-		require.Equal(t, mine, err)
+		require.Equal(t, errCause, err)
 		require.Zero(t, s.server.left("k"))
-		s.release = func(context.Context, Lease) error { return errors.New("down") }
-		err = l.Do(t.Context(), "k", func(context.Context) error { return mine })
-		require.ErrorIs(t, err, mine)
-		require.ErrorIs(t, err, ErrUnavailable)
+		s.inject("release", failWith(errDead))
+		err = l.Do(t.Context(), "k", func(context.Context) error { return errCause })
+		requireError(t, err, ErrUnavailable, errCause)
 		require.ErrorIs(t, l.Do(t.Context(), "x", nil), ErrInvalid)
 	})
 }
@@ -264,15 +220,11 @@ func TestDo(t *testing.T) {
 // others may have had the lock since.
 func TestReleaseAfterCleanUp(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.renew = func(_ context.Context, leases []Lease) []error {
-			errs := s.server.Renew(leases)
-			time.Sleep(2500 * time.Millisecond) // it does not heed its context
-			return errs
-		}
-		s.release = func(_ context.Context, l Lease) error {
-			_ = s.server.Release(l)
+		s.inject("renew", delayReply(2500*time.Millisecond)) // it ignores its context
+		s.inject("release", func(c *fakeCall) error {
+			_ = c.run()
 			return nil // deleted, now or before
-		}
+		})
 		l := fakeLocker(t, s, WithTTL(3*time.Second), WithMaxHold(3200*time.Millisecond))
 		k := hold(t, l, "k")
 		other := hold(t, fakeLocker(t, s, WithoutRenewal()), "k", WithWait(time.Minute))

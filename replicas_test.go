@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -25,25 +26,19 @@ func acknowledged(t *testing.T, primary *redistest.Server) {
 
 // Too few acknowledgements give the lock back, and say how many came.
 func TestReplicasAcknowledge(t *testing.T) {
-	t.Parallel()
-	primary := redistest.Start(t)
+	primary := parallelServer(t)
 	replica := redistest.Start(t, redistest.ReplicaOf(primary))
 	acknowledged(t, primary)
 	enough, few := WithReplicas(1, 10*time.Second), WithReplicas(1, 50*time.Millisecond)
-	for _, fenced := range []bool{false, true} {
-		opts := []Option{WithTTL(time.Hour)}
-		if fenced {
-			opts = append(opts, WithFencing())
-		}
-		l := newTestLocker(t, primary.Client(), opts...)
+	for _, opts := range [][]Option{nil, {WithFencing()}} {
+		l := newTestLocker(t, primary.Client(), append(opts, WithTTL(time.Hour))...)
 		k := hold(t, l, "k", enough)
 		require.Equal(t, k.Owner(), replica.Admin().Get(t.Context(), "k").Val())
 		require.NoError(t, k.Release())
 
 		replica.Stop()
 		_, err := l.Acquire(t.Context(), "k", few)
-		var lack *ReplicaError
-		require.ErrorAs(t, err, &lack)
+		lack := errorAs[*ReplicaError](t, err)
 		require.Equal(t, ReplicaError{Acked: 0, Wanted: 1}, *lack)
 		require.ErrorIs(t, err, ErrUnavailable)
 		absent(t, primary, "k")
@@ -57,14 +52,13 @@ func TestReplicasAcknowledge(t *testing.T) {
 // After a failover pooled connections may lead to the old primary, a read-only replica that does not
 // know the lock. What it says of the lock is no answer: nothing is lost, and nothing is released.
 func TestReplicaDoesNotTellOfLoss(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	admin := s.Admin()
 	l := newTestLocker(t, s.Client())
 	k := hold(t, l, "k")
 	theirs := hold(t, l, "theirs")
 
-	require.NoError(t, admin.ReplicaOf(t.Context(), "127.0.0.1", "1").Err())
+	require.NoError(t, admin.ReplicaOf(t.Context(), "127.0.0.1", fmt.Sprint(redistest.FreePort(t))).Err())
 	require.NoError(t, admin.ConfigSet(t.Context(), "replica-read-only", "no").Err())
 	require.NoError(t, admin.Del(t.Context(), "k").Err())
 	require.NoError(t, admin.Set(t.Context(), "theirs", "somebody/1", 0).Err())
@@ -82,8 +76,7 @@ func TestReplicaDoesNotTellOfLoss(t *testing.T) {
 		}
 		require.NoError(t, lock.Err(), lock.Key())
 	}
-	_, err := l.Attach(t.Context(), "k", k.Owner())
-	require.ErrorIs(t, err, ErrUnavailable)
+	attach(t.Context(), l, "k", k.Owner()).fails(t, ErrUnavailable)
 
 	require.NoError(t, admin.ReplicaOf(t.Context(), "NO", "ONE").Err())
 	require.ErrorIs(t, k.Release(), ErrLost, "a primary knows")
@@ -94,7 +87,7 @@ func TestReplicaDoesNotTellOfLoss(t *testing.T) {
 func TestLateCleanUpOfReplicas(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		waits := faultproxy.Command("WAIT")
-		hung := n.Inject(faultproxy.Rule{Match: waits, Times: 1, Do: faultproxy.HoldReply()}) // which is that of a server without replicas
+		hung := n.onNext(waits, faultproxy.HoldReply()) // which is that of a server without replicas
 		acked := n.Inject(faultproxy.Rule{Match: waits, Do: faultproxy.Raw(faultproxy.IntReply(1))})
 		client := n.client(t, func(o *redis.Options) { o.ReadTimeout = -1 })
 		k := hold(t, newTestLocker(t, client, WithTTL(time.Hour), WithReplicas(1, 500*time.Millisecond)), "k")
@@ -103,8 +96,7 @@ func TestLateCleanUpOfReplicas(t *testing.T) {
 		hung.Release() // the first attempt goes on, and has too few acknowledgements
 		time.Sleep(20 * time.Second)
 		requireOwner(t, m, k)
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Release())
+		releaseHeld(t, k)
 	})
 }
 
@@ -115,8 +107,7 @@ func TestReplicasLongTimeout(t *testing.T) {
 		far := n.memory.NewProxy(t, n.Addr())
 		far.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Delay(attemptLimit + time.Second)})
 		client := n.client(t, func(o *redis.Options) { o.Addr = far.Addr() })
-		k, err := newTestLocker(t, client, WithReplicas(1, attemptLimit+3*time.Second)).TryAcquire(t.Context(), "k")
-		require.NoError(t, err)
+		k := tryAcquire(t.Context(), newTestLocker(t, client, WithReplicas(1, attemptLimit+3*time.Second)), "k").lock(t)
 		require.NoError(t, k.Release())
 	})
 }
@@ -124,12 +115,10 @@ func TestReplicasLongTimeout(t *testing.T) {
 // A wrapped client cannot be asked for its servers, and WithReplicas says so
 // before anything is sent.
 func TestReplicasOfUnknownClient(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, struct{ redis.UniversalClient }{s.Client()})
 	s.ResetStats()
-	_, err := l.Acquire(t.Context(), "k", WithReplicas(1, time.Second))
-	require.ErrorIs(t, err, ErrInvalid)
+	acquire(t.Context(), l, "k", WithReplicas(1, time.Second)).fails(t, ErrInvalid)
 	stats := s.CommandStats()
 	require.Zero(t, stats["eval"]+stats["evalsha"]+stats["set"])
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,18 +18,14 @@ import (
 
 // Any non-empty byte string is a name.
 func TestNames(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithPrefix("locks:"))
 	names := []string{":", "::", "{", "}", "{}", "%s", " ", "\n", "\x00", "\xff", "🔒", "a{b}c",
 		strings.Repeat("k", 64<<10-len("locks:"))}
 	for _, name := range names {
-		k, err := l.Acquire(t.Context(), name)
-		require.NoError(t, err, "%.20q", name)
+		k := hold(t, l, name)
 		require.Equal(t, k.Owner(), s.Admin().Get(t.Context(), "locks:"+name).Val())
-		_, err = l.TryAcquire(t.Context(), name)
-		var held *HeldError
-		require.ErrorAs(t, err, &held)
+		held := tryAcquire(t.Context(), l, name).refusal(t)
 		require.Equal(t, name, held.Key)
 		require.NoError(t, k.Extend(t.Context(), time.Minute))
 		require.NoError(t, k.Release())
@@ -40,19 +35,15 @@ func TestNames(t *testing.T) {
 
 // Data under the lock's name is never changed or deleted.
 func TestDataUnderTheName(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client())
 	a := s.Admin()
 	require.NoError(t, a.HSet(t.Context(), "hash", "f", "v").Err())
 	require.NoError(t, a.Set(t.Context(), "string", "data", 0).Err())
 	require.NoError(t, a.Set(t.Context(), "empty", "", 0).Err())
-	_, err := l.Acquire(t.Context(), "hash")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "WRONGTYPE")
+	acquire(t.Context(), l, "hash").fails(t, ErrUnavailable, "WRONGTYPE")
 	for _, key := range []string{"string", "empty"} {
-		_, err = l.TryAcquire(t.Context(), key)
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), l, key).fails(t, ErrNotAcquired)
 	}
 	require.ErrorIs(t, new(Lock).Release(), ErrNotHeld)
 	require.Equal(t, "v", a.HGet(t.Context(), "hash", "f").Val())
@@ -63,8 +54,7 @@ func TestDataUnderTheName(t *testing.T) {
 // A key that was deleted, stolen or overwritten by data, of
 // whatever type, ends the lock at the next renewal, and is left alone.
 func TestKeyTakenAway(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	a := s.Admin()
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
 	for name, c := range map[string]struct {
@@ -85,8 +75,7 @@ func TestKeyTakenAway(t *testing.T) {
 			c.fault(t.Context())
 			before := a.Dump(t.Context(), "k").Val()
 			<-k.Context().Done()
-			var lost *LostError
-			require.ErrorAs(t, context.Cause(k.Context()), &lost)
+			lost := errorAs[*LostError](t, context.Cause(k.Context()))
 			require.Contains(t, []string{c.reason, LostGone}, lost.Reason)
 			require.ErrorIs(t, k.Err(), ErrLost)
 			require.ErrorIs(t, k.Release(), ErrLost)
@@ -108,8 +97,7 @@ func renewedOnServer(t *testing.T, s *redistest.Server, k *Lock) {
 // A server that restarted without the key: the holder is told at the next renewal
 // and does not re-create it. The next lock on the key is renewed.
 func TestServerRestartsEmpty(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond))
 	k := hold(t, l, "k")
 	s.Kill()
@@ -125,21 +113,18 @@ func TestServerRestartsEmpty(t *testing.T) {
 // A server that restarted with its data, but without its scripts, is not
 // noticed.
 func TestServerRestartsWithData(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t, redistest.Persistent())
+	s := parallelServer(t, redistest.Persistent())
 	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond)), "k")
 	s.Kill()
 	s.Restart()
 	renewedOnServer(t, s, k)
-	require.NoError(t, k.Err())
-	require.NoError(t, k.Release())
+	releaseHeld(t, k)
 }
 
 // Scripts that the server has forgotten, at any moment, and through
 // hooks that decorate errors, are not noticed.
 func TestScriptFlush(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	for _, hooked := range []bool{false, true} {
 		c := s.Client()
 		if hooked {
@@ -151,8 +136,7 @@ func TestScriptFlush(t *testing.T) {
 			flush()
 			k := hold(t, l, "k")
 			flush()
-			_, err := l.TryAcquire(t.Context(), "k")
-			require.ErrorIs(t, err, ErrNotAcquired)
+			tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
 			flush()
 			require.NoError(t, k.Extend(t.Context(), time.Hour))
 			flush()
@@ -166,52 +150,35 @@ func TestScriptFlush(t *testing.T) {
 // One Locker, one key, many goroutines: never two holders, and all are
 // served. By RESP2 and RESP3.
 func TestExclusionOnServer(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	for _, protocol := range []int{2, 3} {
-		var inside, most, served atomic.Int32
+		var section occupancy
 		var wg sync.WaitGroup
 		for range 4 {
 			l := newTestLocker(t, s.Client(func(o *redis.Options) { o.Protocol = protocol }), WithTTL(time.Hour))
 			for range 8 {
-				wg.Go(func() {
-					err := l.Do(t.Context(), "k", func(context.Context) error {
-						most.Store(max(most.Load(), inside.Add(1)))
-						time.Sleep(time.Millisecond)
-						inside.Add(-1)
-						served.Add(1)
-						return nil
-					})
-					assert.NoError(t, err)
-				})
+				wg.Go(func() { assert.NoError(t, l.Do(t.Context(), "k", section.work)) })
 			}
 		}
 		wg.Wait()
-		require.EqualValues(t, 1, most.Load())
-		require.EqualValues(t, 32, served.Load())
+		require.EqualValues(t, 32, section.served.Load())
 	}
 }
 
 // Waiting holds no connection: with a pool of one, release and renewal of
 // the holder do not wait behind those who wait.
 func TestPoolOfOne(t *testing.T) {
-	t.Parallel() // on a real server: in a bubble nobody may wait for a connection
-	s := redistest.Start(t)
+	s := parallelServer(t) // on a real server: in a bubble nobody may wait for a connection
 	l := newTestLocker(t, s.Client(func(o *redis.Options) { o.PoolSize = 1 }), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
 	k := hold(t, l, "k")
 	waiting := acquiringMany(t, s.Admin(), 10, "k", l)
 	renewed(t, k)
-	for _, got := range waiting {
-		require.NoError(t, k.Release())
-		k = granted(t, got, patience)
-	}
-	require.NoError(t, k.Release())
+	passThrough(t, k, patience, waiting...)
 }
 
 // Connections that are killed while others wait are nobody's concern.
 func TestConnectionsKilled(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(20*time.Millisecond)), "k")
 	got := acquiring(t.Context(), newTestLocker(t, s.Client()), "k")
 	for range 20 {
@@ -219,22 +186,17 @@ func TestConnectionsKilled(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	require.NoError(t, k.Err())
-	require.NoError(t, k.Release())
-	require.NoError(t, granted(t, got, patience).Release())
+	passThrough(t, k, patience, got)
 }
 
 // A client that its owner has closed is an error at once, and ends a wait.
 func TestClientClosed(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
 	l := newTestLocker(t, c)
 	k := hold(t, l, "k")
 	require.NoError(t, c.Close())
-	_, err := l.Acquire(t.Context(), "other")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorIs(t, err, redis.ErrClosed)
-	require.NotErrorIs(t, err, ErrClosed)
+	acquire(t.Context(), l, "other").fails(t, ErrUnavailable, redis.ErrClosed)
 	require.ErrorIs(t, k.Release(), ErrUnavailable)
 }
 
@@ -244,15 +206,8 @@ func TestServerGoneAtAcquire(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(-1)))
 		n.Down()
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		defer cancel()
-		_, err := l.Acquire(ctx, "k")
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NotErrorIs(t, err, ErrNotAcquired)
-		_, err = l.Acquire(t.Context(), "k", WithWait(200*time.Millisecond))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, context.DeadlineExceeded, "the caller's context is fine")
+		acquire(timeoutAfter(t, 200*time.Millisecond), l, "k").fails(t, ErrUnavailable, context.DeadlineExceeded)
+		acquire(t.Context(), l, "k", WithWait(200*time.Millisecond)).fails(t, ErrUnavailable) // the caller's context is fine
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Minute)
 		require.NoError(t, n.Up())
@@ -278,8 +233,7 @@ func TestServerStopped(t *testing.T) {
 
 // A server that is busy with a script for a while is no loss.
 func TestServerBusy(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	k := hold(t, newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond)), "k")
 	require.NoError(t, s.Admin().Do(t.Context(), "DEBUG", "SLEEP", "0.5").Err())
 	renewed(t, k)
@@ -288,8 +242,7 @@ func TestServerBusy(t *testing.T) {
 
 // A key that was evicted is reported lost.
 func TestEvicted(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t, redistest.WithConfig("maxmemory", "4mb", "maxmemory-policy", "allkeys-random"))
+	s := parallelServer(t, redistest.WithConfig("maxmemory", "4mb", "maxmemory-policy", "allkeys-random"))
 	l := newTestLocker(t, s.Client(), WithTTL(20*time.Second), WithRenewEvery(50*time.Millisecond))
 	k := hold(t, l, "k")
 	data := strings.Repeat("x", 10_000)
@@ -301,14 +254,11 @@ func TestEvicted(t *testing.T) {
 
 // At maxmemory an Acquire fails at once, and what is held is renewed and released.
 func TestOutOfMemory(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
 	k := hold(t, l, "k")
 	require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "1").Err())
-	_, err := l.TryAcquire(t.Context(), "other")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "OOM")
+	tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable, "OOM")
 	renewed(t, k)
 	require.NoError(t, k.Release())
 }

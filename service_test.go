@@ -76,9 +76,7 @@ func TestBackgroundTaskOfAHolder(t *testing.T) {
 		l := memLocker(t, m)
 		k := hold(t, l, "k")
 		task := context.WithoutCancel(k.Context())
-		_, err := l.Acquire(task, "k") // as if the holder waited for it
-		require.ErrorIs(t, err, ErrDeadlock)
-		require.ErrorContains(t, err, "background task")
+		acquire(task, l, "k").fails(t, ErrDeadlock, "background task") // as if the holder waited for it
 		timed, cancel := context.WithTimeout(task, time.Hour)
 		defer cancel()
 		var wg sync.WaitGroup
@@ -161,14 +159,14 @@ func TestLossesAreLoggedOnceAndSummedUp(t *testing.T) {
 
 // The server renews 1,000 locks a second, which is enough for some 3,000. A service asks for 100 more each second.
 func TestOverloadRefusesAndLosesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, turn := new(fakeStore), make(chan struct{}, 1)
-		s.renew = func(_ context.Context, leases []Lease) []error {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		turn := make(chan struct{}, 1)
+		s.inject("renew", func(c *fakeCall) error {
 			turn <- struct{}{}
-			time.Sleep(time.Duration(len(leases)) * time.Millisecond)
+			time.Sleep(time.Duration(c.keys) * time.Millisecond)
 			<-turn
-			return s.server.Renew(leases)
-		}
+			return c.run()
+		})
 		l := fakeLocker(t, s, WithTTL(10*time.Second))
 		var locks []*Lock
 		for i := range 10_000 {
@@ -182,10 +180,7 @@ func TestOverloadRefusesAndLosesNothing(t *testing.T) {
 			}
 		}
 		require.Greater(t, len(locks), 2500)
-		for _, k := range locks {
-			require.NoError(t, k.Err(), "of %d", len(locks))
-			require.NoError(t, k.Release())
-		}
+		releaseHeld(t, locks...)
 		hold(t, l, "afterwards", WithWait(10*time.Second))
 	})
 }
@@ -214,11 +209,9 @@ func TestClaimStaysWithALockThatChangesHands(t *testing.T) {
 		first := fencing.Claim{Token: k.Token(), Owner: k.Owner()}
 		for range 3 {
 			require.NoError(t, k.Detach())
-			var err error
-			k, err = memLocker(t, m).Attach(t.Context(), "k", k.Owner(), WithFencing())
-			require.NoError(t, err)
-			carried, _ := fencing.ClaimFrom(k.Context())
-			require.Equal(t, []fencing.Claim{first, first}, []fencing.Claim{k.Claim(), carried})
+			k = attach(t.Context(), memLocker(t, m), "k", k.Owner(), WithFencing()).lock(t)
+			require.Equal(t, first, k.Claim())
+			requireClaim(t, k.Context(), first)
 			requireOwner(t, m, k)
 		}
 	})

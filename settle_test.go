@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -55,8 +54,7 @@ func orphans(t *testing.T, l *Locker, server string, n int) []string {
 	keys := make([]string, n)
 	for i := range keys {
 		keys[i] = fmt.Sprint(server, "/", i)
-		_, err := l.TryAcquire(t.Context(), keys[i])
-		require.ErrorIs(t, err, ErrUnavailable)
+		tryAcquire(t.Context(), l, keys[i]).fails(t, ErrUnavailable)
 	}
 	return keys
 }
@@ -65,31 +63,25 @@ func orphans(t *testing.T, l *Locker, server string, n int) []string {
 // were under way at the most.
 func hangs(s *fakeStore) *atomic.Int32 {
 	var hung, most atomic.Int32
-	s.release = func(ctx context.Context, l Lease) error {
-		if strings.HasPrefix(l.Key, "hung/") {
-			most.Store(max(most.Load(), hung.Add(1)))
-			defer hung.Add(-1)
-			<-ctx.Done()
-			return ctx.Err()
+	s.inject("release", func(c *fakeCall) error {
+		if !strings.HasPrefix(c.Key, "hung/") {
+			return c.run()
 		}
-		return s.server.Release(l)
-	}
+		n := hung.Add(1)
+		defer hung.Add(-1)
+		s.locked(func() { most.Store(max(most.Load(), n)) })
+		<-c.ctx.Done()
+		return c.ctx.Err()
+	})
 	return &most
-}
-
-func loseReplies(s *fakeStore) {
-	s.acquire = func(_ context.Context, r Request) (Grant, error) {
-		_, _ = s.server.Acquire(r)
-		return Grant{}, errors.New("EOF")
-	}
 }
 
 // A server that hangs delays the clean-up of no other, and is asked little.
 func TestSettleBesideAHungServer(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		loseReplies(s)
+		s.inject("acquire", loseReply)
 		most := hangs(s)
-		l := lockerOn(t, placedStore{s}, s)
+		l := fakeLocker(t, placedStore{s})
 		for range 3 {
 			orphans(t, l, "hung", 100)
 			well := orphans(t, l, "well", 10)
@@ -106,11 +98,8 @@ func TestSettleBesideAHungServer(t *testing.T) {
 // nobody holds.
 func TestSettleManyFarAway(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		loseReplies(s)
-		s.release = func(_ context.Context, l Lease) error {
-			time.Sleep(50 * time.Millisecond)
-			return s.server.Release(l)
-		}
+		s.inject("acquire", loseReply)
+		s.inject("release", delayRequest(50*time.Millisecond))
 		l := fakeLocker(t, s)
 		keys := orphans(t, l, "far", 100)
 		time.Sleep(600 * time.Millisecond)
@@ -124,13 +113,12 @@ func TestSettleManyFarAway(t *testing.T) {
 func TestCloseBesideAHungServer(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		hangs(s)
-		l := lockerOn(t, placedStore{s}, s)
+		l := fakeLocker(t, placedStore{s})
 		for i := range 2 * l.maxReleases() {
 			hold(t, l, fmt.Sprint("hung/", i))
 		}
 		hold(t, l, "well/1")
-		closed := make(chan error, 1)
-		go func() { closed <- l.Close() }() // ended by its own limit
+		closed := inBackground(l.Close) // ended by its own limit
 		time.Sleep(defaultTTL/10 + time.Millisecond)
 		require.Zero(t, s.server.left("well/1"))
 		require.ErrorIs(t, <-closed, ErrUnavailable)
@@ -141,9 +129,8 @@ func TestCloseBesideAHungServer(t *testing.T) {
 func TestLateCopyOfARefusedAttempt(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, k := newTestLocker(t, n.client(t)), hold(t, memLocker(t, m), "k")
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.DelayRequest(1500 * time.Millisecond)})
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
+		n.onNext(isSet, faultproxy.DelayRequest(1500*time.Millisecond))
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
 		require.NoError(t, k.Release())
 		time.Sleep(700 * time.Millisecond)
 		require.True(t, m.Exists("k"))
@@ -160,7 +147,7 @@ func TestLateCopiesOfSet(t *testing.T) {
 			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				l := newTestLocker(t, n.client(t, impatient, func(o *redis.Options) { o.MaxRetries = again }), WithTTL(time.Hour))
 				warm(t, l)
-				held := n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.HoldRequest()})
+				held := n.onNext(isSet, faultproxy.HoldRequest())
 				k, err := l.TryAcquire(t.Context(), "k")
 				require.Equal(t, again > 0, err == nil)
 				if err == nil {
@@ -169,8 +156,7 @@ func TestLateCopiesOfSet(t *testing.T) {
 				time.Sleep(late)
 				ran := n.costs(func() { held.Release(); synctest.Wait() })
 				require.Equal(t, 1, ran["set"])
-				time.Sleep(10 * time.Second)
-				require.False(t, m.Exists("k"))
+				cleanedUp(t, m)
 			})
 		}
 	}
@@ -179,12 +165,10 @@ func TestLateCopiesOfSet(t *testing.T) {
 // A refusal that may pass does not end the clean-up of an unknown outcome.
 func TestSettledDespiteRefusal(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(time.Hour))
-		warm(t, l)
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SET"), Times: 1, Do: faultproxy.DropReplyAndClose()})
-		refusal := n.Inject(faultproxy.Rule{Match: faultproxy.Script(), Times: 1, Do: faultproxy.Refuse("NOPERM no right")})
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrUnavailable)
+		l := n.warmLocker(t, -1, WithTTL(time.Hour))
+		n.onNext(isSet, faultproxy.DropReplyAndClose())
+		refusal := n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		time.Sleep(time.Second)
 		require.Equal(t, 1, refusal.Fired())
 		require.False(t, m.Exists("k"))

@@ -18,7 +18,7 @@ import (
 func TestAcquireAllIsOneCommand(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t), WithPrefix("p:"))
-		require.NoError(t, l.DoAll(t.Context(), []string{"x", "y"}, func(context.Context) error { return nil }))
+		require.NoError(t, l.DoAll(t.Context(), []string{"x", "y"}, noWork))
 		require.Empty(t, m.Keys())
 		n.ResetLog()
 		all, err := l.AcquireAll(t.Context(), []string{"b", "a", "c", "b"}, WithFencing())
@@ -66,8 +66,7 @@ func TestAcquireAllOrNone(t *testing.T) {
 
 		time.AfterFunc(2*time.Second, func() { m.Del("a") })
 		_, err = l.AcquireAll(t.Context(), keys)
-		require.ErrorIs(t, err, ErrLost)
-		require.NotErrorIs(t, err, ErrNotAcquired)
+		requireError(t, err, ErrLost)
 		time.Sleep(time.Second)
 		require.Equal(t, []string{"c"}, m.Keys())
 	})

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
@@ -31,7 +32,7 @@ type ownStore struct {
 func (s *ownStore) SettlesAcquires() {}
 
 func (s *ownStore) Acquire(_ context.Context, r Request) (Grant, error) {
-	s.change(func() { s.requests = append(s.requests, r) })
+	s.locked(func() { s.requests = append(s.requests, r) })
 	if s.answer != nil {
 		return s.answer(r)
 	}
@@ -40,16 +41,16 @@ func (s *ownStore) Acquire(_ context.Context, r Request) (Grant, error) {
 
 func (s *ownStore) take(r Request) (Grant, error) {
 	if s.name == "" {
-		return s.server.Acquire(r)
+		return s.server.Acquire(context.Background(), r)
 	}
 	r.Owner = fmt.Sprint(s.name, r.Attempt)
-	g, err := s.server.Acquire(r)
+	g, err := s.server.Acquire(context.Background(), r)
 	g.Owner = r.Owner
 	return g, err
 }
 
 func (s *ownStore) Release(ctx context.Context, l Lease) error {
-	s.change(func() { s.owners = append(s.owners, l.Owner) })
+	s.locked(func() { s.owners = append(s.owners, l.Owner) })
 	return s.fakeStore.Release(ctx, l)
 }
 
@@ -71,8 +72,7 @@ func vain(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
 	late := func() { time.Sleep(2 * time.Second) }
 	return map[string]func(){
 		"cancelled": func() {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
+			ctx := timeoutAfter(t, time.Second)
 			answer(late)
 			_, err := l.Acquire(ctx, "k")
 			require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -85,14 +85,12 @@ func vain(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
 		},
 		"given up": func() {
 			answer(late)
-			_, err := l.TryAcquire(t.Context(), "k", WithTTL(time.Second))
-			require.ErrorIs(t, err, ErrUnavailable)
+			tryAcquire(t.Context(), l, "k", WithTTL(time.Second)).fails(t, ErrUnavailable)
 		},
 		"closed": func() {
 			answer(late)
 			time.AfterFunc(time.Second, func() { _ = l.Close() })
-			_, err := l.Acquire(t.Context(), "k")
-			require.ErrorIs(t, err, ErrClosed)
+			acquire(t.Context(), l, "k").fails(t, ErrClosed)
 		},
 		"its validity is over": func() {
 			s.answer = func(r Request) (Grant, error) {
@@ -100,8 +98,7 @@ func vain(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
 				g.Left = time.Millisecond
 				return g, fail
 			}
-			_, err := l.TryAcquire(t.Context(), "k")
-			require.ErrorIs(t, err, ErrUnavailable)
+			tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		},
 	}
 }
@@ -118,9 +115,9 @@ func inVain(t *testing.T, name string, bare bool, fail error, check func(*testin
 					if bare {
 						store = bareStore{s}
 					}
-					vain(t, lockerOn(t, store, s.fakeStore), s, fail)[way]()
+					vain(t, fakeLocker(t, store), s, fail)[way]()
 					time.Sleep(20 * time.Second) // less than the TTL: nothing ends by itself
-					s.change(func() { check(t, s) })
+					s.locked(func() { check(t, s) })
 				})
 			}
 		})
@@ -154,7 +151,7 @@ func TestGrantInVain(t *testing.T) {
 func TestOwnerOfGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ownStore{fakeStore: &fakeStore{}, name: "mine/"}
-		l := lockerOn(t, s, s.fakeStore)
+		l := fakeLocker(t, s)
 		start := time.Now()
 		s.answer = func(r Request) (Grant, error) {
 			switch r.Attempt {
@@ -173,21 +170,20 @@ func TestOwnerOfGrant(t *testing.T) {
 		require.Less(t, time.Since(start), 6*time.Second)
 		time.Sleep(6*time.Second - time.Since(start))
 		require.NoError(t, k.Extend(t.Context(), time.Minute)) // while the late answer comes
-		s.change(func() {
+		s.locked(func() {
 			require.Len(t, s.requests, 4)
 			for i, r := range s.requests {
 				require.Equal(t, i+1, r.Attempt)
 				require.Equal(t, s.requests[0].Owner, r.Owner, "whatever came of the one before")
 			}
 		})
-		time.Sleep(5 * time.Minute)
-		require.NoError(t, k.Err())
+		staysHeld(t, 5*time.Minute, k)
 		require.Positive(t, s.count("renew"))
 		require.Positive(t, s.server.left("k"))
 		require.NoError(t, k.Release())
 		require.Zero(t, s.server.left("k"))
 		time.Sleep(time.Minute)
-		s.change(func() { require.Equal(t, []string{"mine/2", "mine/1", "mine/4"}, s.owners) })
+		s.locked(func() { require.Equal(t, []string{"mine/2", "mine/1", "mine/4"}, s.owners) })
 	})
 }
 
@@ -198,46 +194,33 @@ func (e *votesError) Error() string   { return "2 of 5 have granted it" }
 func (e *votesError) Unwrap() []error { return []error{context.DeadlineExceeded, e.held} }
 
 func TestHeldErrorInside(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, asked := &fakeStore{}, map[string]bool{}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithPrefix("p:"))
-		votes := func(_ context.Context, r Request) (Grant, error) {
-			s.change(func() { asked[identity.Holder(r.Owner)] = true })
-			return Grant{}, fmt.Errorf("hook: %w", &votesError{&HeldError{Key: r.Key, Holder: "h"}})
+		votes := func(c *fakeCall) error {
+			assert.NotEqual(t, "second", identity.Holder(c.Owner), "only the first waiter asks")
+			return fmt.Errorf("hook: %w", &votesError{&HeldError{Key: c.Key, Holder: "h"}})
 		}
-		s.acquire = votes
-		says := func(err error) {
+		s.inject("acquire", votes)
+		says := func(o outcome) {
 			t.Helper()
-			var held *HeldError
-			var more *votesError
-			require.ErrorIs(t, err, ErrNotAcquired)
-			require.ErrorAs(t, err, &held)
-			require.Equal(t, HeldError{Key: "k", Holder: "h"}, *held)
-			require.ErrorAs(t, err, &more)
-			require.ErrorContains(t, err, held.Error())
-			require.ErrorContains(t, err, more.Error())
-			require.NotErrorIs(t, err, ErrUnavailable)
-			require.NotErrorIs(t, err, context.DeadlineExceeded)
+			want := &HeldError{Key: "k", Holder: "h"}
+			more := errorAs[*votesError](t, o.err)
+			require.Equal(t, want, o.refusal(t, want.Error(), more.Error()))
 		}
-		_, err := l.TryAcquire(t.Context(), "k")
-		says(err)
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second))
-		says(err)
+		says(tryAcquire(t.Context(), l, "k"))
+		says(acquire(t.Context(), l, "k", WithWait(time.Second)))
 		_, cancel := waits(t, l)
 		defer cancel()
-		_, err = l.Acquire(t.Context(), "k", WithWait(time.Second), WithHolder("second"))
-		says(err)
-		require.False(t, asked["second"])
+		says(acquire(t.Context(), l, "k", WithWait(time.Second), WithHolder("second")))
 
 		first := errors.New("EOF")
-		other := func(ctx context.Context, r Request) (Grant, error) {
-			if r.Attempt == 1 {
-				return Grant{}, first
+		s.inject("acquire", func(c *fakeCall) error {
+			if c.Attempt == 1 {
+				return first
 			}
-			return votes(ctx, r)
-		}
-		s.change(func() { s.acquire = other })
-		_, err = l.Acquire(t.Context(), "other", WithWait(time.Second))
+			return votes(c)
+		})
+		_, err := l.Acquire(t.Context(), "other", WithWait(time.Second))
 		require.ErrorIs(t, err, first)
 		require.True(t, strings.HasSuffix(err.Error(), "2 of 5 have granted it (before: EOF)"), err.Error())
 	})
@@ -245,26 +228,21 @@ func TestHeldErrorInside(t *testing.T) {
 
 // What the latest refusal does not say is not told.
 func TestHeldErrorInsideIsForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := fakeLocker(t, &fakeStore{acquire: func(_ context.Context, r Request) (Grant, error) {
-			held := &HeldError{Holder: fmt.Sprint(r.Attempt)}
-			if r.Attempt == 1 {
-				return Grant{}, &votesError{held}
-			}
-			return Grant{}, held
-		}})
-		_, err := l.Acquire(t.Context(), "k", WithWait(time.Second))
-		var more *votesError
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		serverHas(s, "k")
+		s.inject("acquire", nextCalls(1, failWith(&votesError{&HeldError{Holder: "h"}})))
+		_, err := fakeLocker(t, s).Acquire(t.Context(), "k", WithWait(time.Second))
 		require.ErrorIs(t, err, ErrNotAcquired)
-		require.False(t, errors.As(err, &more))
+		require.NotErrorAs(t, err, new(*votesError))
 	})
 }
 
 // A store may answer with one and the same error for all keys.
 func TestHeldErrorStaysTheStores(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		same := &HeldError{Holder: "h"}
-		l := fakeLocker(t, &fakeStore{acquire: func(context.Context, Request) (Grant, error) { return Grant{}, same }})
+		s.inject("acquire", failWith(same))
+		l := fakeLocker(t, s)
 		_, a := l.TryAcquire(t.Context(), "a")
 		_, b := l.TryAcquire(t.Context(), "b")
 		require.Equal(t, &HeldError{Key: "a", Holder: "h"}, a)
@@ -276,15 +254,12 @@ func TestHeldErrorStaysTheStores(t *testing.T) {
 // A lock without the token that was asked for is given back.
 func TestGrantWithoutToken(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			r.Fencing = false
-			return s.server.Acquire(r)
-		}
+		s.inject("acquire", func(c *fakeCall) error {
+			c.Fencing = false
+			return c.run()
+		})
 		l := fakeLocker(t, s, WithFencing())
-		k, err := l.Acquire(t.Context(), "k")
-		require.Nil(t, k)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "without a fencing token")
+		acquire(t.Context(), l, "k").fails(t, ErrUnavailable, "without a fencing token")
 		synctest.Wait()
 		require.Equal(t, 1, s.count("acquire"), "waiting does not heal it")
 		require.Zero(t, s.server.left("k"))
@@ -312,7 +287,7 @@ func TestRetryAfter(t *testing.T) {
 		} {
 			for _, behind := range []error{errors.New("EOF"), &HeldError{Holder: "h"}} {
 				err := fmt.Errorf("hook: %w", &saidError{error: behind, retryAfter: d})
-				s.change(func() { s.acquire = func(context.Context, Request) (Grant, error) { return Grant{}, err } })
+				s.inject("acquire", failWith(err))
 				n := s.count("acquire")
 				_, _ = l.Acquire(t.Context(), "k", WithWait(2*time.Second))
 				calls := s.got("acquire")[n:]
@@ -340,14 +315,14 @@ func TestMayHaveRunOfExtend(t *testing.T) {
 			k := hold(t, l, "k")
 			// Of a reply alone it would follow that nothing has run, and of EOF that it may have.
 			behind := map[bool]error{false: errors.New("EOF"), true: refusal.Reply("OOM")}[ran]
-			s.extend = func(context.Context, Lease) error { return &saidError{error: behind, ran: ran, final: true} }
+			s.inject("extend", failWith(&saidError{error: behind, ran: ran, final: true}))
 			require.ErrorIs(t, k.Extend(t.Context(), 5*time.Second), ErrUnavailable)
 			time.Sleep(20 * time.Second)
-			require.Equal(t, min(lease, defaultTTL), s.got("renew")[s.count("renew")-1].ttl)
-			s.change(func() { s.extend = nil })
+			require.Equal(t, min(lease, defaultTTL), s.got("renew")[s.count("renew")-1].TTL)
+			s.inject("extend", nil)
 			require.NoError(t, k.Extend(t.Context(), time.Minute))
 			time.Sleep(time.Minute)
-			require.Equal(t, lease, s.got("renew")[s.count("renew")-1].ttl)
+			require.Equal(t, lease, s.got("renew")[s.count("renew")-1].TTL)
 			require.NoError(t, k.Err())
 		})
 	}
@@ -356,18 +331,13 @@ func TestMayHaveRunOfExtend(t *testing.T) {
 // "Gone" after a release that may have run is what that has done; else it is a loss.
 func TestMayHaveRunOfRelease(t *testing.T) {
 	for _, ran := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			s, n := &fakeStore{}, 0
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			behind := map[bool]error{false: errors.New("EOF"), true: refusal.Reply("BUSY")}[ran]
-			s.release = func(context.Context, Lease) error {
-				if n++; n == 1 {
-					return &saidError{error: behind, ran: ran}
-				}
-				return &LostError{Reason: LostGone}
-			}
+			s.inject("release", nextCalls(1, failWith(&saidError{error: behind, ran: ran})))
 			k := hold(t, fakeLocker(t, s), "k")
+			s.server.set("k", "", 0)
 			err := k.Release()
-			require.Equal(t, 2, n)
+			require.Equal(t, 2, s.count("release"))
 			if ran {
 				require.NoError(t, err)
 				return

@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
@@ -43,7 +42,7 @@ func TestStoreSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		logger := slog.New(slog.DiscardHandler)
 		s := &configuredStore{fakeStore: &fakeStore{}}
-		l := lockerOn(t, s, s.fakeStore, StoreOption("a"), WithTTL(20*time.Second), StoreOption(2), WithFencing(),
+		l := fakeLocker(t, s, StoreOption("a"), WithTTL(20*time.Second), StoreOption(2), WithFencing(),
 			WithLogger(logger), WithDrift(0.25, time.Millisecond), StoreOption(nil))
 		require.NoError(t, hold(t, l, "k", WithTTL(time.Second)).Release())
 		require.Len(t, s.settings, 1, "once")
@@ -70,18 +69,14 @@ func TestStoreSettings(t *testing.T) {
 func TestStoreOptionRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused(t, nil, StoreOption(1))
-		client := redis.NewClient(&redis.Options{})
-		defer client.Close()
+		client := unusedClient(t)
 		_, err := New(client, StoreOption(1))
 		require.ErrorIs(t, err, ErrInvalid)
 
 		s := &configuredStore{fakeStore: &fakeStore{}}
-		l := lockerOn(t, s, s.fakeStore, StoreOption(1))
-		for _, try := range []func(context.Context, string, ...Option) (*Lock, error){l.Acquire, l.TryAcquire} {
-			k, err := try(t.Context(), "k", StoreOption(1))
-			require.Nil(t, k)
-			require.ErrorIs(t, err, ErrInvalid)
-		}
+		l := fakeLocker(t, s, StoreOption(1))
+		acquire(t.Context(), l, "k", StoreOption(1)).fails(t, ErrInvalid)
+		tryAcquire(t.Context(), l, "k", StoreOption(1)).fails(t, ErrInvalid)
 		require.Zero(t, s.count("acquire"))
 		require.Len(t, s.settings, 1)
 		require.NoError(t, hold(t, l, "k", WithTTL(time.Second)).Release(), "those of the constructor do not count")
@@ -100,11 +95,9 @@ func TestCheckCall(t *testing.T) {
 		s := &configuredStore{fakeStore: &fakeStore{}, longest: 10 * time.Second}
 		_, err := NewWithStore(s)
 		require.ErrorIs(t, err, ErrInvalid)
-		l := lockerOn(t, s, s.fakeStore, WithTTL(5*time.Second))
-		_, err = l.Acquire(t.Context(), "k", WithTTL(11*time.Second))
-		require.ErrorIs(t, err, ErrInvalid)
-		_, err = l.TryAcquire(t.Context(), "k", WithTTL(12*time.Second))
-		require.ErrorIs(t, err, ErrInvalid)
+		l := fakeLocker(t, s, WithTTL(5*time.Second))
+		acquire(t.Context(), l, "k", WithTTL(11*time.Second)).fails(t, ErrInvalid)
+		tryAcquire(t.Context(), l, "k", WithTTL(12*time.Second)).fails(t, ErrInvalid)
 		require.Zero(t, s.count("acquire"))
 		k := hold(t, l, "k", WithTTL(6*time.Second))
 		until := k.ValidUntil()
@@ -117,8 +110,7 @@ func TestCheckCall(t *testing.T) {
 		require.Equal(t, []time.Duration{defaultTTL, 5 * sec, 11 * sec, 12 * sec, 6 * sec, 13 * sec, 7 * sec}, s.asked)
 
 		all := []Option{WithMinHold(sec), WithReplicas(2, sec), WithFencing(fencing.ClockFloor), WithTTL(9 * sec)}
-		k, err = l.TryAcquire(t.Context(), "other", all...)
-		require.NoError(t, err)
+		k = tryAcquire(t.Context(), l, "other", all...).lock(t)
 		want := CallSettings{TTL: 9 * sec, MinHold: sec, Replicas: 2, Fencing: true, ClockFloor: true}
 		require.Equal(t, want, s.calls[len(s.calls)-1])
 		require.NoError(t, k.Extend(t.Context(), 8*sec))
@@ -140,12 +132,12 @@ type watchedStore struct {
 }
 
 func (s *watchedStore) Watch(key string, wake func()) (stop func()) {
-	s.change(func() { s.begun, s.wake = append(s.begun, key), wake })
+	s.locked(func() { s.begun, s.wake = append(s.begun, key), wake })
 	if s.inWatch != nil {
 		s.inWatch(wake)
 	}
 	return func() {
-		s.change(func() { s.ended++ })
+		s.locked(func() { s.ended++ })
 		if s.inStop != nil {
 			s.inStop()
 		}
@@ -163,13 +155,9 @@ func (s *watchedStore) watches(t *testing.T, begun, ended int) {
 }
 
 // waits starts an Acquire of "k" that is over when cancel is called, or it has the lock.
-func waits(t *testing.T, l *Locker) (got chan *Lock, cancel func()) {
+func waits(t *testing.T, l *Locker) (got <-chan outcome, cancel func()) {
 	ctx, stop := context.WithCancel(t.Context())
-	got = make(chan *Lock, 1)
-	go func() {
-		k, _ := l.Acquire(ctx, "k")
-		got <- k
-	}()
+	got = acquiring(ctx, l, "k")
 	synctest.Wait()
 	return got, func() { stop(); <-got }
 }
@@ -178,13 +166,11 @@ func waits(t *testing.T, l *Locker) (got chan *Lock, cancel func()) {
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &watchedStore{fakeStore: &fakeStore{}}
-		l := lockerOn(t, s, s.fakeStore, WithPrefix("p:"))
+		l := fakeLocker(t, s, WithPrefix("p:"))
 		require.NoError(t, hold(t, l, "k").Release())
 		s.server.set("p:k", "somebody/else", time.Hour)
-		_, err := l.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
-		_, err = l.Acquire(t.Context(), "k", WithWait(0))
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
+		acquire(t.Context(), l, "k", WithWait(0)).fails(t, ErrNotAcquired)
 		s.watches(t, 0, 0)
 
 		_, first := waits(t, l)
@@ -203,7 +189,7 @@ func TestWatch(t *testing.T) {
 		require.Equal(t, n+1, s.count("acquire"), "it asks at once")
 		s.server.set("p:k", "", 0)
 		s.wake()
-		k := <-got
+		k := granted(t, got, slack)
 		require.Zero(t, time.Since(start))
 		s.watches(t, 1, 1)
 		s.wake() // comes too late, and nobody minds
@@ -237,7 +223,7 @@ func TestWatchMisbehaves(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &watchedStore{fakeStore: &fakeStore{}, inWatch: c.inWatch, inStop: c.inStop}
-				l := lockerOn(t, s, s.fakeStore)
+				l := fakeLocker(t, s)
 				s.server.set("k", "somebody/else", time.Second)
 				k := hold(t, l, "k")
 				s.watches(t, 1, c.ended)
@@ -253,9 +239,9 @@ func TestWatchMisbehaves(t *testing.T) {
 func TestWatchStillRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &watchedStore{fakeStore: &fakeStore{}}
-		g := s.newGate()
+		g := newGate(t)
 		s.inWatch = func(func()) { g.wait() }
-		l := lockerOn(t, s, s.fakeStore)
+		l := fakeLocker(t, s)
 		s.server.set("k", "somebody/else", time.Hour)
 		_, first := waits(t, l)
 		_, second := waits(t, l)
@@ -282,15 +268,11 @@ func (s *drainedStore) Drain(limit time.Duration) { s.drain(limit) }
 func TestDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, calls := &drainedStore{fakeStore: &fakeStore{}}, 0
-		l := lockerOn(t, s, s.fakeStore)
-		s.release = func(_ context.Context, l Lease) error { time.Sleep(time.Second); return s.server.Release(l) }
+		l := fakeLocker(t, s)
+		s.inject("release", delayRequest(time.Second))
 		hold(t, l, "held", WithMargin(0))
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
-			_, _ = s.server.Acquire(r)
-			return Grant{}, errors.New("EOF")
-		}
-		_, err := l.TryAcquire(t.Context(), "unsettled")
-		require.ErrorIs(t, err, ErrUnavailable)
+		s.inject("acquire", loseReply)
+		tryAcquire(t.Context(), l, "unsettled").fails(t, ErrUnavailable)
 		start := time.Now()
 		s.drain = func(limit time.Duration) {
 			calls++
@@ -313,9 +295,8 @@ func TestDrain(t *testing.T) {
 func TestDrainWhileStoreHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &drainedStore{fakeStore: &fakeStore{}}
-		g := s.newGate()
-		s.release = func(context.Context, Lease) error { g.wait(); return errors.New("down") }
-		l := lockerOn(t, s, s.fakeStore)
+		s.inject("release", newGate(t).holdAndFail)
+		l := fakeLocker(t, s)
 		hold(t, l, "k")
 		var limits []time.Duration
 		s.drain = func(limit time.Duration) { limits = append(limits, limit) }
@@ -332,7 +313,7 @@ func TestDrainWhileStoreHangs(t *testing.T) {
 func TestDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &configuredStore{fakeStore: &fakeStore{}}
-		l := lockerOn(t, s, s.fakeStore)
+		l := fakeLocker(t, s)
 		doubt := s.settings[0].Doubt
 		for _, opts := range [][]Option{nil, {WithoutRenewal()}} {
 			k := hold(t, l, "k", opts...)

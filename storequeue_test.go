@@ -2,14 +2,13 @@ package holdfast
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -26,8 +25,11 @@ type fairStore struct {
 	busy   map[string]int
 }
 
-func newFairStore() *fairStore {
-	return &fairStore{fakeStore: &fakeStore{}, moved: make(chan struct{}), busy: make(map[string]int)}
+// fairBubble runs fn under virtual time, with a fairStore.
+func fairBubble(t *testing.T, fn func(t *testing.T, s *fairStore)) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		fn(t, &fairStore{fakeStore: s, moved: make(chan struct{}), busy: make(map[string]int)})
+	})
 }
 
 // move lets those who wait look; mu is held.
@@ -40,8 +42,8 @@ func (s *fairStore) Acquire(ctx context.Context, r Request) (Grant, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.server.left(r.Key) == 0 && len(s.places) > 0 && s.places[0] != r.Owner {
-		note(s.fakeStore, &s.acquire, "acquire", r.Lease)
-		return Grant{}, &HeldError{Key: r.Key, Holder: "who comes before"}
+		refuse := func(context.Context, Store) error { return &HeldError{Key: r.Key, Holder: "an earlier waiter"} }
+		return Grant{}, s.serve(ctx, &fakeCall{op: "acquire", Request: r}, refuse)
 	}
 	g, err := s.fakeStore.Acquire(ctx, r)
 	if err == nil {
@@ -91,14 +93,13 @@ func (s *fairStore) Await(ctx context.Context, r Request) error {
 				return nil
 			}
 		}
-		moved, timer := s.moved, time.NewTimer(sleep)
+		moved := s.moved
 		s.mu.Unlock()
 		select {
 		case <-moved:
-		case <-timer.C:
+		case <-time.After(sleep):
 		case <-ctx.Done():
 		}
-		timer.Stop()
 		s.mu.Lock()
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -122,30 +123,16 @@ func (s *fairStore) still(fn func()) {
 
 // Those of several Lockers are served in order, by one attempt each, and nobody polls.
 func TestStoreQueueInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFairStore()
-		a, b := lockerOn(t, s, s.fakeStore), lockerOn(t, s, s.fakeStore)
+	fairBubble(t, func(t *testing.T, s *fairStore) {
+		a, b := fakeLocker(t, s), fakeLocker(t, s)
 		k := hold(t, a, "k")
-		order := make(chan int, 9)
-		for i := range 9 {
-			go func() {
-				k := hold(t, []*Locker{a, b}[i%2], "k")
-				order <- i
-				time.Sleep(time.Millisecond)
-				_ = k.Release()
-			}()
-			synctest.Wait()
-		}
+		waiting := lineUp(t.Context(), 9, a, b)
 		require.Equal(t, 9, s.queued())
-		_, err := b.TryAcquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrNotAcquired)
+		tryAcquire(t.Context(), b, "k").fails(t, ErrNotAcquired)
 		n := s.count("acquire")
 		time.Sleep(20 * time.Second)
 		require.Equal(t, n, s.count("acquire"), "nobody polls")
-		require.NoError(t, k.Release())
-		for i := range 9 {
-			require.Equal(t, i, <-order)
-		}
+		passThrough(t, k, time.Second, waiting...)
 		require.Equal(t, n+9, s.count("acquire"))
 		require.Zero(t, s.queued())
 		s.still(func() { require.Equal(t, 1, s.most) })
@@ -154,44 +141,32 @@ func TestStoreQueueInOrder(t *testing.T) {
 
 // However a wait ends, it leaves no place behind, and its error says who has the lock.
 func TestStoreQueueGivenUp(t *testing.T) {
-	cause := errors.New("the caller has gone")
-	for name, end := range map[string]func(l *Locker, cancel context.CancelCauseFunc) []Option{
-		"context": func(_ *Locker, cancel context.CancelCauseFunc) []Option {
-			time.AfterFunc(50*time.Second, func() { cancel(cause) })
-			return nil
+	const wait = 50 * time.Second
+	for name, giveUp := range map[string]func(*testing.T, *Locker) *HeldError{
+		"context": func(t *testing.T, l *Locker) *HeldError {
+			return acquire(cancelledAfter(t, wait), l, "k").after(t, wait).refusal(t, context.Canceled, errCause)
 		},
-		"WithWait": func(*Locker, context.CancelCauseFunc) []Option { return []Option{WithWait(50 * time.Second)} },
-		"Close": func(l *Locker, _ context.CancelCauseFunc) []Option {
-			time.AfterFunc(50*time.Second, func() { _ = l.Close() })
+		"WithWait": func(t *testing.T, l *Locker) *HeldError {
+			return acquire(t.Context(), l, "k", WithWait(wait)).after(t, wait).refusal(t)
+		},
+		"Close": func(t *testing.T, l *Locker) *HeldError {
+			time.AfterFunc(wait, func() { _ = l.Close() })
+			acquire(t.Context(), l, "k").after(t, wait).fails(t, ErrClosed)
 			return nil
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newFairStore()
-				l, other := lockerOn(t, s, s.fakeStore), lockerOn(t, s, s.fakeStore, WithHolder("first"))
+			fairBubble(t, func(t *testing.T, s *fairStore) {
+				l, other := fakeLocker(t, s), fakeLocker(t, s, WithHolder("first"))
 				k := hold(t, other, "k")
-				time.AfterFunc(25*time.Second, func() { // the holder changes while we wait
+				time.AfterFunc(wait/2, func() { // the holder changes while we wait
 					s.server.set("k", "second/1", time.Minute)
 				})
-				ctx, cancel := context.WithCancelCause(t.Context())
-				defer cancel(nil)
-				start := time.Now()
-				got, err := l.Acquire(ctx, "k", end(l, cancel)...)
-				require.Nil(t, got)
-				require.Equal(t, 50*time.Second, time.Since(start))
-				if name == "Close" {
-					require.ErrorIs(t, err, ErrClosed)
-				} else {
-					var held *HeldError
-					require.ErrorAs(t, err, &held)
+				if held := giveUp(t, l); held != nil {
 					require.Equal(t, "second", held.Holder)
 					require.Equal(t, "k", held.Key)
-					require.Positive(t, held.TTL)
-					require.LessOrEqual(t, held.TTL, 35*time.Second)
-					require.NotErrorIs(t, err, ErrUnavailable)
+					requireBetween(t, held.TTL, 1, 35*time.Second)
 				}
-				require.Equal(t, name == "context", errors.Is(err, cause))
 				require.Zero(t, s.queued())
 				s.still(func() { require.Equal(t, 1, s.most) })
 				require.ErrorIs(t, k.Release(), ErrLost)
@@ -204,17 +179,12 @@ func TestStoreQueueGivenUp(t *testing.T) {
 // A store that does not heed its context delays nobody; what it may have left is given up
 // when it comes back, and only then is a goroutine gone.
 func TestStoreQueueOfDeafStore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFairStore()
-		g := s.newGate()
+	fairBubble(t, func(t *testing.T, s *fairStore) {
+		g := newGate(t)
 		s.await = func(context.Context, Request) error { g.wait(); return nil }
-		l := lockerOn(t, s, s.fakeStore)
+		l := fakeLocker(t, s)
 		s.server.set("k", "somebody/else", time.Second)
-		start := time.Now()
-		_, err := l.Acquire(t.Context(), "k", WithWait(time.Minute))
-		require.Equal(t, time.Minute, time.Since(start))
-		require.ErrorIs(t, err, ErrUnavailable, "nothing has been heard for long")
-		require.NotErrorIs(t, err, ErrNotAcquired)
+		acquire(t.Context(), l, "k", WithWait(time.Minute)).after(t, time.Minute).fails(t, ErrUnavailable) // nothing has been heard for long
 		s.still(func() { require.Equal(t, 1, s.awaits, "it is not asked again while it hangs") })
 		require.Equal(t, 1, s.queued())
 		require.Equal(t, 1, l.group.Running())
@@ -226,54 +196,45 @@ func TestStoreQueueOfDeafStore(t *testing.T) {
 
 // What an Await fails with is tried again, unless it is final, and told at the end.
 func TestStoreQueueFails(t *testing.T) {
-	down := errors.New("EOF")
 	for name, c := range map[string]struct {
 		err  error
 		most time.Duration // that the wait lasts
 		is   error
 	}{
-		"passing": {down, time.Minute, ErrUnavailable},
-		"final":   {&finalError{down}, 0, ErrUnavailable},
+		"passing": {errDead, time.Minute, ErrUnavailable},
+		"final":   {&saidError{error: errDead, final: true}, 0, ErrUnavailable},
 		"invalid": {invalid("such a key"), 0, ErrInvalid},
 		"held":    {&HeldError{Holder: "somebody"}, time.Minute, ErrNotAcquired},
 		"full":    {&HeldError{Holder: "somebody", Full: true}, 0, ErrNotAcquired},
 		"panics":  {nil, 0, ErrUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newFairStore()
+			fairBubble(t, func(t *testing.T, s *fairStore) {
 				s.await = func(context.Context, Request) error {
 					if c.err == nil {
 						panic("boo")
 					}
 					return c.err
 				}
-				l := lockerOn(t, s, s.fakeStore)
+				l := fakeLocker(t, s)
 				s.server.set("k", "somebody/else", time.Hour)
-				start := time.Now()
-				_, err := l.Acquire(t.Context(), "k", WithWait(time.Minute))
-				require.ErrorIs(t, err, c.is)
-				require.Equal(t, c.most, time.Since(start))
+				o := acquire(t.Context(), l, "k", WithWait(time.Minute)).after(t, c.most)
+				require.ErrorIs(t, o.err, c.is)
 				s.still(func() { require.LessOrEqual(t, s.awaits, 500, "with pauses") })
 				require.Equal(t, name == "full", s.queued() > 0)
 				if name == "passing" {
-					require.ErrorIs(t, err, down)
+					require.ErrorIs(t, o.err, errDead)
 				}
 			})
 		})
 	}
 }
 
-type finalError struct{ error }
-
-func (finalError) Final() bool { return true }
-
 // A store that always says that it is our turn is not asked in a loop.
 func TestStoreQueueAlways(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFairStore()
+	fairBubble(t, func(t *testing.T, s *fairStore) {
 		s.await = func(context.Context, Request) error { return nil }
-		l := lockerOn(t, s, s.fakeStore)
+		l := fakeLocker(t, s)
 		s.server.set("k", "somebody/else", time.Minute)
 		k := hold(t, l, "k")
 		require.LessOrEqual(t, s.count("acquire"), 500)
@@ -283,16 +244,13 @@ func TestStoreQueueAlways(t *testing.T) {
 
 // WithMaxWaiters is the store's to keep.
 func TestStoreQueueFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFairStore()
+	fairBubble(t, func(t *testing.T, s *fairStore) {
 		_, err := NewWithStore(s, WithMaxWaiters(1))
 		require.ErrorIs(t, err, ErrInvalid, "it has not said that it does")
-		l := lockerOn(t, fullStore{s}, s.fakeStore, WithMaxWaiters(1))
+		l := fakeLocker(t, fullStore{s}, WithMaxWaiters(1))
 		s.server.set("k", "somebody/else", time.Hour)
 		_, cancel := waits(t, l)
-		_, err = l.Acquire(t.Context(), "k")
-		var held *HeldError
-		require.ErrorAs(t, err, &held)
+		held := acquire(t.Context(), l, "k").refusal(t)
 		require.True(t, held.Full)
 		require.Equal(t, 1, s.queued())
 		cancel()
@@ -306,35 +264,17 @@ func (fullStore) CheckCall(c CallSettings) error { return c.Allow("this one", "W
 
 // Many come, wait and give up at any moment: no two hold the lock, and nobody is left over.
 func TestStoreQueueOfMany(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFairStore()
-		l := lockerOn(t, s, s.fakeStore)
-		var wg sync.WaitGroup
-		var mu sync.Mutex
-		inside, got, gaveUp := 0, 0, 0
-		for i := range 200 {
-			wg.Go(func() {
-				time.Sleep(time.Duration(i%17) * time.Millisecond)
-				k, err := l.Acquire(t.Context(), "k", WithWait(time.Duration(1+i%50)*time.Millisecond))
-				mu.Lock()
-				if err != nil {
-					gaveUp++
-					mu.Unlock()
-					return
-				}
-				inside, got = inside+1, got+1
-				require.Equal(t, 1, inside, fmt.Sprint("at ", i))
-				mu.Unlock()
-				time.Sleep(time.Millisecond)
-				mu.Lock()
-				inside--
-				mu.Unlock()
-				require.NoError(t, k.Release())
-			})
-		}
-		wg.Wait()
-		require.Positive(t, got)
-		require.Positive(t, gaveUp)
+	fairBubble(t, func(t *testing.T, s *fairStore) {
+		l := fakeLocker(t, s)
+		var section occupancy
+		together(200, func(i int) {
+			time.Sleep(time.Duration(i%17) * time.Millisecond)
+			if k, err := l.Acquire(t.Context(), "k", WithWait(time.Duration(1+i%50)*time.Millisecond)); err == nil {
+				assert.NoError(t, section.work(k.Context()))
+				assert.NoError(t, k.Release())
+			}
+		})
+		requireBetween(t, section.served.Load(), 1, 199) // some have got it, some have given up
 		require.Zero(t, s.queued())
 		require.Zero(t, s.server.left("k"))
 		s.still(func() { require.Equal(t, 1, s.most) })

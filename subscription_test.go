@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,8 +19,8 @@ import (
 // listeners are the connections on which somebody has subscribed. They can die without an error, as behind
 // a firewall that forgets those on which nothing is said: what is written arrives nowhere, and nothing comes.
 type listeners struct {
-	mu    sync.Mutex
-	conns []*mortal
+	count atomic.Int32
+	dead  atomic.Int32 // so many of the first ones
 }
 
 func (a *listeners) client(t *testing.T, m *miniredis.Miniredis) *redis.Client {
@@ -34,36 +32,23 @@ func (a *listeners) client(t *testing.T, m *miniredis.Miniredis) *redis.Client {
 	})
 }
 
-func (a *listeners) count() int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.conns)
-}
+func (a *listeners) die() { a.dead.Store(a.count.Load()) }
 
-func (a *listeners) die() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, c := range a.conns {
-		c.dead.Store(true)
-	}
-}
-
+// mortal is a connection that may become one of the listeners.
 type mortal struct {
 	net.Conn
-	all  *listeners
-	dead atomic.Bool
+	all    *listeners
+	number atomic.Int32 // among them, from 1
 }
 
+func (c *mortal) dead() bool { return c.number.Load() > 0 && c.number.Load() <= c.all.dead.Load() }
+
 func (c *mortal) Write(b []byte) (int, error) {
-	if c.dead.Load() {
+	if c.dead() {
 		return len(b), nil
 	}
-	if bytes.Contains(b, []byte("subscribe")) {
-		c.all.mu.Lock()
-		if !slices.Contains(c.all.conns, c) {
-			c.all.conns = append(c.all.conns, c)
-		}
-		c.all.mu.Unlock()
+	if c.number.Load() == 0 && bytes.Contains(b, []byte("subscribe")) {
+		c.number.Store(c.all.count.Add(1))
 	}
 	return c.Conn.Write(b)
 }
@@ -71,7 +56,7 @@ func (c *mortal) Write(b []byte) (int, error) {
 func (c *mortal) Read(b []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(b)
-		if err != nil || !c.dead.Load() {
+		if err != nil || !c.dead() {
 			return n, err
 		}
 	}
@@ -84,9 +69,8 @@ func TestBrokenIsHeardAfterSilence(t *testing.T) {
 		var all listeners
 		l, operator := newTestLocker(t, all.client(t, m)), memLocker(t, m)
 		k := hold(t, l, "k", WithTTL(time.Hour), WithoutRenewal(), WithMaxHold(time.Hour))
-		time.Sleep(time.Minute)
-		require.NoError(t, k.Err())
-		require.Equal(t, 1, all.count(), "a connection that lives is kept")
+		staysHeld(t, time.Minute, k)
+		require.EqualValues(t, 1, all.count.Load(), "a connection that lives is kept")
 		all.die()
 		time.Sleep(time.Minute)
 		require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
@@ -100,23 +84,12 @@ func TestRareGrantsAreHeardAfterSilence(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var all listeners
 		l, other := newTestLocker(t, all.client(t, m)), memLocker(t, m)
-		k, err := other.Acquire(t.Context(), "k")
-		require.NoError(t, err)
-		got := make(chan time.Time, 1)
-		go func() { // ends when it has had the lock
-			next, err := l.Acquire(context.Background(), "k")
-			if err == nil {
-				got <- time.Now()
-				err = next.Release()
-			}
-			assert.NoError(t, err)
-		}()
+		k := hold(t, other, "k")
+		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Minute)
 		all.die()
 		time.Sleep(time.Minute + 10*time.Millisecond)
-		released := time.Now()
-		require.NoError(t, k.Release())
-		require.Less(t, (<-got).Sub(released), 10*time.Millisecond) // of virtual time: no call was needed
+		passThrough(t, k, slack-1, got) // no call was needed
 	})
 }
 

@@ -42,15 +42,9 @@ func TestCancelEndsACommandThatHangs(t *testing.T) {
 	eachClient(t, func(t *testing.T, n *network, c redis.UniversalClient) {
 		l := newTestLocker(t, c)
 		warm(t, l)
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("set"), Do: faultproxy.HoldReply(), Times: 1})
-		ctx, cancel := context.WithCancel(t.Context())
-		start := time.Now()
-		time.AfterFunc(50*time.Millisecond, cancel)
-		_, err := l.Acquire(ctx, "k")
-		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, 50*time.Millisecond, time.Since(start))
-		time.Sleep(10 * time.Second)
-		require.Empty(t, n.m.Keys())
+		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.HoldReply(), Times: 1})
+		acquire(cancelledAfter(t, 50*time.Millisecond), l, "k").after(t, 50*time.Millisecond).fails(t, ErrUnavailable, context.Canceled)
+		cleanedUp(t, n.m)
 	})
 }
 
@@ -68,14 +62,12 @@ func TestRefusalsThatHeal(t *testing.T) {
 				time.AfterFunc(12*time.Second, rule.Remove)
 				_, err := l.Acquire(t.Context(), "k", WithWait(3*time.Second))
 				for _, err := range []error{err, released.Release()} {
-					require.ErrorIs(t, err, ErrUnavailable)
-					require.ErrorContains(t, err, text)
+					requireError(t, err, ErrUnavailable, text)
 				}
 				hold(t, l, "k")
 				time.Sleep(5 * time.Second)
 				require.False(t, n.m.Exists("released"))
-				time.Sleep(20 * time.Second)
-				require.NoError(t, kept.Err())
+				staysHeld(t, 20*time.Second, kept)
 			})
 		})
 	}
@@ -92,8 +84,7 @@ func TestLossNamesWhatRenewalsHaveMet(t *testing.T) {
 
 func TestMultiDBClientIsRefused(t *testing.T) {
 	_, err := New(new(redis.MultiDBClient))
-	require.ErrorIs(t, err, ErrInvalid)
-	require.ErrorContains(t, err, "Active-Active")
+	requireError(t, err, ErrInvalid, "Active-Active")
 }
 
 // keysIn returns the keys of SET or of a script.
@@ -126,8 +117,7 @@ func TestProxyThatSpreadsKeys(t *testing.T) {
 		for k, got := range next {
 			require.NoError(t, k.Err())
 			require.Empty(t, got)
-			require.NoError(t, k.Release())
-			require.NoError(t, granted(t, got, time.Second).Release())
+			passThrough(t, k, time.Second, got)
 		}
 		require.Empty(t, append(m.Keys(), m.DB(1).Keys()...))
 	})
@@ -151,8 +141,7 @@ func TestClusterThatReadsTheLastBraces(t *testing.T) {
 			l := intercepted(t, m, cluster, WithFencing())
 			k, beside := hold(t, l, key), hold(t, l, "beside")
 			next := acquiring(t.Context(), intercepted(t, m, cluster, WithFencing()), key)
-			time.Sleep(31 * time.Second)
-			require.NoError(t, beside.Err())
+			staysHeld(t, 31*time.Second, beside)
 			require.NoError(t, k.Release())
 			require.Greater(t, granted(t, next, time.Nanosecond).Token(), k.Token(), key)
 		})

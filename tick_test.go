@@ -41,7 +41,7 @@ func TestTickThatSucceedsMeanwhile(t *testing.T) {
 		planned := ForTick(time.Now())
 		slow := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 			if cmd.Name() == "set" {
-				assert.NoError(t, memLocker(t, m).Do(ctx, "job", func(context.Context) error { return nil }, planned))
+				assert.NoError(t, memLocker(t, m).Do(ctx, "job", noWork, planned))
 			}
 			return next(ctx, cmd)
 		})
@@ -54,11 +54,9 @@ func TestTickOfAReplicaThatIsCutOff(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		c, other, planned := memClient(t, m), memLocker(t, m), ForTick(time.Now())
 		err := newTestLocker(t, c).Do(t.Context(), "job", func(context.Context) error { return c.Close() }, planned)
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "may run again")
-		succeed := func(context.Context) error { return nil }
-		require.ErrorIs(t, other.Do(t.Context(), "job", succeed, planned), ErrNotAcquired)
+		requireError(t, err, ErrUnavailable, "may run again")
+		require.ErrorIs(t, other.Do(t.Context(), "job", noWork, planned), ErrNotAcquired)
 		time.Sleep(defaultTTL)
-		require.NoError(t, other.Do(t.Context(), "job", succeed, planned))
+		require.NoError(t, other.Do(t.Context(), "job", noWork, planned))
 	})
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // sourceFunc is a fencing.Source. It cannot be compared.
@@ -67,13 +66,9 @@ func TestClockFloor(t *testing.T) {
 			k := hold(t, l, "k", opts...)
 			require.Greater(t, k.Token(), last)
 			last = k.Token()
-			counter, err := m.Get("{k}:fence")
-			require.NoError(t, err)
-			require.Equal(t, strconv.Itoa(int(last)), counter)
+			m.CheckGet(t, "{k}:fence", strconv.Itoa(int(last)))
 			require.NoError(t, k.Extend(t.Context(), time.Minute))
-			claim, ok := fencing.ClaimFrom(k.Context())
-			require.True(t, ok)
-			require.Equal(t, fencing.Claim{Token: last, Owner: k.Owner()}, claim)
+			requireClaim(t, k.Context(), fencing.Claim{Token: last, Owner: k.Owner()})
 			require.NoError(t, k.Release())
 		}
 		cycle()
@@ -101,8 +96,7 @@ func TestClockFloor(t *testing.T) {
 
 // Those who are handed the lock get a token with a floor, too.
 func TestClockFloorInQueue(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithFencing(fencing.ClockFloor))
 	k := hold(t, l, "k")
 	last := k.Token()
@@ -111,8 +105,7 @@ func TestClockFloorInQueue(t *testing.T) {
 		got := acquiring(t.Context(), l, "k")
 		queued(t, s.Admin(), "k", 1)
 		require.NoError(t, s.Admin().Del(t.Context(), "{k}:fence").Err())
-		require.NoError(t, k.Release())
-		k = granted(t, got, patience)
+		k = handOver(t, k, got, patience)
 		require.Greater(t, k.Token(), last)
 		last = k.Token()
 	}
@@ -121,8 +114,8 @@ func TestClockFloorInQueue(t *testing.T) {
 
 // A token from elsewhere: grant, draw, confirm, and only then the lock.
 func TestSource(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, src := &fakeStore{}, &counting{keys: make(chan string, 9)}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		src := &counting{keys: make(chan string, 9)}
 		l := fakeLocker(t, s, WithFencing(src), WithPrefix("p:"))
 		for n := fencing.Token(1); n < 4; n++ {
 			k := hold(t, l, "k")
@@ -130,11 +123,8 @@ func TestSource(t *testing.T) {
 			require.Equal(t, n, k.Token())
 			require.Equal(t, int(n), s.count("renew"))
 			child, cancel := context.WithCancel(k.Context())
-			claim, ok := fencing.ClaimFrom(child)
-			require.True(t, ok)
-			require.Equal(t, fencing.Claim{Token: n, Owner: k.Owner()}, claim)
-			require.NoError(t, k.Err())
-			require.NoError(t, k.Release())
+			requireClaim(t, child, fencing.Claim{Token: n, Owner: k.Owner()})
+			releaseHeld(t, k)
 			<-child.Done()
 			cancel()
 		}
@@ -143,8 +133,6 @@ func TestSource(t *testing.T) {
 
 // Without a token, or a confirmation, there is no lock, and nothing is left of it.
 func TestSourceFails(t *testing.T) {
-	stuck := make(chan struct{})
-	t.Cleanup(func() { close(stuck) })
 	for name, next := range map[string]sourceFunc{
 		"error":   func(context.Context, string) (fencing.Token, error) { return 7, errors.New("no database") },
 		"zero":    func(context.Context, string) (fencing.Token, error) { return 0, nil },
@@ -160,18 +148,12 @@ func TestSourceFails(t *testing.T) {
 					Refused:  func(_ string, err error) { seen = append(seen, err) },
 				}))
 				start := time.Now()
-				k, err := l.Acquire(t.Context(), "k")
-				require.Nil(t, k)
-				require.ErrorIs(t, err, ErrUnavailable)
+				acquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 				require.LessOrEqual(t, time.Since(start), attemptLimit)
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				defer cancel()
 				if name == "hangs" {
-					_, err := l.Acquire(ctx, "k2")
+					_, err := l.Acquire(timeoutAfter(t, time.Second), "k2")
 					require.ErrorIs(t, err, context.DeadlineExceeded)
-					_, err = l.Acquire(t.Context(), "k2", WithWait(time.Second))
-					require.ErrorIs(t, err, ErrUnavailable)
-					require.NotErrorIs(t, err, context.DeadlineExceeded)
+					acquire(t.Context(), l, "k2", WithWait(time.Second)).fails(t, ErrUnavailable)
 				}
 				time.Sleep(time.Second)
 				require.Zero(t, s.server.left("k"))
@@ -185,27 +167,19 @@ func TestSourceFails(t *testing.T) {
 
 // A lost reply to the confirmation does not cost the lock; that the lock is gone does.
 func TestSourceConfirmation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, tries := &fakeStore{}, 0
-		s.renew = func(_ context.Context, leases []Lease) []error {
-			if tries++; tries < confirmTries {
-				return []error{errors.New("no answer")}
-			}
-			return s.server.Renew(leases)
-		}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("renew", nextCalls(confirmTries-1, failWith(errDead)))
 		l := fakeLocker(t, s, WithFencing(&counting{}))
 		k := hold(t, l, "k")
 		require.EqualValues(t, 1, k.Token())
-		require.Equal(t, confirmTries, tries)
+		require.Equal(t, confirmTries, s.count("renew"))
 		require.NoError(t, k.Release())
 
 		taken := sourceFunc(func(context.Context, string) (fencing.Token, error) {
 			s.server.set("k", "somebody", time.Hour)
 			return 2, nil
 		})
-		_, err := l.Acquire(t.Context(), "k", WithFencing(taken))
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, ErrLost)
+		acquire(t.Context(), l, "k", WithFencing(taken)).fails(t, ErrUnavailable)
 		require.NotZero(t, s.server.left("k"))
 	})
 }
@@ -217,12 +191,12 @@ func TestSourceAndClose(t *testing.T) {
 	for i := range 40 {
 		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			var releases atomic.Int64
-			s.release = func(ctx context.Context, lease Lease) error {
+			s.inject("release", func(c *fakeCall) error {
 				if releases.Add(1)-1 == int64(i%2) { // whichever that is
 					time.Sleep(10 * time.Millisecond)
 				}
-				return s.server.Release(lease)
-			}
+				return c.run()
+			})
 			l := fakeLocker(t, s, WithFencing(sourceFunc(func(ctx context.Context, _ string) (fencing.Token, error) {
 				<-ctx.Done()
 				return 0, ctx.Err()
@@ -244,18 +218,18 @@ func TestSourceOrder(t *testing.T) {
 			s, src := &fakeStore{}, &counting{}
 			var mu sync.Mutex
 			var grants []string
-			s.acquire = func(_ context.Context, r Request) (Grant, error) {
+			s.inject("acquire", func(c *fakeCall) error {
 				mu.Lock()
 				defer mu.Unlock()
 				if rand.IntN(2) == 0 {
-					r.TTL /= 4 // as if the holder stopped for a while, and its clock with it
+					c.TTL /= 4 // as if the holder stopped for a while, and its clock with it
 				}
-				g, err := s.server.Acquire(r)
+				err := c.run()
 				if err == nil {
-					grants = append(grants, r.Owner)
+					grants = append(grants, c.Owner)
 				}
-				return g, err
-			}
+				return err
+			})
 			pausing := sourceFunc(func(ctx context.Context, key string) (fencing.Token, error) {
 				time.Sleep(time.Duration(rand.IntN(400)) * time.Millisecond)
 				token, err := src.Next(ctx, key)
@@ -263,24 +237,18 @@ func TestSourceOrder(t *testing.T) {
 				return token, err
 			})
 			tokens := map[string]fencing.Token{}
-			var all sync.WaitGroup
-			for range 6 {
+			together(6, func(int) {
 				l := fakeLocker(t, s, WithFencing(pausing), WithTTL(300*time.Millisecond), WithoutRenewal())
-				all.Go(func() {
-					for range 3 {
-						k, err := l.Acquire(context.WithoutCancel(t.Context()), "k")
-						if err != nil {
-							continue
-						}
-						mu.Lock()
-						tokens[k.Owner()] = k.Token()
-						mu.Unlock()
-						time.Sleep(time.Duration(rand.IntN(400)) * time.Millisecond)
-						_ = k.Release()
+				for range 3 {
+					k, err := l.Acquire(context.WithoutCancel(t.Context()), "k")
+					if err != nil {
+						continue
 					}
-				})
-			}
-			all.Wait()
+					s.locked(func() { tokens[k.Owner()] = k.Token() })
+					time.Sleep(time.Duration(rand.IntN(400)) * time.Millisecond)
+					_ = k.Release()
+				}
+			})
 			last := fencing.Token(0)
 			for _, owner := range grants {
 				if token := tokens[owner]; token != 0 {
@@ -295,12 +263,10 @@ func TestSourceOrder(t *testing.T) {
 // A fence counter that is gone, or is no counter, is an answer, never a
 // wrong token and never a lock without one.
 func TestFenceCounterGone(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	a := s.Admin()
 	l := newTestLocker(t, s.Client(), WithFencing())
-	k, err := l.Acquire(t.Context(), "k")
-	require.NoError(t, err)
+	k := hold(t, l, "k")
 	require.NoError(t, a.Del(t.Context(), "{k}:fence").Err())
 	require.NoError(t, k.Extend(t.Context(), time.Minute))
 	require.NoError(t, k.Release())
@@ -311,20 +277,20 @@ func TestFenceCounterGone(t *testing.T) {
 	} {
 		a.Del(t.Context(), "{k}:fence")
 		set()
-		_, err = l.Acquire(t.Context(), "k")
-		require.ErrorIs(t, err, ErrUnavailable)
+		acquire(t.Context(), l, "k").fails(t, ErrUnavailable)
 		require.Zero(t, a.Exists(t.Context(), "k").Val(), "nothing was taken")
 	}
 	// The counter is gone when the repeated try of an owner asks for its token.
 	store := l.Store()
 	a.Del(t.Context(), "{k}:fence")
 	r := Request{Lease: Lease{Key: "k", Owner: "x/1", TTL: time.Minute}, Fencing: true}
+	start := time.Now()
 	first, err := store.Acquire(t.Context(), r)
 	require.NoError(t, err)
 	again, err := store.Acquire(t.Context(), r)
 	require.NoError(t, err)
 	require.Equal(t, first.Token, again.Token)
-	require.InDelta(t, time.Minute, again.Left, float64(time.Second))
+	requireBetween(t, again.Left, time.Minute-time.Since(start)-slack, time.Minute)
 	a.Del(t.Context(), "{k}:fence")
 	_, err = store.Acquire(t.Context(), r)
 	require.ErrorContains(t, err, "counter is gone")

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,16 +28,13 @@ var documentedRights = []string{
 // A user with just the documented rights can do everything; without
 // one of them the first call that needs it fails at once, and says so.
 func TestRights(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	cycle := func(l *Locker) error {
 		k, err := l.Acquire(t.Context(), "k")
 		if err != nil {
 			return err
 		}
-		if _, err := l.TryAcquire(t.Context(), "k"); err == nil {
-			return fmt.Errorf("taken twice")
-		}
+		require.Error(t, tryAcquire(t.Context(), l, "k").err, "taken twice")
 		if err := k.Extend(t.Context(), time.Minute); err != nil {
 			return err
 		}
@@ -50,7 +46,7 @@ func TestRights(t *testing.T) {
 	l = newTestLocker(t, aclUser(t, s, fenced...), WithPrefix("locks:"), WithFencing())
 	require.NoError(t, cycle(l))
 	for _, missing := range []string{"-set", "-get", "-pexpire", "-del", "-eval"} {
-		c := aclUser(t, s, append(append([]string(nil), documentedRights...), missing)...)
+		c := aclUser(t, s, append(slices.Clone(documentedRights), missing)...)
 		err := cycle(newTestLocker(t, c, WithPrefix("locks:")))
 		require.ErrorIs(t, err, ErrUnavailable, missing)
 		require.ErrorContains(t, err, "NOPERM", missing)
@@ -61,33 +57,22 @@ func TestRights(t *testing.T) {
 
 // Where scripts are forbidden nothing is taken, and the error says why.
 func TestScriptsForbidden(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t)
+	s := parallelServer(t)
 	l := newTestLocker(t, aclUser(t, s, "~*", "+@all", "-eval", "-evalsha"))
-	_, err := l.Acquire(t.Context(), "k")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "scripts")
-	require.ErrorContains(t, err, "NOPERM")
+	acquire(t.Context(), l, "k").fails(t, ErrUnavailable, "scripts", "NOPERM")
 	require.Zero(t, s.Admin().DBSize(t.Context()).Val())
 }
 
 // Wrong or missing passwords, and a replica in the primary's place, end an Acquire
 // at once.
 func TestServersThatRefuse(t *testing.T) {
-	t.Parallel()
-	s := redistest.Start(t, redistest.WithConfig("requirepass", "secret"))
-	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
-	defer func() { _ = c.Close() }()
-	_, err := newTestLocker(t, c).Acquire(t.Context(), "k")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "NOAUTH")
+	s := parallelServer(t, redistest.WithConfig("requirepass", "secret"))
+	acquire(t.Context(), newTestLocker(t, s.Client()), "k").fails(t, ErrUnavailable, "NOAUTH")
 
 	primary := redistest.Start(t)
 	replica := redistest.Start(t, redistest.ReplicaOf(primary))
 	acknowledged(t, primary)
-	_, err = newTestLocker(t, replica.Client(func(o *redis.Options) { o.MaxRetries = -1 })).TryAcquire(t.Context(), "k")
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "READONLY")
+	tryAcquire(t.Context(), newTestLocker(t, replica.Client(func(o *redis.Options) { o.MaxRetries = -1 })), "k").fails(t, ErrUnavailable, "READONLY")
 }
 
 // So does a client that does not follow the servers of a cluster, with an error that says what to take.
@@ -99,43 +84,43 @@ func TestPlainClientOfACluster(t *testing.T) {
 	if err == nil {
 		_, err = second.Acquire(t.Context(), "k")
 	}
-	require.ErrorIs(t, err, ErrUnavailable)
-	require.ErrorContains(t, err, "NewClusterClient")
+	requireError(t, err, ErrUnavailable, "NewClusterClient")
 }
 
 // A failover that has the lock is not noticed by its holder; one that lost
 // it is told at the next renewal, and the key is not re-created.
 func TestFailover(t *testing.T) {
 	t.Parallel()
-	for _, replicated := range []bool{true, false} {
-		t.Run(fmt.Sprintf("replicated=%t", replicated), func(t *testing.T) {
-			set := redistest.StartSentinel(t)
-			l := newTestLocker(t, set.Client(), WithTTL(time.Hour), WithRenewEvery(200*time.Millisecond))
-			var opts []Option
-			if replicated {
-				opts = append(opts, WithReplicas(1, 10*time.Second))
-			} else {
-				// Cut off and stopped, the replica gets nothing that is written now.
-				set.Replica.Stop()
-				require.NoError(t, set.Primary.Admin().ClientKillByFilter(t.Context(), "TYPE", "replica").Err())
-			}
-			k := hold(t, l, "k", opts...)
-			set.Primary.Kill()
-			if !replicated {
-				set.Replica.Cont()
-			}
-			set.WaitFailover(patience)
-			if replicated {
-				renewed(t, k) // by the new primary
-				require.NoError(t, k.Release())
-				return
-			}
-			<-k.Context().Done()
-			require.ErrorIs(t, context.Cause(k.Context()), ErrLost)
-			require.ErrorIs(t, k.Release(), ErrLost)
-			other := hold(t, l, "k")
-			require.NoError(t, other.Release())
-		})
+	often := []Option{WithTTL(time.Hour), WithRenewEvery(200 * time.Millisecond)}
+	t.Run("replicated", func(t *testing.T) {
+		set := redistest.StartSentinel(t)
+		k := hold(t, newTestLocker(t, set.Client(), often...), "k", WithReplicas(1, 10*time.Second))
+		set.Primary.Kill()
+		set.WaitFailover(patience)
+		renewed(t, k) // by the new primary
+		require.NoError(t, k.Release())
+	})
+	t.Run("lost", func(t *testing.T) {
+		set := redistest.StartSentinel(t)
+		l := newTestLocker(t, set.Client(), often...)
+		failOver := cutOffReplica(t, set)
+		k := hold(t, l, "k")
+		failOver()
+		<-k.Context().Done()
+		require.ErrorIs(t, context.Cause(k.Context()), ErrLost)
+		require.ErrorIs(t, k.Release(), ErrLost)
+		require.NoError(t, hold(t, l, "k").Release())
+	})
+}
+
+// cutOffReplica stops the replica, so that it gets nothing that is written before the failover.
+func cutOffReplica(t *testing.T, set *redistest.SentinelSet) (failOver func()) {
+	set.Replica.Stop()
+	require.NoError(t, set.Primary.Admin().ClientKillByFilter(t.Context(), "TYPE", "replica").Err())
+	return func() {
+		set.Primary.Kill()
+		set.Replica.Cont()
+		set.WaitFailover(patience)
 	}
 }
 
@@ -156,16 +141,12 @@ func TestTokensAfterFailover(t *testing.T) {
 		return token
 	}
 	floored, plain := WithFencing(fencing.ClockFloor), WithFencing()
-	// Cut off and stopped, the replica gets nothing that is written now.
-	set.Replica.Stop()
-	require.NoError(t, set.Primary.Admin().ClientKillByFilter(t.Context(), "TYPE", "replica").Err())
+	failOver := cutOffReplica(t, set)
 	var lastPlain, lastFloored fencing.Token
 	for range 5 {
 		lastPlain, lastFloored = token("plain", plain), token("floored", floored)
 	}
-	set.Primary.Kill()
-	set.Replica.Cont()
-	set.WaitFailover(patience)
+	failOver()
 	require.Greater(t, token("floored", floored), lastFloored)
 	require.Zero(t, set.Replica.Admin().Exists(t.Context(), "{plain}:fence").Val(), "nothing was lost: this test shows nothing")
 	require.Greater(t, token("plain", plain), lastPlain)
@@ -177,29 +158,17 @@ func TestSlotMoves(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 3)
 	l := newTestLocker(t, set.Client(), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
-	k, err := l.Acquire(t.Context(), "{k}held")
-	require.NoError(t, err)
-	spread := make([]*Lock, 30)
-	for i := range spread {
-		spread[i], err = l.Acquire(t.Context(), fmt.Sprint("spread", i))
-		require.NoError(t, err)
-	}
+	k := hold(t, l, "{k}held")
+	spread := held(t, l, 30)
 	pair := hold(t, l, "{k}pair")
 	ctx, stop := context.WithCancel(t.Context())
-	var inside, most, cycles atomic.Int32
+	var section occupancy
 	var wg sync.WaitGroup
 	for range 4 {
 		other := newTestLocker(t, set.Client())
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				err := other.Do(t.Context(), "{k}fought", func(context.Context) error {
-					most.Store(max(most.Load(), inside.Add(1)))
-					time.Sleep(time.Millisecond) // leaves the processor to the servers
-					inside.Add(-1)
-					cycles.Add(1)
-					return nil
-				})
-				assert.NoError(t, err)
+				assert.NoError(t, other.Do(t.Context(), "{k}fought", section.work))
 			}
 		})
 	}
@@ -210,18 +179,18 @@ func TestSlotMoves(t *testing.T) {
 	// sent there in an earlier move and comes in a later one finds no key yet: no
 	// client of a cluster can tell, and no move in earnest is that fast.
 	calm := func() {
-		before, done := k.ValidUntil(), cycles.Load()
+		before, done := k.ValidUntil(), section.served.Load()
 		redistest.Eventually(t, patience, "renewals and cycles after a move", func() bool {
-			return k.ValidUntil().Sub(before) > 200*time.Millisecond && cycles.Load() > done+20
+			return k.ValidUntil().Sub(before) > 200*time.Millisecond && section.served.Load() > done+20
 		})
 	}
 	for range 3 {
 		set.MoveSlot(slot, (home+1)%3)
 		calm()
 		set.BeginMove(slot, home)
-		before := cycles.Load()
+		before := section.served.Load()
 		redistest.Eventually(t, patience, "cycles in a slot that is moving", func() bool {
-			return cycles.Load() > before+10
+			return section.served.Load() > before+10
 		})
 		set.MoveKeys(slot, home)
 		set.FinishMove(slot, home)
@@ -229,25 +198,8 @@ func TestSlotMoves(t *testing.T) {
 	}
 	stop()
 	wg.Wait()
-	require.EqualValues(t, 1, most.Load())
 	renewed(t, k)
-	for _, k := range append(spread, k, pair) {
-		require.NoError(t, k.Err())
-		require.NoError(t, k.Release())
-	}
-}
-
-// The description of a lock needs a second key, which a slot that is moving refuses: the lock can
-// be taken all the same.
-func TestSlotMovesDescribed(t *testing.T) {
-	t.Parallel()
-	set := redistest.StartCluster(t, 3)
-	l := newTestLocker(t, set.Client(), WithInspect())
-	slot := keyspace.Slot("k")
-	set.BeginMove(slot, (set.SlotOwner(slot)+1)%3)
-	k, err := l.TryAcquire(t.Context(), "{k}new")
-	require.NoError(t, err)
-	require.NoError(t, k.Release())
+	releaseHeld(t, append(spread, k, pair)...)
 }
 
 // A script of many keys goes to each server of a cluster or a ring by itself; the
@@ -255,27 +207,19 @@ func TestSlotMovesDescribed(t *testing.T) {
 func TestShardedClients(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartCluster(t, 3)
-	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{
-		"a": redistest.Start(t).Addr(), "b": redistest.Start(t).Addr(),
-	}})
-	defer func() { _ = ring.Close() }()
+	ring := realRing(t, redistest.StartN(t, 2))
 	for name, c := range map[string]redis.UniversalClient{"cluster": set.Client(), "ring": ring} {
 		t.Run(name, func(t *testing.T) {
 			l := newTestLocker(t, c, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond), WithFencing())
-			var locks []*Lock
-			for i := range 50 {
-				k := hold(t, l, fmt.Sprint("k", i))
-				require.Positive(t, k.Token())
-				locks = append(locks, k)
-			}
+			locks := held(t, l, 50)
 			renewed(t, locks...)
 			for _, k := range locks {
+				require.Positive(t, k.Token())
 				require.NoError(t, k.Extend(t.Context(), time.Hour))
 				require.NoError(t, k.Release())
 			}
 			_, err := l.Acquire(t.Context(), "r", WithReplicas(1, 20*time.Millisecond))
-			var few *ReplicaError
-			require.ErrorAs(t, err, &few)
+			require.ErrorAs(t, err, new(*ReplicaError))
 		})
 	}
 }
@@ -308,8 +252,7 @@ func hungShard(t *testing.T, fn func(t *testing.T, nets []*network, l *Locker)) 
 func TestHungShard(t *testing.T) {
 	hungShard(t, func(t *testing.T, nets []*network, l *Locker) {
 		healthy := make(map[*Lock]bool)
-		for i := range 12 {
-			k := hold(t, l, fmt.Sprint("k", i), WithTTL(2*time.Second))
+		for _, k := range held(t, l, 12, WithTTL(2*time.Second)) {
 			healthy[k] = !nets[0].m.Exists(k.Key())
 		}
 		require.Contains(t, slices.Collect(maps.Values(healthy)), true)
@@ -337,9 +280,6 @@ func TestHungShardWithManyLocks(t *testing.T) {
 			hold(t, l, k.Key(), WithRenewEvery(time.Duration(500+20*i)*time.Millisecond))
 		}
 		nets[0].Hang()
-		time.Sleep(10 * time.Second)
-		for _, k := range healthy {
-			require.NoError(t, k.Err())
-		}
+		staysHeld(t, 10*time.Second, healthy...)
 	})
 }

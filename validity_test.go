@@ -1,11 +1,9 @@
 package holdfast
 
 import (
-	"context"
 	"math"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -87,11 +85,8 @@ func TestValidityProperty(t *testing.T) {
 
 // validUntil counts from before the command was sent, with drift and margin.
 func TestValidUntilOfLock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{acquire: func(context.Context, Request) (Grant, error) {
-			time.Sleep(500 * time.Millisecond)
-			return Grant{}, nil
-		}}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", delayRequest(500*time.Millisecond))
 		l := fakeLocker(t, s, WithTTL(10*time.Second))
 		for _, c := range []struct {
 			opts  []Option
@@ -114,38 +109,20 @@ func TestValidUntilOfLock(t *testing.T) {
 
 // What an earlier try of the same owner had taken has less than a TTL left.
 func TestValidUntilOfRepeatedTry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &fakeStore{acquire: func(context.Context, Request) (Grant, error) { return Grant{Left: time.Second}, nil }}
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", func(c *fakeCall) error { c.grant.Left = time.Second; return nil })
 		l := fakeLocker(t, s, WithTTL(10*time.Second), WithoutRenewal(), WithMargin(0))
 		k := hold(t, l, "k")
 		require.Equal(t, 988*time.Millisecond, time.Until(k.ValidUntil()))
 	})
 }
 
-// Impossible settings are refused and nothing is sent.
-func TestImpossibleSettings(t *testing.T) {
+// Settings at the very bounds give a lock. Those beyond them are in options_test.go.
+func TestSettingsAtTheBounds(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		sec := WithTTL(time.Second)
 		left := validityOf(time.Second, 100*time.Millisecond)
-		for i, opts := range [][]Option{
-			{WithTTL(0)}, {WithTTL(-1)}, {WithTTL(math.MinInt64)}, {WithTTL(1)}, {WithTTL(999 * time.Microsecond)},
-			{WithTTL(minTTL - 1)}, {WithTTL(maxTTL + 1)}, {WithTTL(Unlimited)},
-			{sec, WithMargin(-1)}, {sec, WithMargin(988 * time.Millisecond)}, {WithMargin(Unlimited)},
-			{sec, WithRenewEvery(left)}, {sec, WithRenewEvery(0)}, {sec, WithRenewEvery(-1)},
-			{WithRenewEvery(time.Second), WithoutRenewal()}, {WithMaxHold(0)}, {WithMaxHold(-1)},
-			{nil}, {WithHolder("")}, {WithHolder("a/b")},
-		} {
-			_, err := l.Acquire(t.Context(), "k", opts...)
-			require.ErrorIs(t, err, ErrInvalid, i)
-			_, err = NewWithStore(s, opts...)
-			require.ErrorIs(t, err, ErrInvalid, i)
-		}
-		_, err := l.Acquire(t.Context(), "")
-		require.ErrorIs(t, err, ErrInvalid)
-		_, err = NewWithStore(nil)
-		require.ErrorIs(t, err, ErrInvalid)
-		require.Zero(t, s.count("acquire"))
 		for _, opts := range [][]Option{
 			{sec, WithMargin(988*time.Millisecond - 1), WithoutRenewal()}, {sec, WithRenewEvery(left - 1)},
 			{WithTTL(minTTL)}, {WithTTL(maxTTL)}, {WithTTL(1500 * time.Microsecond * 10)},

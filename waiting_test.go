@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,30 +17,17 @@ func TestWaitingInOrder(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
-		var mu sync.Mutex
-		var order []int
-		var wg sync.WaitGroup
-		for i := range 50 {
-			wg.Go(func() {
-				k := hold(t, l, "k")
-				mu.Lock()
-				order = append(order, i)
-				mu.Unlock()
-				time.Sleep(10 * time.Millisecond)
-				require.NoError(t, k.Release())
-			})
-			time.Sleep(time.Millisecond)
-		}
+		waiting := lineUp(t.Context(), 50, l)
 		n := s.count("acquire")
 		time.Sleep(10 * time.Second)
 		require.LessOrEqual(t, s.count("acquire")-n, 100, "50 waiters ask like one")
 		n = s.count("acquire")
 		start := time.Now()
-		require.NoError(t, k.Release())
-		wg.Wait()
-		for i := range order {
-			require.Equal(t, i, order[i])
+		for _, next := range waiting {
+			k = handOver(t, k, next, time.Second)
+			time.Sleep(10 * time.Millisecond)
 		}
+		require.NoError(t, k.Release())
 		// A local release passes the lock on at once.
 		require.LessOrEqual(t, time.Since(start), 50*20*time.Millisecond)
 		require.LessOrEqual(t, s.count("acquire")-n, 150)
@@ -56,13 +42,11 @@ func TestPauses(t *testing.T) {
 		s.server.set("k", "somebody/else", time.Hour)
 		for range 20 {
 			n := s.count("acquire")
-			_, err := l.Acquire(t.Context(), "k", WithWait(5*time.Second))
-			require.ErrorIs(t, err, ErrNotAcquired)
+			acquire(t.Context(), l, "k", WithWait(5*time.Second)).fails(t, ErrNotAcquired)
 			calls := s.got("acquire")[n:]
 			for i := 1; i < len(calls); i++ {
 				pause, want := calls[i].at.Sub(calls[i-1].at), min(schedule.MaxPause, schedule.FirstPause<<min(i-1, 9))
-				require.GreaterOrEqual(t, pause, want/2)
-				require.LessOrEqual(t, pause, want)
+				requireBetween(t, pause, want/2, want)
 			}
 			require.Greater(t, len(calls), 20)
 		}
@@ -88,35 +72,26 @@ func TestPauseEndsWithLease(t *testing.T) {
 func TestWaitEnds(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s, WithTTL(500*time.Millisecond), WithWait(10*time.Second))
-		g := s.newGate()
-		s.acquire = func(_ context.Context, r Request) (Grant, error) {
+		g := newGate(t)
+		s.inject("acquire", func(c *fakeCall) error {
 			if s.count("acquire") > 100 {
 				g.wait()
 			}
-			return s.server.Acquire(r)
-		}
+			return c.run()
+		})
 		s.server.set("k", "somebody/else", time.Hour)
-		took := func(limit time.Duration, opts ...Option) {
+		took := func(limit time.Duration) {
 			t.Helper()
-			ctx, cancel := context.WithTimeout(t.Context(), limit)
-			defer cancel()
-			start := time.Now()
-			k, err := l.Acquire(ctx, "k", opts...)
-			require.Nil(t, k)
-			require.Error(t, err)
-			require.Equal(t, min(limit, 10*time.Second), time.Since(start))
+			o := acquire(timeoutAfter(t, limit), l, "k").after(t, min(limit, 10*time.Second))
+			require.Nil(t, o.k)
+			require.Error(t, o.err)
 		}
 		took(3 * time.Second)
 		took(time.Minute)
-		start := time.Now()
-		_, err := l.Acquire(t.Context(), "k", WithWait(200*time.Millisecond))
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
-		var wg sync.WaitGroup
-		for i := range 20 { // the first hangs in the store soon, the others are queued
-			wg.Go(func() { took(time.Duration(i+1) * 300 * time.Millisecond) })
-		}
-		wg.Wait()
+		acquire(t.Context(), l, "k", WithWait(200*time.Millisecond)).after(t, 200*time.Millisecond).fails(t, ErrNotAcquired)
+		together(20, func(i int) { // the first hangs in the store soon, the others are queued
+			took(time.Duration(i+1) * 300 * time.Millisecond)
+		})
 		require.False(t, l.turns.Contended("k"))
 	})
 }
@@ -138,14 +113,11 @@ func TestLocalRelease(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
 		k := hold(t, l, "k")
-		got := make(chan *Lock)
-		go func() { got <- hold(t, l, "k") }()
+		got := acquiring(t.Context(), l, "k")
 		time.Sleep(10 * time.Second)
 		start := time.Now()
-		require.NoError(t, k.Release())
-		next := <-got
+		passThrough(t, k, slack, got)
 		require.Zero(t, time.Since(start))
-		require.NoError(t, next.Release())
 	})
 }
 
@@ -177,15 +149,10 @@ func TestMaxWaitersOfAPolledKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := fakeLocker(t, &fakeStore{})
 		held := hold(t, l, "k")
-		got := make(chan *Lock)
-		go func() { got <- hold(t, l, "k", WithMaxWaiters(1)) }()
+		got := acquiring(t.Context(), l, "k", WithMaxWaiters(1))
 		time.Sleep(time.Second)
-		start := time.Now()
-		_, err := l.Acquire(t.Context(), "k", WithMaxWaiters(1))
-		require.ErrorIs(t, err, ErrNotAcquired)
-		require.Zero(t, time.Since(start))
-		require.NoError(t, held.Release())
-		require.NoError(t, (<-got).Release())
+		acquire(t.Context(), l, "k", WithMaxWaiters(1)).after(t, 0).fails(t, ErrNotAcquired)
+		passThrough(t, held, patience, got)
 	})
 }
 
@@ -196,8 +163,7 @@ func TestWaitingIsIdle(t *testing.T) {
 		require.NoError(t, m.Set("k", "x/1"))
 		l := newTestLocker(t, n.client(t))
 		ran := n.costs(func() {
-			_, err := l.Acquire(t.Context(), "k", WithWait(time.Minute))
-			require.ErrorIs(t, err, ErrNotAcquired)
+			acquire(t.Context(), l, "k", WithWait(time.Minute)).fails(t, ErrNotAcquired)
 		})
 		require.Less(t, ran["set"]+ran["evalsha"]+ran["eval"], 110)
 	})
@@ -213,8 +179,7 @@ func TestSilenceIsNotHeld(t *testing.T) {
 		time.Sleep(time.Second)
 		n.Hang()
 		o := <-got
-		require.ErrorIs(t, o.err, ErrUnavailable)
-		require.NotErrorIs(t, o.err, ErrNotAcquired)
+		requireError(t, o.err, ErrUnavailable)
 	})
 }
 
@@ -223,14 +188,11 @@ func TestUnlimitedWait(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m)
 		k := hold(t, l, "k")
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
+		ctx := timeoutAfter(t, 5*time.Second)
 		time.AfterFunc(time.Second, func() { m.SetError("LOADING for a while") })
 		_, err := l.Acquire(ctx, "k", WithWait(Unlimited))
 		m.SetError("")
-		require.ErrorIs(t, err, ErrUnavailable)
-		require.NotErrorIs(t, err, ErrNotAcquired)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
+		requireError(t, err, ErrUnavailable, context.DeadlineExceeded)
 		require.NoError(t, k.Release())
 	})
 }

@@ -1,7 +1,6 @@
 package holdfast
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -15,23 +14,20 @@ import (
 
 // Renewal errors are tried again with growing pauses until validity ends.
 func TestRenewalErrorsAreRetried(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		boom := errors.New("BUSY Redis is busy running a script")
-		s := &fakeStore{renew: func(_ context.Context, ls []Lease) []error { return each(ls, boom) }}
+		s.inject("renew", failWith(boom))
 		l := fakeLocker(t, s, WithTTL(30*time.Second))
 		k := hold(t, l, "k")
 		until := k.ValidUntil()
-		require.Equal(t, until, ends(k))
-		lostBecause(t, k, LostExpired)
+		expires(t, k)
 		require.ErrorIs(t, k.Err(), boom, "the last failure stands behind it")
 		calls := s.got("renew")
 		require.Greater(t, len(calls), 4)
 		require.Less(t, len(calls), 40)
 		first, second := calls[1].at.Sub(calls[0].at), calls[2].at.Sub(calls[1].at)
-		require.GreaterOrEqual(t, first, 10*time.Second/16)
-		require.LessOrEqual(t, first, 10*time.Second/8+1)
-		require.GreaterOrEqual(t, second, 10*time.Second/8)
-		require.LessOrEqual(t, second, 10*time.Second/4+2)
+		requireBetween(t, first, 10*time.Second/16, 10*time.Second/8+1)
+		requireBetween(t, second, 10*time.Second/8, 10*time.Second/4+2)
 		require.True(t, calls[len(calls)-1].at.Before(until))
 		require.Less(t, until.Sub(calls[len(calls)-1].at), 100*time.Millisecond, "to the end")
 		time.Sleep(time.Minute)
@@ -42,19 +38,11 @@ func TestRenewalErrorsAreRetried(t *testing.T) {
 // One error, or some, do not end the lock.
 func TestRenewalHealsAfterErrors(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		var bad atomic.Int32
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			if bad.Add(-1) >= 0 {
-				return each(ls, errors.New("LOADING"))
-			}
-			return s.server.Renew(ls)
-		}
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		for range 50 {
-			bad.Store(3)
-			time.Sleep(10 * time.Second)
-			require.NoError(t, k.Err())
+			s.inject("renew", nextCalls(3, failWith(errors.New("LOADING"))))
+			staysHeld(t, 10*time.Second, k)
 		}
 		require.NoError(t, k.Release())
 	})
@@ -66,18 +54,17 @@ func TestLostRenewalReply(t *testing.T) {
 	for name, late := range map[string]error{"fails late": errors.New("i/o timeout"), "succeeds late": nil} {
 		t.Run(name, func(t *testing.T) {
 			fakeBubble(t, func(t *testing.T, s *fakeStore) {
-				s.renew = func(ctx context.Context, ls []Lease) []error {
+				s.inject("renew", func(c *fakeCall) error {
 					if s.count("renew")%3 == 1 {
-						<-ctx.Done()
-						return each(ls, late)
+						<-c.ctx.Done()
+						return late
 					}
-					return s.server.Renew(ls)
-				}
+					return c.run()
+				})
 				l := fakeLocker(t, s, WithTTL(3*time.Second))
 				k := hold(t, l, "k")
 				for range 300 {
-					time.Sleep(100 * time.Millisecond)
-					require.NoError(t, k.Err())
+					staysHeld(t, 100*time.Millisecond, k)
 				}
 				require.NoError(t, k.Release())
 			})
@@ -88,21 +75,14 @@ func TestLostRenewalReply(t *testing.T) {
 // A renewal that fails after an Extend was confirmed is nothing to worry about.
 func TestRenewalFailsAfterExtend(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			if s.count("renew") == 1 {
-				g.wait()
-				return each(ls, errors.New("i/o timeout"))
-			}
-			return s.server.Renew(ls)
-		}
+		g := newGate(t)
+		s.inject("renew", nextCalls(1, g.holdAndFail))
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		time.Sleep(1100 * time.Millisecond)
 		require.NoError(t, k.Extend(t.Context(), 3*time.Second))
 		g.open()
-		time.Sleep(10 * time.Second)
-		require.NoError(t, k.Err())
+		staysHeld(t, 10*time.Second, k)
 		require.NoError(t, k.Release())
 	})
 }
@@ -130,17 +110,12 @@ func TestManyLocks(t *testing.T) {
 	for name, spread := range map[string]time.Duration{"at once": 0, "spread": 150 * time.Microsecond} {
 		t.Run(name, func(t *testing.T) {
 			fakeBubble(t, func(t *testing.T, s *fakeStore) {
-				s.renew = func(_ context.Context, ls []Lease) []error {
-					time.Sleep(20 * time.Millisecond) // F-SLOW
-					return s.server.Renew(ls)
-				}
+				s.inject("renew", delayRequest(20*time.Millisecond))
 				l := fakeLocker(t, s, WithTTL(3*time.Second))
 				locks := make([]*Lock, 10_000)
 				for i := range locks {
 					locks[i] = hold(t, l, fmt.Sprint(i))
-					if spread > 0 {
-						time.Sleep(spread)
-					}
+					time.Sleep(spread)
 				}
 				time.Sleep(2 * time.Second) // settle down
 				for range 4 {
@@ -164,51 +139,39 @@ func TestManyLocks(t *testing.T) {
 func TestManyLocksWhileServerIsDown(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		var down atomic.Bool
-		s.renew = func(_ context.Context, ls []Lease) []error {
+		s.inject("renew", func(c *fakeCall) error {
 			if time.Sleep(time.Millisecond); down.Load() {
-				return each(ls, errors.New("connection refused"))
+				return errDead
 			}
-			return s.server.Renew(ls)
-		}
-		l := fakeLocker(t, s, WithTTL(3*time.Second))
-		locks := make([]*Lock, 2000)
-		for i := range locks {
-			locks[i] = hold(t, l, fmt.Sprint(i))
-		}
+			return c.run()
+		})
+		locks := held(t, fakeLocker(t, s, WithTTL(3*time.Second)), 2000)
 		time.Sleep(5500 * time.Millisecond)
 		down.Store(true)
 		n := s.count("renew")
 		time.Sleep(1500 * time.Millisecond)
 		require.LessOrEqual(t, s.count("renew")-n, 200, "calls in 1.5 s, for 2000 keys in batches of up to 500")
 		down.Store(false)
-		time.Sleep(5 * time.Second)
-		for _, k := range locks {
-			require.NoError(t, k.Err())
-		}
+		staysHeld(t, 5*time.Second, locks...)
 	})
 }
 
 // Each renewal counts from its own sending, so delays do not add up.
 func TestRenewalsDoNotDrift(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			errs := s.server.Renew(ls)
-			time.Sleep(90 * time.Millisecond)
-			return errs
-		}
+		s.inject("renew", delayReply(90*time.Millisecond))
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		start := time.Now()
 		for range 590 {
-			time.Sleep(time.Second)
-			require.NoError(t, k.Err())
+			staysHeld(t, time.Second, k)
 			require.GreaterOrEqual(t, s.server.left("k"), 1800*time.Millisecond)
 		}
 		calls := s.got("renew")
 		require.InDelta(t, 590, len(calls), 1)
 		for i, c := range calls {
 			require.Equal(t, time.Duration(i+1)*time.Second, c.at.Sub(start))
-			require.Equal(t, 3*time.Second, c.ttl)
+			require.Equal(t, 3*time.Second, c.TTL)
 		}
 	})
 }
@@ -219,8 +182,7 @@ func TestOneDay(t *testing.T) {
 		l := fakeLocker(t, s, WithMaxHold(Unlimited))
 		k := hold(t, l, "k")
 		hours := rounds(24)
-		time.Sleep(time.Duration(hours)*time.Hour + time.Second)
-		require.NoError(t, k.Err())
+		staysHeld(t, time.Duration(hours)*time.Hour+time.Second, k)
 		require.Equal(t, 360*hours, s.count("renew"))
 		require.NoError(t, k.Release())
 	})
@@ -229,18 +191,11 @@ func TestOneDay(t *testing.T) {
 // A lock that follows a loss has a renewal of its own.
 func TestRenewalAfterLoss(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		var down atomic.Bool
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			if down.Load() {
-				return each(ls, errors.New("connection refused"))
-			}
-			return s.server.Renew(ls)
-		}
 		l := fakeLocker(t, s, WithTTL(2*time.Second))
 		for range 5 {
-			down.Store(true)
+			s.inject("renew", failWith(errDead))
 			ends(hold(t, l, "k"))
-			down.Store(false)
+			s.inject("renew", nil)
 			k := hold(t, l, "k")
 			for range 100 {
 				time.Sleep(100 * time.Millisecond)
@@ -257,23 +212,14 @@ func TestRenewalAfterLoss(t *testing.T) {
 // renewal away from locks that come after it has healed.
 func TestRenewalAfterManyHang(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		var hang atomic.Bool
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			if hang.Load() {
-				g.wait()
-			}
-			return s.server.Renew(ls)
-		}
 		l := fakeLocker(t, s, WithTTL(2*time.Second))
-		hang.Store(true)
+		s.inject("renew", newGate(t).holdRequest)
 		for i := range 2 * maxCalls {
 			ends(hold(t, l, fmt.Sprint(i)))
 		}
-		hang.Store(false)
+		s.inject("renew", nil)
 		k := hold(t, l, "k")
-		time.Sleep(10 * time.Second)
-		require.NoError(t, k.Err())
+		staysHeld(t, 10*time.Second, k)
 	})
 }
 
@@ -284,8 +230,7 @@ func TestShortTTL(t *testing.T) {
 		for _, ttl := range []time.Duration{10 * time.Millisecond, 11 * time.Millisecond, 100 * time.Millisecond} {
 			n := s.count("renew")
 			k := hold(t, l, "k", WithTTL(ttl))
-			time.Sleep(2 * time.Second)
-			require.NoError(t, k.Err())
+			staysHeld(t, 2*time.Second, k)
 			require.LessOrEqual(t, s.count("renew")-n, int(2*time.Second/(ttl/3))+1)
 			require.NoError(t, k.Release())
 		}
@@ -315,14 +260,8 @@ func TestSettingsAreTheLocks(t *testing.T) {
 // Answers of two renewals that come in the wrong order do not move validity back.
 func TestRenewalAnswersOutOfOrder(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		g := s.newGate()
-		s.renew = func(_ context.Context, ls []Lease) []error {
-			errs := s.server.Renew(ls)
-			if s.count("renew") == 1 {
-				g.wait()
-			}
-			return errs
-		}
+		g := newGate(t)
+		s.inject("renew", nextCalls(1, g.holdReply))
 		l := fakeLocker(t, s, WithTTL(3*time.Second))
 		k := hold(t, l, "k")
 		time.Sleep(1600 * time.Millisecond)
@@ -346,8 +285,7 @@ func TestWallClockJumps(t *testing.T) {
 			l.mu.Lock()
 			l.watch.wallSkew -= jump
 			l.mu.Unlock()
-			time.Sleep(2 * maxSleep)
-			require.NoError(t, k.Err())
+			staysHeld(t, 2*maxSleep, k)
 			require.GreaterOrEqual(t, k.ValidUntil().Sub(before), 5*time.Second, "renewed now")
 			require.NoError(t, k.Release())
 		})
