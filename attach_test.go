@@ -73,7 +73,7 @@ func TestDetachIsObserved(t *testing.T) {
 	})
 }
 
-// A lock that nobody attaches to ends with its TTL, and goes to who waits.
+// A lock that nobody attaches to ends with its TTL, and goes to the next waiter.
 func TestDetachedEnds(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithTTL(5*time.Second))
@@ -194,7 +194,7 @@ func TestDetachAfterRepeatedAcquire(t *testing.T) {
 	})
 }
 
-// Who knows the owner value may attach before the answer to Detach has come: that is no loss, also when the
+// A process that knows the owner value may attach before the answer to Detach has come: that is no loss, also when the
 // first answer would only have been that the server does not know the script.
 func TestAttachBeforeTheAnswer(t *testing.T) {
 	for _, known := range []bool{true, false} {

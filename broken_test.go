@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// Who breaks a lock gives it to the first who waits, also in the same process, and its holder
+// Break gives a lock to the first waiter, also in the same process, and its holder
 // hears of it at once, or when it begins to listen, long before its next renewal. Another one's lock
 // is not touched.
 func TestBreak(t *testing.T) {
@@ -124,8 +124,8 @@ func TestBreakWhileAnotherMasterHangs(t *testing.T) {
 	lostBecause(t, k, LostBroken)
 }
 
-// One who only waits keeps the place, whatever an operator says; and an operator may break a lock of its own.
-func TestBreakLeavesThoseWhoWait(t *testing.T) {
+// A waiter keeps its place, whatever an operator says; and an operator may break a lock of its own.
+func TestBreakLeavesWaiters(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l, operator := memLocker(t, m), memLocker(t, m)
 		k := hold(t, operator, "k")

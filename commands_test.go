@@ -46,7 +46,7 @@ func TestFirstOnesShareTheEval(t *testing.T) {
 	})
 }
 
-// Who waits for that EVAL keeps its own bounds, and asks itself when the one who sent it has given up.
+// A call that waits for that EVAL keeps its own bounds, and asks itself when the one that sent it has given up.
 func TestFirstOnesWithoutAnswer(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))

@@ -90,7 +90,7 @@ func TestOutageResolvesItself(t *testing.T) {
 
 // A member of a cycle that dies frees the others when its lease has ended; nobody yields to it
 // in vain for ever.
-func TestDeadlockWithTheDead(t *testing.T) {
+func TestDeadlockWithAKilledProcess(t *testing.T) {
 	t.Parallel()
 	redistest.Long(t)
 	s := redistest.Start(t)

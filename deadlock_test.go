@@ -142,7 +142,7 @@ func TestDeadlockBreak(t *testing.T) {
 	})
 }
 
-// A flow that cannot take back its record goes on with its lock. Who waits for that is not told of a
+// A flow that cannot take back its record goes on with its lock. A waiter for that is not told of a
 // deadlock.
 func TestNoDeadlockWithAnOldRecord(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
@@ -224,7 +224,7 @@ func TestDeadlocksThatShareALock(t *testing.T) {
 }
 
 // A member of a cycle whose wait ends by itself dissolves it, also at the moment at which it is
-// looked at: who yields then was stuck until that moment, and nobody else yields.
+// looked at: a flow that yields then was stuck until that moment, and nobody else yields.
 func TestDeadlockThatDissolves(t *testing.T) {
 	for ms := 400; ms < 700; ms += 25 {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {

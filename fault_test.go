@@ -153,7 +153,7 @@ func TestGrantedTooLate(t *testing.T) {
 
 // Answers that pass by themselves are tried again by acquire, renewal and
 // release; also for those of a cluster.
-func TestPassingAnswers(t *testing.T) {
+func TestTransientRefusals(t *testing.T) {
 	for _, text := range []string{"BUSY Redis is busy", "LOADING Redis is loading", "CLUSTERDOWN The cluster is down",
 		"TRYAGAIN Multiple keys request during rehashing", "MASTERDOWN Link with MASTER is down"} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {

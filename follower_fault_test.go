@@ -13,9 +13,9 @@ import (
 // election lets a leader win and a follower stand. next gets a value when the follower leads.
 func election(t *testing.T, leader, follower *Locker) (stopLeader func(), next chan int) {
 	next = make(chan int, 2)
-	stopLeader = standing(t, leader, 0, next)
+	stopLeader = campaign(t, leader, 0, next)
 	<-next
-	standing(t, follower, 1, next)
+	campaign(t, follower, 1, next)
 	time.Sleep(time.Second)
 	return stopLeader, next
 }
@@ -59,10 +59,10 @@ func TestFollowerHearsOfAReleaseInTheBackground(t *testing.T) {
 func TestFollowerOfALeaseThatShrinks(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		c, leads := memClient(t, m), make(chan int, 2)
-		standing(t, newTestLocker(t, c, WithTTL(3*time.Second)), 0, leads)
+		campaign(t, newTestLocker(t, c, WithTTL(3*time.Second)), 0, leads)
 		<-leads
 		m.SetTTL("k", time.Hour)
-		standing(t, memLocker(t, m), 1, leads)
+		campaign(t, memLocker(t, m), 1, leads)
 		time.Sleep(2500 * time.Millisecond)
 		require.NoError(t, c.Close())
 		time.Sleep(m.TTL("k") + slack)

@@ -76,7 +76,7 @@ func TestGuaranteesOfStores(t *testing.T) {
 		require.Zero(t, l.Guarantees())
 		_, err := NewWithStore(&fakeStore{}, RequireGuarantees(Guarantees{Fair: true}))
 		require.ErrorContains(t, err, "Fair")
-		_, err = NewWithStore(boastful{}, WithFencing(), RequireGuarantees(Guarantees{Fair: true}))
+		_, err = NewWithStore(panickingStore{}, WithFencing(), RequireGuarantees(Guarantees{Fair: true}))
 		require.ErrorIs(t, err, ErrInvalid)
 	})
 }
@@ -85,25 +85,25 @@ func TestGuaranteesOfStores(t *testing.T) {
 func TestBracesWithTokensOfLog(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		tryAcquire(t.Context(), fakeLocker(t, s, WithFencing()), "templates/{}").fails(t, ErrInvalid)
-		l := fakeLocker(t, logged{s})
+		l := fakeLocker(t, logStore{s})
 		for _, opts := range [][]Option{{WithFencing()}, {WithFencing(), WithPrefix("}")}} {
 			require.NoError(t, hold(t, l, "templates/{}", opts...).Release())
 		}
 	})
 }
 
-type logged struct{ *fakeStore }
+type logStore struct{ *fakeStore }
 
-func (logged) Guarantees(c CallSettings) Guarantees {
+func (logStore) Guarantees(c CallSettings) Guarantees {
 	if !c.Fencing {
 		return Guarantees{}
 	}
 	return Guarantees{Tokens: TokensLinearizable}
 }
 
-type boastful struct{ *fakeStore }
+type panickingStore struct{ *fakeStore }
 
-func (boastful) Guarantees(CallSettings) Guarantees { panic("the best") }
+func (panickingStore) Guarantees(CallSettings) Guarantees { panic("the best") }
 
 // What only some foundations have is refused by the others, by name.
 func TestOptionsOfOtherFoundations(t *testing.T) {

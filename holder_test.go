@@ -84,7 +84,7 @@ func TestReleaseHolderAtOnce(t *testing.T) {
 }
 
 // What the former process has released, or left to another, is not its own any more: a key that stays for
-// WithMinHold keeps the job from a second run, and a detached lock is for who attaches to it.
+// WithMinHold keeps the job from a second run, and a detached lock is kept for Attach.
 func TestReleaseHolderLeavesWhatWasGivenUp(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		before := memLocker(t, m, WithHolder("pod"))

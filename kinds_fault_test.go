@@ -101,7 +101,7 @@ func TestLeaderOfAnotherDatabase(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		leads, dying := make(chan int, 3), memClient(t, m)
 		for i, c := range []*redis.Client{memClient(t, m, func(o *redis.Options) { o.DB = 1 }), dying, memClient(t, m)} {
-			standing(t, newTestLocker(t, c, WithTTL(4*time.Second)), i, leads)
+			campaign(t, newTestLocker(t, c, WithTTL(4*time.Second)), i, leads)
 			time.Sleep(time.Second)
 		}
 		require.Len(t, leads, 2)

@@ -17,7 +17,7 @@ import (
 // useAllKinds takes places, shared locks, several keys, a lead and a tick, with two Lockers.
 func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	opts = append(opts, WithPrefix("lock:"), WithFencing())
-	ctx, l, other := t.Context(), restless(t, c, opts...), restless(t, c, opts...)
+	ctx, l, other := t.Context(), renewingLocker(t, c, opts...), renewingLocker(t, c, opts...)
 	two, third := hold(t, l, "p", WithLimit(3), WithPlaces(2), WithInspect()), hold(t, l, "p", WithLimit(3))
 	got := acquiring(ctx, other, "p", WithLimit(3))
 	queued(t, c, "lock:p", 1)
@@ -50,9 +50,9 @@ func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	require.ErrorIs(t, other.Do(ctx, "job", noWork, tick), ErrNotAcquired)
 
 	leads := make(chan int, 2)
-	stop := standing(t, l, 0, leads)
+	stop := campaign(t, l, 0, leads)
 	redistest.Eventually(t, patience, "a leader", func() bool { return len(leads) == 1 })
-	defer standing(t, other, 1, leads)()
+	defer campaign(t, other, 1, leads)()
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for leader, err := range other.Leaders(ctx, "k") {
@@ -81,7 +81,7 @@ func TestKindsWithSentinel(t *testing.T) {
 	redistest.Long(t)
 	set, replicated := redistest.StartSentinel(t), WithReplicas(1, patience)
 	useAllKinds(t, set.Client(), replicated)
-	l := restless(t, set.Client(), WithLimit(2))
+	l := renewingLocker(t, set.Client(), WithLimit(2))
 	k := hold(t, l, "k", replicated)
 	set.Primary.Kill()
 	set.WaitFailover(patience)
@@ -95,7 +95,7 @@ func TestKindsOnACluster(t *testing.T) {
 	redistest.Long(t)
 	set := redistest.StartCluster(t, 3)
 	useAllKinds(t, set.Client())
-	l, slot := restless(t, set.Client(), WithLimit(3)), keyspace.Slot("k")
+	l, slot := renewingLocker(t, set.Client(), WithLimit(3)), keyspace.Slot("k")
 	stays, leaving := hold(t, l, "k"), []*Lock{hold(t, l, "k"), hold(t, l, "k")}
 	last := []*Lock{hold(t, l, "{k}a"), hold(t, l, "{k}b", WithMinHold(time.Hour))}
 	got, to := acquiring(t.Context(), l, "k", WithPlaces(2)), (set.SlotOwner(slot)+1)%3
@@ -113,7 +113,7 @@ func TestKindsOnACluster(t *testing.T) {
 // A full server gives no place, but renews, takes back, and records a tick that has run.
 func TestKindsOnAFullServer(t *testing.T) {
 	s := parallelServer(t)
-	l, three, tick := restless(t, s.Client()), WithLimit(3), ForTick(time.Now())
+	l, three, tick := renewingLocker(t, s.Client()), WithLimit(3), ForTick(time.Now())
 	a, b := hold(t, l, "k", three), hold(t, l, "k", three)
 	fill := func(ctx context.Context) error { return s.Admin().ConfigSet(ctx, "maxmemory", "1").Err() }
 	require.NoError(t, l.Do(t.Context(), "job", fill, tick))

@@ -101,8 +101,8 @@ func renewed(t *testing.T, locks ...*Lock) {
 	}
 }
 
-// restless returns a Locker whose leases are renewed all the time, and do not end on a busy machine.
-func restless(t *testing.T, c redis.UniversalClient, opts ...Option) *Locker {
+// renewingLocker returns a Locker whose leases are renewed all the time, and do not end on a busy machine.
+func renewingLocker(t *testing.T, c redis.UniversalClient, opts ...Option) *Locker {
 	t.Helper()
 	return newTestLocker(t, c, append(opts, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond), WithWait(patience))...)
 }

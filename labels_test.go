@@ -37,7 +37,7 @@ func TestLabelsOutlastShare(t *testing.T) {
 func TestDescriptionIsRenewedOnAFullServer(t *testing.T) {
 	t.Parallel()
 	s, ctx := redistest.Start(t), t.Context()
-	hold(t, restless(t, s.Client()), "k", WithInspect())
+	hold(t, renewingLocker(t, s.Client()), "k", WithInspect())
 	require.NoError(t, s.Admin().ConfigSet(ctx, "maxmemory", "1").Err())
 	require.NoError(t, s.Admin().Expire(ctx, "{k}:about", 10*time.Minute).Err())
 	redistest.Eventually(t, patience, "a renewal", func() bool { return s.Admin().TTL(ctx, "{k}:about").Val() > 10*time.Minute })

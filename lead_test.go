@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
-// standing lets l stand until the function that it returns is called, and sends name whenever it leads.
-func standing(t *testing.T, l *Locker, name int, leads chan<- int) (stop func()) {
+// campaign lets l stand for election until the function that it returns is called, and sends name whenever it leads.
+func campaign(t *testing.T, l *Locker, name int, leads chan<- int) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { // ends with ctx
 		_ = l.Lead(ctx, "k", func(ctx context.Context) error { leads <- name; <-ctx.Done(); return nil }, WithAnnounce(fmt.Sprint(name)))
@@ -35,7 +35,7 @@ func TestFollowers(t *testing.T) {
 		var stops [pods]func()
 		for i := range pods {
 			conns[i] = n.client(t)
-			stops[i] = standing(t, newTestLocker(t, conns[i], WithTTL(15*time.Second)), i, leads)
+			stops[i] = campaign(t, newTestLocker(t, conns[i], WithTTL(15*time.Second)), i, leads)
 		}
 		first := <-leads
 		time.Sleep(20 * time.Second)
@@ -118,7 +118,7 @@ func TestLeadersYieldsEachChange(t *testing.T) {
 		leads, start := make(chan int, 2), time.Now()
 		for i := range 2 {
 			l := memLocker(t, m)
-			time.AfterFunc(time.Duration(2*i+1)*time.Minute, func() { time.AfterFunc(time.Minute, standing(t, l, i, leads)) })
+			time.AfterFunc(time.Duration(2*i+1)*time.Minute, func() { time.AfterFunc(time.Minute, campaign(t, l, i, leads)) })
 		}
 		ctx := timeoutAfter(t, 5*time.Minute)
 		var seen []string

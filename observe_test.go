@@ -179,7 +179,7 @@ func TestStorePanics(t *testing.T) {
 	})
 }
 
-// Who waits without a limit for a server that cannot be reached learns it from the log, once.
+// A caller that waits without a limit for a server that cannot be reached learns it from the log, once.
 func TestSilenceIsLogged(t *testing.T) {
 	down := errors.New("no such host")
 	synctest.Test(t, func(t *testing.T) {

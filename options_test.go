@@ -32,9 +32,9 @@ func untouchedLocker(t *testing.T, opts ...Option) *Locker {
 	return closeAtEnd(t, l)
 }
 
-// refused asserts that opts are ErrInvalid, for New and for a call, that the text
+// requireInvalid asserts that opts are ErrInvalid, for New and for a call, that the text
 // has all words, and that nothing was sent.
-func refused(t *testing.T, words []any, opts ...Option) {
+func requireInvalid(t *testing.T, words []any, opts ...Option) {
 	t.Helper()
 	_, atNew := NewWithStore(untouchable(t), opts...)
 	l := untouchedLocker(t)
@@ -80,7 +80,7 @@ func TestTTL(t *testing.T) {
 		math.MinInt64, -time.Second, -1, 0, 1, 500 * time.Microsecond, 999 * time.Microsecond, time.Millisecond,
 		minTTL - 1, maxTTL + 1, 100 * 365 * 24 * time.Hour, Unlimited,
 	} {
-		t.Run(d.String(), func(t *testing.T) { refused(t, words("TTL", d.String()), WithTTL(d)) })
+		t.Run(d.String(), func(t *testing.T) { requireInvalid(t, words("TTL", d.String()), WithTTL(d)) })
 	}
 	for _, d := range []time.Duration{
 		minTTL, minTTL + 1, 50 * time.Millisecond, 999 * time.Millisecond, time.Second, 1500 * time.Millisecond,
@@ -107,31 +107,31 @@ func TestWait(t *testing.T) {
 
 func TestRenewEvery(t *testing.T) {
 	for _, d := range []time.Duration{math.MinInt64, -1, 0, 1, time.Millisecond - 1} {
-		refused(t, words("WithRenewEvery", d.String()), WithRenewEvery(d))
+		requireInvalid(t, words("WithRenewEvery", d.String()), WithRenewEvery(d))
 	}
 	// Boundary equality: 1 s has a validity of 1 s - 10 ms - 2 ms - 100 ms.
 	left := 888 * time.Millisecond
-	refused(t, words("888ms", "1s"), WithTTL(time.Second), WithRenewEvery(left))
+	requireInvalid(t, words("888ms", "1s"), WithTTL(time.Second), WithRenewEvery(left))
 	require.Equal(t, left-1, resolved(t, WithTTL(time.Second), WithRenewEvery(left-1)).renewalOf(time.Second))
 	require.Equal(t, time.Millisecond, resolved(t, WithRenewEvery(time.Millisecond)).renewalOf(defaultTTL))
-	refused(t, words("WithRenewEvery(1m0s)", "WithTTL(30s)"), WithRenewEvery(time.Minute))
+	requireInvalid(t, words("WithRenewEvery(1m0s)", "WithTTL(30s)"), WithRenewEvery(time.Minute))
 }
 
 func TestMargin(t *testing.T) {
-	refused(t, words("WithMargin(-1ns)"), WithMargin(-1))
-	refused(t, words("WithMargin"), WithMargin(math.MinInt64))
+	requireInvalid(t, words("WithMargin(-1ns)"), WithMargin(-1))
+	requireInvalid(t, words("WithMargin"), WithMargin(math.MinInt64))
 	// 1 s - 10 ms - 2 ms: all of it as margin leaves nothing.
-	refused(t, nil, WithTTL(time.Second), WithMargin(988*time.Millisecond))
-	refused(t, words("WithMargin(988ms)", "WithTTL(1s)"), WithTTL(time.Second), WithMargin(988*time.Millisecond), WithoutRenewal())
+	requireInvalid(t, nil, WithTTL(time.Second), WithMargin(988*time.Millisecond))
+	requireInvalid(t, words("WithMargin(988ms)", "WithTTL(1s)"), WithTTL(time.Second), WithMargin(988*time.Millisecond), WithoutRenewal())
 	c := resolved(t, WithTTL(time.Second), WithMargin(988*time.Millisecond-1), WithoutRenewal())
 	require.Equal(t, time.Duration(1), c.validity(c.ttl))
 	require.Zero(t, resolved(t, WithMargin(0)).marginOf(time.Second), "0 is none, not the default")
-	refused(t, words("WithMargin"), WithMargin(Unlimited))
+	requireInvalid(t, words("WithMargin"), WithMargin(Unlimited))
 }
 
 func TestMaxHoldOption(t *testing.T) {
 	for _, d := range []time.Duration{math.MinInt64, -1, 0} {
-		refused(t, words("WithMaxHold", "Unlimited"), WithMaxHold(d))
+		requireInvalid(t, words("WithMaxHold", "Unlimited"), WithMaxHold(d))
 	}
 	for _, d := range []time.Duration{1, time.Second, Unlimited} {
 		require.Equal(t, d, resolved(t, WithMaxHold(d)).maxHoldOf(defaultTTL))
@@ -139,19 +139,19 @@ func TestMaxHoldOption(t *testing.T) {
 }
 
 func TestWaitersAndLeastHold(t *testing.T) {
-	refused(t, words("WithMaxWaiters(0)", "at least 1"), WithMaxWaiters(0))
-	refused(t, words("WithMaxWaiters(-1)"), WithMaxWaiters(-1))
-	refused(t, words("WithMinHold(0s)", "positive"), WithMinHold(0))
-	refused(t, words("WithMinHold(-1ns)"), WithMinHold(-1))
-	refused(t, words("WithMinHold"), WithMinHold(Unlimited))
+	requireInvalid(t, words("WithMaxWaiters(0)", "at least 1"), WithMaxWaiters(0))
+	requireInvalid(t, words("WithMaxWaiters(-1)"), WithMaxWaiters(-1))
+	requireInvalid(t, words("WithMinHold(0s)", "positive"), WithMinHold(0))
+	requireInvalid(t, words("WithMinHold(-1ns)"), WithMinHold(-1))
+	requireInvalid(t, words("WithMinHold"), WithMinHold(Unlimited))
 }
 
 func TestReplicas(t *testing.T) {
-	refused(t, words("WithReplicas(-1, 1s)"), WithReplicas(-1, time.Second))
+	requireInvalid(t, words("WithReplicas(-1, 1s)"), WithReplicas(-1, time.Second))
 	for _, d := range []time.Duration{-1, 0, time.Millisecond - 1} {
-		refused(t, words("WithReplicas(1,", "1ms"), WithReplicas(1, d))
+		requireInvalid(t, words("WithReplicas(1,", "1ms"), WithReplicas(1, d))
 	}
-	refused(t, words("WithReplicas", "888ms"), WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond))
+	requireInvalid(t, words("WithReplicas", "888ms"), WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond))
 	resolved(t, WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond-1))
 	c := resolved(t, WithReplicas(2, time.Second), WithReplicas(0, 0))
 	require.Zero(t, c.replicas, "0 switches it off")
@@ -159,11 +159,11 @@ func TestReplicas(t *testing.T) {
 
 func TestContradictions(t *testing.T) {
 	both := words("WithRenewEvery", "WithoutRenewal", "contradict")
-	refused(t, both, WithRenewEvery(time.Second), WithoutRenewal())
-	refused(t, both, WithoutRenewal(), WithRenewEvery(time.Second))
-	refused(t, words("nil option"), nil)
-	refused(t, words("nil option"), WithTTL(time.Second), nil)
-	refused(t, words("nil logger"), WithLogger(nil))
+	requireInvalid(t, both, WithRenewEvery(time.Second), WithoutRenewal())
+	requireInvalid(t, both, WithoutRenewal(), WithRenewEvery(time.Second))
+	requireInvalid(t, words("nil option"), nil)
+	requireInvalid(t, words("nil option"), WithTTL(time.Second), nil)
+	requireInvalid(t, words("nil logger"), WithLogger(nil))
 }
 
 // What a call says overrides what New said; the Locker stays as it was.
@@ -215,7 +215,7 @@ func TestHolderNames(t *testing.T) {
 	for _, name := range []string{
 		"", strings.Repeat("a", identity.MaxHolder+1), strings.Repeat("я", identity.MaxHolder/2) + "a", "a/b", "/", "a\nb", "\x00", "a\x7f", "a\u200bb",
 	} {
-		refused(t, words("holder name"), WithHolder(name))
+		requireInvalid(t, words("holder name"), WithHolder(name))
 	}
 	for _, name := range []string{
 		"a", strings.Repeat("a", identity.MaxHolder), strings.Repeat("я", identity.MaxHolder/2), "worker 7", "host-1-ab12", "名前", `"quoted"`, "{a}",

@@ -20,7 +20,7 @@ import (
 // digestOf is what a server calls a script.
 func digestOf(text string) string { return script.New(text).Digest().(string) }
 
-// isWait matches the calls of those who wait.
+// isWait matches the calls of waiters.
 func isWait(cmd []string) bool {
 	return len(cmd) > 2 && isScript(cmd) && (cmd[1] == digestOf(lua.Wait) || cmd[1] == digestOf(lua.Heartbeat))
 }
@@ -152,8 +152,8 @@ func TestQueueCallsThatFail(t *testing.T) {
 	}
 }
 
-// A server that hangs holds nobody in the queue beyond his own limit, and
-// what he leaves behind is cleaned up when it is back.
+// A server that hangs holds no waiter beyond its own limit, and
+// what that leaves behind is cleaned up when it is back.
 func TestQueueHangingServer(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, memLocker(t, m), "k")
@@ -194,7 +194,7 @@ func TestQueueServerRestarts(t *testing.T) {
 }
 
 // A server that is flushed while many wait: the holder is told before
-// anybody else believes that he has the lock for long, and all waiters are served.
+// anybody else believes to have the lock for long, and all waiters are served.
 func TestQueueFlushed(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		k := hold(t, memLocker(t, m, WithTTL(900*time.Millisecond)), "k")

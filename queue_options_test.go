@@ -89,7 +89,7 @@ func TestQueueMinHold(t *testing.T) {
 	})
 }
 
-// Short leases, fixed or renewed, with many who wait: never two at once, all are served,
+// Short leases, fixed or renewed, with many waiters: never two at once, all are served,
 // and nobody asks without end.
 func TestQueueShortLeases(t *testing.T) {
 	for _, ttl := range []time.Duration{10 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 300 * time.Millisecond} {
@@ -264,8 +264,8 @@ func TestQueueScriptFlush(t *testing.T) {
 	})
 }
 
-// WithMaxWaiters does not refuse one who waits already, whose place ran out meanwhile.
-func TestMaxWaitersKeepsWhoWaits(t *testing.T) {
+// WithMaxWaiters does not refuse a waiter that is queued already, whose place ran out meanwhile.
+func TestMaxWaitersKeepsAQueuedWaiter(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		hold(t, memLocker(t, m), "k")
 		ctx, cancel := context.WithCancel(t.Context())

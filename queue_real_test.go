@@ -207,7 +207,7 @@ func TestQueueOverProcesses(t *testing.T) {
 }
 
 // A holder that is killed, and fifty waiters that are killed with it, cost
-// one who waits no more than the lease and one grace time.
+// the next waiter no more than the lease and one grace time.
 func TestQueueKilledProcesses(t *testing.T) {
 	s := parallelServer(t)
 	holder := redistest.Child(t, "holder", "ADDR="+s.Addr(), "KEY=k", "TTL=1h")

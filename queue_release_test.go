@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast-go/holdfast/lua"
 )
 
-// A release whose reply is lost has handed the lock on, to one of the same Locker, whom
-// nobody told: he asks.
+// A release whose reply is lost has handed the lock on, to a waiter of the same Locker that
+// was not told: it asks.
 func TestQueueReleaseReplyLost(t *testing.T) {
 	for _, do := range []faultproxy.Action{faultproxy.HoldReply(), faultproxy.DropReplyAndClose()} {
 		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
@@ -87,7 +87,7 @@ func TestQueueReleaseInMovingSlot(t *testing.T) {
 	require.NoError(t, described.Release())
 }
 
-// Without one of the rights for waiting, who waits gets the lock all the same, or
+// Without one of the rights for waiting, a waiter gets the lock all the same, or
 // is told at once what is missing; and the server is not kept busy.
 func TestQueueMissingRights(t *testing.T) {
 	t.Parallel()

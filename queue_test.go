@@ -147,7 +147,7 @@ func TestMaxWaiters(t *testing.T) {
 		cancel()
 		allCancelled(t, waiting)
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"k"}, m.Keys(), "who gives up leaves the queue")
+		require.Equal(t, []string{"k"}, m.Keys(), "a waiter that gives up leaves the queue")
 		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
 		require.GreaterOrEqual(t, time.Since(start), 2*time.Second, "there is room again")
 		require.NoError(t, held.Release())

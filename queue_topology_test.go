@@ -20,7 +20,7 @@ func callsOf(l *Locker, key string) int {
 	return latest.N
 }
 
-// slotMoves: when the slot of a key has moved, those who wait for it keep their
+// slotMoves: when the slot of a key has moved, its waiters keep their
 // places and hear of their grants from its new server.
 func slotMoves(t *testing.T, set *redistest.ClusterSet) {
 	a, b := newTestLocker(t, set.Client(), unsubscribed), newTestLocker(t, set.Client(), unsubscribed)
@@ -151,7 +151,7 @@ func TestQueueWithoutShardedChannels(t *testing.T) {
 	}
 }
 
-// Those who wait stay in the queue over a failover, and hear of their grants from
+// Waiters stay in the queue over a failover, and hear of their grants from
 // the new primary.
 func TestQueueFailover(t *testing.T) {
 	t.Parallel()
@@ -176,7 +176,7 @@ func TestQueueFailover(t *testing.T) {
 }
 
 // A user with just the documented rights waits, and is told by messages; without
-// those for messages he gets the lock by his calls.
+// those for messages it gets the lock by its calls.
 func TestQueueRights(t *testing.T) {
 	t.Parallel()
 	for name, without := range map[string][]string{

@@ -55,7 +55,7 @@ func TestQueueWaitEnds(t *testing.T) {
 	})
 }
 
-// Who waits for long keeps his place: order is that of arrival after sixty windows.
+// A long wait keeps its place: order is that of arrival after sixty windows.
 func TestQueuePlaceIsKept(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		first := hold(t, memLocker(t, m, WithMaxHold(Unlimited)), "k")
@@ -83,7 +83,7 @@ func deadWaiters(t *testing.T, l *Locker, key string, n int, entry queue.Entry) 
 
 // Fifty waiters that died together cost the next one no more than one window,
 // one claim and the time to a call, whether the lock is released at once or later, or its holder died as well.
-func TestQueueOfTheDead(t *testing.T) {
+func TestQueueOfDeadWaiters(t *testing.T) {
 	for _, ttl := range []time.Duration{20 * time.Millisecond, 300 * time.Millisecond, 2 * time.Second, 30 * time.Second} {
 		for _, after := range []time.Duration{0, 100 * time.Millisecond, time.Second, 3 * time.Second} {
 			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
@@ -208,7 +208,7 @@ func TestQueueTokensGrow(t *testing.T) {
 
 // What a waiter heard last is old when others are before it, and still the reason
 // why it did not get the lock.
-func TestOldKnowledgeIsNoSilence(t *testing.T) {
+func TestOldRefusalIsNotUnavailable(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		require.NoError(t, m.Set("k", "dead"))
 		m.SetTTL("k", 150*time.Millisecond)

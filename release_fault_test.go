@@ -124,7 +124,7 @@ func TestReleaseRepeatedByClient(t *testing.T) {
 
 // A renewal that the client would send again is called back when its lock is
 // released, whatever comes of the release.
-func TestRenewalIsCalledBack(t *testing.T) {
+func TestReleaseCancelsARenewal(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 500 * time.Millisecond }), WithTTL(6*time.Second))
 		k := hold(t, l, "k")
@@ -142,7 +142,7 @@ func TestRenewalIsCalledBack(t *testing.T) {
 
 // A Release that got no answer is made up for in the background, and a second one
 // learns of it.
-func TestReleaseIsMadeUpFor(t *testing.T) {
+func TestReleaseIsRetriedInTheBackground(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second)), "k")
 		n.Hang()

@@ -166,7 +166,7 @@ func TestExclusionOnServer(t *testing.T) {
 }
 
 // Waiting holds no connection: with a pool of one, release and renewal of
-// the holder do not wait behind those who wait.
+// the holder do not wait behind waiters.
 func TestPoolOfOne(t *testing.T) {
 	s := parallelServer(t) // on a real server: in a bubble nobody may wait for a connection
 	l := newTestLocker(t, s.Client(func(o *redis.Options) { o.PoolSize = 1 }), WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))

@@ -19,15 +19,15 @@ import (
 	"github.com/holdfast-go/holdfast/internal/settle"
 )
 
-// placedStore has its keys on several servers: they begin with the server's name and "/".
-type placedStore struct{ *fakeStore }
+// shardedStore has its keys on several servers: they begin with the server's name and "/".
+type shardedStore struct{ *fakeStore }
 
-func (s placedStore) ServerOf(_ context.Context, key string) any {
+func (s shardedStore) ServerOf(_ context.Context, key string) any {
 	server, _, _ := strings.Cut(key, "/")
 	return server
 }
 
-func (s placedStore) Shards(ctx context.Context, leases []Lease) [][]int {
+func (s shardedStore) Shards(ctx context.Context, leases []Lease) [][]int {
 	shards := map[any][]int{}
 	for i, l := range leases {
 		shards[s.ServerOf(ctx, l.Key)] = append(shards[s.ServerOf(ctx, l.Key)], i)
@@ -36,7 +36,7 @@ func (s placedStore) Shards(ctx context.Context, leases []Lease) [][]int {
 }
 
 // What stands for a server of several is the same for all its keys.
-func TestPlaces(t *testing.T) {
+func TestServerOfKey(t *testing.T) {
 	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": "127.0.0.1:1", "b": "127.0.0.1:2"}, HeartbeatFrequency: time.Hour})
 	defer ring.Close()
 	s := newTestLocker(t, ring).redis
@@ -81,7 +81,7 @@ func TestSettleBesideAHungServer(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		s.inject("acquire", loseReply)
 		most := hangs(s)
-		l := fakeLocker(t, placedStore{s})
+		l := fakeLocker(t, shardedStore{s})
 		for range 3 {
 			orphans(t, l, "hung", 100)
 			well := orphans(t, l, "well", 10)
@@ -113,7 +113,7 @@ func TestSettleManyFarAway(t *testing.T) {
 func TestCloseBesideAHungServer(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		hangs(s)
-		l := fakeLocker(t, placedStore{s})
+		l := fakeLocker(t, shardedStore{s})
 		for i := range 2 * l.maxReleases() {
 			hold(t, l, fmt.Sprint("hung/", i))
 		}

@@ -57,9 +57,9 @@ func (s *ownStore) Release(ctx context.Context, l Lease) error {
 // bareStore hides what a Store has besides the methods of Store.
 type bareStore struct{ Store }
 
-// vain are ways in which an attempt of "k" comes to nothing: the store answers fail, or
+// abandonedAttempts are ways in which an attempt of "k" comes to nothing: the store answers fail, or
 // its grant, if fail is nil, is of no use to anybody.
-func vain(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
+func abandonedAttempts(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
 	answer := func(first func()) {
 		s.answer = func(r Request) (Grant, error) {
 			if first(); fail != nil {
@@ -103,10 +103,10 @@ func vain(t *testing.T, l *Locker, s *ownStore, fail error) map[string]func() {
 	}
 }
 
-// inVain runs check on what is left of each of those ways, several times: in some of
+// eachAbandonedAttempt runs check on what is left of each of those ways, several times: in some of
 // them it is chance what comes first.
-func inVain(t *testing.T, name string, bare bool, fail error, check func(*testing.T, *ownStore)) {
-	for way := range vain(t, nil, nil, nil) {
+func eachAbandonedAttempt(t *testing.T, name string, bare bool, fail error, check func(*testing.T, *ownStore)) {
+	for way := range abandonedAttempts(t, nil, nil, nil) {
 		t.Run(fmt.Sprintf("%s, named %q, bare %v", way, name, bare), func(t *testing.T) {
 			for range 20 {
 				synctest.Test(t, func(t *testing.T) {
@@ -115,7 +115,7 @@ func inVain(t *testing.T, name string, bare bool, fail error, check func(*testin
 					if bare {
 						store = bareStore{s}
 					}
-					vain(t, fakeLocker(t, store), s, fail)[way]()
+					abandonedAttempts(t, fakeLocker(t, store), s, fail)[way]()
 					time.Sleep(20 * time.Second) // less than the TTL: nothing ends by itself
 					s.locked(func() { check(t, s) })
 				})
@@ -127,20 +127,20 @@ func inVain(t *testing.T, name string, bare bool, fail error, check func(*testin
 // Of an attempt that has failed the store knows what it may have taken: the Locker, which
 // does not, keeps its hands off. It is the Locker's to settle without that method.
 func TestSettlesAcquires(t *testing.T) {
-	inVain(t, "", false, errors.New("EOF"), func(t *testing.T, s *ownStore) { require.Empty(t, s.owners) })
-	inVain(t, "", true, errors.New("EOF"), func(t *testing.T, s *ownStore) {
+	eachAbandonedAttempt(t, "", false, errors.New("EOF"), func(t *testing.T, s *ownStore) { require.Empty(t, s.owners) })
+	eachAbandonedAttempt(t, "", true, errors.New("EOF"), func(t *testing.T, s *ownStore) {
 		require.Contains(t, s.owners, s.requests[0].Owner)
 		require.Zero(t, s.server.left("k"))
 	})
 }
 
 // A grant that nobody wants is given back, under the value that it was given.
-func TestGrantInVain(t *testing.T) {
-	inVain(t, "mine/", false, nil, func(t *testing.T, s *ownStore) {
+func TestAbandonedGrant(t *testing.T) {
+	eachAbandonedAttempt(t, "mine/", false, nil, func(t *testing.T, s *ownStore) {
 		require.Equal(t, []string{"mine/1"}, s.owners)
 		require.Zero(t, s.server.left("k"))
 	})
-	inVain(t, "", false, nil, func(t *testing.T, s *ownStore) {
+	eachAbandonedAttempt(t, "", false, nil, func(t *testing.T, s *ownStore) {
 		require.Contains(t, s.owners, s.requests[0].Owner)
 		require.Zero(t, s.server.left("k"))
 	})
@@ -266,17 +266,17 @@ func TestGrantWithoutToken(t *testing.T) {
 	})
 }
 
-// saidError says more of itself than its text.
-type saidError struct {
+// classifiedError says more of itself than its text.
+type classifiedError struct {
 	error
 	ran, final bool
 	retryAfter time.Duration
 }
 
-func (e *saidError) Unwrap() error             { return e.error }
-func (e *saidError) MayHaveRun() bool          { return e.ran }
-func (e *saidError) Final() bool               { return e.final }
-func (e *saidError) RetryAfter() time.Duration { return e.retryAfter }
+func (e *classifiedError) Unwrap() error             { return e.error }
+func (e *classifiedError) MayHaveRun() bool          { return e.ran }
+func (e *classifiedError) Final() bool               { return e.final }
+func (e *classifiedError) RetryAfter() time.Duration { return e.retryAfter }
 
 func TestRetryAfter(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
@@ -286,7 +286,7 @@ func TestRetryAfter(t *testing.T) {
 			0: false, -1: false, schedule.MaxPause + 1: false, time.Hour: false,
 		} {
 			for _, behind := range []error{errors.New("EOF"), &HeldError{Holder: "h"}} {
-				err := fmt.Errorf("hook: %w", &saidError{error: behind, retryAfter: d})
+				err := fmt.Errorf("hook: %w", &classifiedError{error: behind, retryAfter: d})
 				s.inject("acquire", failWith(err))
 				n := s.count("acquire")
 				_, _ = l.Acquire(t.Context(), "k", WithWait(2*time.Second))
@@ -315,7 +315,7 @@ func TestMayHaveRunOfExtend(t *testing.T) {
 			k := hold(t, l, "k")
 			// Of a reply alone it would follow that nothing has run, and of EOF that it may have.
 			behind := map[bool]error{false: errors.New("EOF"), true: refusal.Reply("OOM")}[ran]
-			s.inject("extend", failWith(&saidError{error: behind, ran: ran, final: true}))
+			s.inject("extend", failWith(&classifiedError{error: behind, ran: ran, final: true}))
 			require.ErrorIs(t, k.Extend(t.Context(), 5*time.Second), ErrUnavailable)
 			time.Sleep(20 * time.Second)
 			require.Equal(t, min(lease, defaultTTL), s.got("renew")[s.count("renew")-1].TTL)
@@ -333,7 +333,7 @@ func TestMayHaveRunOfRelease(t *testing.T) {
 	for _, ran := range []bool{false, true} {
 		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			behind := map[bool]error{false: errors.New("EOF"), true: refusal.Reply("BUSY")}[ran]
-			s.inject("release", nextCalls(1, failWith(&saidError{error: behind, ran: ran})))
+			s.inject("release", nextCalls(1, failWith(&classifiedError{error: behind, ran: ran})))
 			k := hold(t, fakeLocker(t, s), "k")
 			s.server.set("k", "", 0)
 			err := k.Release()

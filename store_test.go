@@ -68,7 +68,7 @@ func TestStoreSettings(t *testing.T) {
 // A setting that nobody understands is refused, and so is one that comes too late.
 func TestStoreOptionRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		refused(t, nil, StoreOption(1))
+		requireInvalid(t, nil, StoreOption(1))
 		client := unusedClient(t)
 		_, err := New(client, StoreOption(1))
 		require.ErrorIs(t, err, ErrInvalid)
@@ -162,7 +162,7 @@ func waits(t *testing.T, l *Locker) (got <-chan outcome, cancel func()) {
 	return got, func() { stop(); <-got }
 }
 
-// One watch for all who wait for a key, for as long as somebody does.
+// One watch for all waiters for a key, for as long as there are any.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &watchedStore{fakeStore: &fakeStore{}}
@@ -235,7 +235,7 @@ func TestWatchMisbehaves(t *testing.T) {
 	}
 }
 
-// A Watch that takes its time delays only who has called it, and is ended all the same.
+// A Watch that takes its time delays only its caller, and is ended all the same.
 func TestWatchStillRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &watchedStore{fakeStore: &fakeStore{}}

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fairStore is a fakeStore that keeps those who wait in order itself.
+// fairStore is a fakeStore that keeps waiters in order itself.
 type fairStore struct {
 	*fakeStore
 	await func(context.Context, Request) error // nil: as it is to be
@@ -32,7 +32,7 @@ func fairBubble(t *testing.T, fn func(t *testing.T, s *fairStore)) {
 	})
 }
 
-// move lets those who wait look; mu is held.
+// move lets waiters look; mu is held.
 func (s *fairStore) move() {
 	close(s.moved)
 	s.moved = make(chan struct{})
@@ -176,9 +176,9 @@ func TestStoreQueueGivenUp(t *testing.T) {
 	}
 }
 
-// A store that does not heed its context delays nobody; what it may have left is given up
+// A store that ignores its context delays nobody; what it may have left is given up
 // when it comes back, and only then is a goroutine gone.
-func TestStoreQueueOfDeafStore(t *testing.T) {
+func TestStoreQueueThatIgnoresItsContext(t *testing.T) {
 	fairBubble(t, func(t *testing.T, s *fairStore) {
 		g := newGate(t)
 		s.await = func(context.Context, Request) error { g.wait(); return nil }
@@ -202,7 +202,7 @@ func TestStoreQueueFails(t *testing.T) {
 		is   error
 	}{
 		"passing": {errDead, time.Minute, ErrUnavailable},
-		"final":   {&saidError{error: errDead, final: true}, 0, ErrUnavailable},
+		"final":   {&classifiedError{error: errDead, final: true}, 0, ErrUnavailable},
 		"invalid": {invalid("such a key"), 0, ErrInvalid},
 		"held":    {&HeldError{Holder: "somebody"}, time.Minute, ErrNotAcquired},
 		"full":    {&HeldError{Holder: "somebody", Full: true}, 0, ErrNotAcquired},

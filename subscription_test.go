@@ -27,23 +27,25 @@ func (a *listeners) client(t *testing.T, m *miniredis.Miniredis) *redis.Client {
 	return memClient(t, m, func(o *redis.Options) {
 		o.Dialer = func(context.Context, string, string) (net.Conn, error) {
 			c, err := m.Dial()
-			return &mortal{Conn: c, all: a}, err
+			return &droppableConn{Conn: c, all: a}, err
 		}
 	})
 }
 
 func (a *listeners) die() { a.dead.Store(a.count.Load()) }
 
-// mortal is a connection that may become one of the listeners.
-type mortal struct {
+// droppableConn is a connection that may become one of the listeners.
+type droppableConn struct {
 	net.Conn
 	all    *listeners
 	number atomic.Int32 // among them, from 1
 }
 
-func (c *mortal) dead() bool { return c.number.Load() > 0 && c.number.Load() <= c.all.dead.Load() }
+func (c *droppableConn) dead() bool {
+	return c.number.Load() > 0 && c.number.Load() <= c.all.dead.Load()
+}
 
-func (c *mortal) Write(b []byte) (int, error) {
+func (c *droppableConn) Write(b []byte) (int, error) {
 	if c.dead() {
 		return len(b), nil
 	}
@@ -53,7 +55,7 @@ func (c *mortal) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-func (c *mortal) Read(b []byte) (int, error) {
+func (c *droppableConn) Read(b []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(b)
 		if err != nil || !c.dead() {
@@ -79,7 +81,7 @@ func TestBrokenIsHeardAfterSilence(t *testing.T) {
 	})
 }
 
-// Those who wait hear of their grants again, too, however rare these are.
+// Waiters hear of their grants again, too, however rare these are.
 func TestRareGrantsAreHeardAfterSilence(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var all listeners
@@ -94,8 +96,8 @@ func TestRareGrantsAreHeardAfterSilence(t *testing.T) {
 }
 
 // Grants whose messages come before anybody listens, or are found by a call before their message, are no
-// reason to listen on another connection: in a crowd there are always some, and so there would be no end of it.
-func TestCrowdKeepsItsSubscription(t *testing.T) {
+// reason to listen on another connection: among many waiters there are always some, and so there would be no end of it.
+func TestManyWaitersKeepTheirSubscription(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var far atomic.Bool
 		dialer := func(o *redis.Options) {

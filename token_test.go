@@ -94,7 +94,7 @@ func TestClockFloor(t *testing.T) {
 	})
 }
 
-// Those who are handed the lock get a token with a floor, too.
+// Waiters that are handed the lock get a token with a floor, too.
 func TestClockFloorInQueue(t *testing.T) {
 	s := parallelServer(t)
 	l := newTestLocker(t, s.Client(), WithFencing(fencing.ClockFloor))

@@ -44,13 +44,13 @@ func TestDrift(t *testing.T) {
 	require.Equal(t, 900*time.Millisecond, resolved(t, WithDrift(0, 0)).validity(time.Second))
 	require.Positive(t, resolved(t, WithDrift(math.Nextafter(0.5, 0), 0), WithTTL(maxTTL), WithoutRenewal()).validity(maxTTL))
 	for _, share := range []float64{math.NaN(), math.Inf(1), math.Inf(-1), -0.01, -math.SmallestNonzeroFloat64, 0.5, 1} {
-		refused(t, words("WithDrift(", "share"), WithDrift(share, 0))
+		requireInvalid(t, words("WithDrift(", "share"), WithDrift(share, 0))
 	}
 	for _, plus := range []time.Duration{-1, math.MinInt64, maxTTL + 1, Unlimited} {
-		refused(t, words("WithDrift(0.1, "+plus.String()+")"), WithDrift(0.1, plus))
+		requireInvalid(t, words("WithDrift(0.1, "+plus.String()+")"), WithDrift(0.1, plus))
 	}
-	refused(t, words("WithMargin(100ms)", "drift of 900ms", "WithTTL(1s)"), WithTTL(time.Second), WithDrift(0.4, 500*time.Millisecond))
-	refused(t, words("WithRenewEvery", "validity 50ms"), WithTTL(time.Second), WithDrift(0.35, 500*time.Millisecond))
+	requireInvalid(t, words("WithMargin(100ms)", "drift of 900ms", "WithTTL(1s)"), WithTTL(time.Second), WithDrift(0.4, 500*time.Millisecond))
+	requireInvalid(t, words("WithRenewEvery", "validity 50ms"), WithTTL(time.Second), WithDrift(0.35, 500*time.Millisecond))
 }
 
 // The drift of a call counts for its grant, its renewals and its Extends.

@@ -208,7 +208,7 @@ func TestRenewalAfterLoss(t *testing.T) {
 	})
 }
 
-// Renewals that hang for ever in a store that heeds no context do not take the
+// Renewals that hang for ever in a store that ignores contexts do not take the
 // renewal away from locks that come after it has healed.
 func TestRenewalAfterManyHang(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
