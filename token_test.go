@@ -181,6 +181,9 @@ func TestSourceConfirmation(t *testing.T) {
 		})
 		acquire(t.Context(), l, "k", WithFencing(taken)).fails(t, ErrUnavailable)
 		require.NotZero(t, s.server.left("k"))
+
+		s.inject("renew", newGate(t).holdRequest) // the caller gives up meanwhile
+		acquire(timeoutAfter(t, 100*time.Millisecond), l, "other").fails(t, ErrUnavailable, context.DeadlineExceeded)
 	})
 }
 
