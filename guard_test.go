@@ -265,7 +265,7 @@ func TestSleepsAreVirtual(t *testing.T) {
 			continue
 		}
 		virtual := slices.ContainsFunc(
-			[]string{`"testing/synctest"`, `/internal/redistest"`, `/server/v3/embed"`, "bubble(t", "Bubble(t", "virtual time", "package faultproxy"},
+			[]string{`"testing/synctest"`, `/internal/redistest"`, `/server/v3/embed"`, "bubble(t", "Bubble(t", "virtual time"},
 			func(mark string) bool { return strings.Contains(s.text, mark) })
 		if !virtual {
 			t.Errorf("%s sleeps in real time", s.path)

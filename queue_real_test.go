@@ -132,9 +132,16 @@ func TestQueueCancelledAtRelease(t *testing.T) {
 			got := acquiring(ctx, b, key)
 			for n := 0; i%4 > 0 && n < 10_000 && s.Admin().ZCard(t.Context(), "{"+key+"}:queue").Val() == 0; n++ {
 			}
-			time.AfterFunc(rand.N(time.Millisecond), cancel)
+			switch i { // on any machine each side wins once
+			case 0:
+			case 1:
+				cancel()
+			default:
+				time.AfterFunc(rand.N(time.Millisecond), cancel)
+			}
 			require.NoError(t, k.Release())
 			o := <-got
+			cancel()
 			if o.err != nil {
 				require.Nil(t, o.k)
 				require.ErrorIs(t, o.err, context.Canceled)

@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -45,8 +46,11 @@ func TestReplicasAcknowledge(t *testing.T) {
 		replica.Cont()
 		require.NoError(t, hold(t, l, "k", enough).Release())
 	}
-	_, err := newTestLocker(t, primary.Client()).Acquire(t.Context(), "k", WithReplicas(2, time.Second))
-	require.ErrorContains(t, err, "1 of 2 replicas")
+	l := newTestLocker(t, primary.Client(), WithReplicas(2, 200*time.Millisecond))
+	redistest.Eventually(t, patience, "the one replica is counted", func() bool {
+		_, err := l.Acquire(t.Context(), "k")
+		return strings.Contains(errorAs[*ReplicaError](t, err).Error(), "1 of 2 replicas")
+	})
 }
 
 // After a failover pooled connections may lead to the old primary, a read-only replica that does not
