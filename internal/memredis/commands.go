@@ -1,11 +1,11 @@
 package memredis
 
 import (
-	"cmp"
 	"crypto/sha1"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +14,7 @@ import (
 	"github.com/alicebob/miniredis/v2/server"
 )
 
-// listener is who has subscribed. The server does not wait for it.
+// listener is a subscriber. The server does not wait for it.
 type listener struct {
 	channels map[string]bool
 	tell     func(channel, text string)
@@ -28,12 +28,19 @@ func (s *Server) answer(c *server.Peer, name string, args ...string) (done bool)
 		s.subscribe(c, strings.ToLower(name), args)
 		return true
 	}
-	Reply(c, s.do(name, args))
+	send(c, s.hook(name, args, func() any { return s.do(name, args...) }))
 	return true
 }
 
-// Reply sends a reply to a client.
-func Reply(c *server.Peer, reply any) {
+// Intercept passes each command of a client, but for subscriptions, through hook. That may change args
+// before it calls run, and returns the reply. It runs under the server's lock.
+func (s *Server) Intercept(hook func(name string, args []string, run func() any) any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hook = hook
+}
+
+func send(c *server.Peer, reply any) {
 	c.Block(func(w *server.Writer) { write(w, reply) })
 }
 
@@ -43,7 +50,7 @@ func write(w *server.Writer, reply any) {
 		w.WriteNull()
 	case error:
 		w.WriteError(v.Error())
-	case Status:
+	case status:
 		w.WriteInline(string(v))
 	case string:
 		w.WriteBulk(v)
@@ -57,148 +64,94 @@ func write(w *server.Writer, reply any) {
 	}
 }
 
-// do runs a command; mu is held.
-func (s *Server) do(name string, args []string) any {
-	stat := strings.ToLower(name)
-	if stat == "script" {
-		stat += "|" + strings.ToLower(args[0])
+// do runs a command, named in capitals; mu is held.
+func (s *Server) do(name string, args ...string) any {
+	if name == "SCRIPT" {
+		name += "|" + strings.ToUpper(args[0])
 	}
-	s.calls[stat]++
-	switch stat {
-	case "info":
+	s.calls[name]++
+	switch name {
+	case "INFO":
 		return fmt.Sprintf("# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\n",
 			s.id, s.now().Unix()-s.start.Unix())
-	case "ping":
+	case "PING":
 		return "PONG"
-	case "time":
-		now := s.now()
-		return []any{fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond() / 1000)}
-	case "script|load":
+	case "SCRIPT|LOAD":
 		return s.learn(args[1])
-	case "script|flush":
-		clear(s.known)
-		return Status("OK")
-	case "eval":
-		s.learn(args[0])
-		return s.run(find(args[0]), args[1:])
-	case "evalsha":
-		return s.run(s.known[args[0]], args[1:])
-	case "publish":
+	case "SCRIPT|FLUSH":
+		clear(s.scripts)
+		return status("OK")
+	case "EVAL":
+		return s.run(s.learn(args[0]), args[1:])
+	case "EVALSHA":
+		return s.run(args[0], args[1:])
+	case "PUBLISH":
 		return s.publish(args[0], args[1])
-	case "pubsub":
+	case "PUBSUB":
 		return []any{args[1], s.listening(args[1])}
-	case "dbsize":
-		return int64(len(s.all()))
-	case "flushall", "flushdb":
+	case "DBSIZE":
+		return int64(len(s.live()))
+	case "FLUSHALL", "FLUSHDB":
 		clear(s.keys)
-		return Status("OK")
-	case "keys":
-		return s.all()
-	}
-	return s.doKey(stat, args[0], args[1:])
-}
-
-// doKey runs a command on one key.
-func (s *Server) doKey(name, key string, args []string) any {
-	e := s.get(key)
-	has := int64(0)
-	if e != nil {
-		has = 1
-	}
-	switch name {
-	case "set":
-		return s.doSet(key, args[0], args[1:])
-	case "hset":
-		if e != nil && !e.hash {
-			return errWrongType
-		}
-		if e == nil {
-			s.keys[key] = &entry{hash: true}
-		}
-		return 1 - has
-	case "get":
-		switch {
-		case e == nil:
-			return nil
-		case e.hash:
-			return errWrongType
-		}
-		return e.text
-	case "pttl":
-		if e == nil {
-			return int64(-2)
-		}
-		return s.pttl(e)
-	case "pexpire":
-		if _, err := strconv.Atoi(args[0]); err != nil {
-			return errors.New("ERR value is not an integer or out of range")
-		}
-		if e != nil {
-			e.end = s.now().Add(ms(args[0]))
-		}
-		return has
-	case "exists":
-		return has
-	case "del":
-		for _, key := range args {
-			if s.get(key) != nil {
-				has++
-			}
-			delete(s.keys, key)
-		}
-		delete(s.keys, key)
-		return has
-	}
-	return fmt.Errorf("ERR unknown command '%s'", name)
-}
-
-// doSet runs SET.
-func (s *Server) doSet(key, text string, options []string) any {
-	var ttl time.Duration
-	for i, option := range options {
-		switch strings.ToLower(option) {
-		case "nx":
-			if s.get(key) != nil {
-				return nil
-			}
-		case "px":
-			ttl = ms(options[i+1])
-		case "ex":
-			ttl = 1000 * ms(options[i+1])
-		}
-	}
-	s.calls["set"]-- // set counts it
-	s.set(key, text, ttl)
-	return Status("OK")
-}
-
-// all returns the keys.
-func (s *Server) all() []any {
-	var names []any
-	for key := range s.keys {
-		if s.get(key) != nil {
+		return status("OK")
+	case "KEYS":
+		var names []any
+		for _, key := range slices.Sorted(maps.Keys(s.live())) {
 			names = append(names, key)
 		}
+		return names
 	}
-	slices.SortFunc(names, func(a, b any) int { return cmp.Compare(a.(string), b.(string)) })
-	return names
+	return s.keys.Do(time.Duration(s.now().UnixNano()), name, args...)
+}
+
+// live returns the keys that have not expired.
+func (s *Server) live() Keyspace {
+	s.keys.Expire(time.Duration(s.now().UnixNano()))
+	return s.keys
 }
 
 // learn keeps a script by its digest, which it returns.
-func (s *Server) learn(text string) any {
+func (s *Server) learn(text string) string {
 	sum := sha1.Sum([]byte(text))
 	digest := hex.EncodeToString(sum[:])
-	s.known[digest] = find(text)
+	s.scripts[digest] = text
 	return digest
 }
 
 // run runs a script with the number of its keys, these and its arguments.
-func (s *Server) run(x *script, args []string) any {
-	if x == nil {
+func (s *Server) run(digest string, args []string) any {
+	text, ok := s.scripts[digest]
+	if !ok {
 		return errors.New("NOSCRIPT No matching script. Please use EVAL.")
 	}
-	n := int(toNumber(args[0]))
-	return x.run(s, args[1:1+n], args[1+n:])
+	n, _ := strconv.Atoi(args[0]) // go-redis has counted them
+	return Eval(text, args[1:1+n], args[1+n:], s.do)
+}
+
+// Eval runs a script by its text, known or not.
+func (s *Server) Eval(text string, keys, args []string) any {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return Eval(text, keys, args, s.do)
+}
+
+// Knows reports whether a script was loaded since the latest restart.
+func (s *Server) Knows(digest string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.scripts[digest] != ""
+}
+
+// Load makes scripts known, unless the server has been restarted since it was id.
+func (s *Server) Load(id string, texts ...string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, text := range texts {
+		if s.id == id {
+			s.learn(text)
+		}
+	}
+	return s.id == id
 }
 
 // subscribe changes what a connection listens to, and confirms each.
@@ -218,7 +171,7 @@ func (s *Server) subscribe(c *server.Peer, verb string, channels []string) {
 		if l.channels[channel] = true; verb == "unsubscribe" {
 			delete(l.channels, channel)
 		}
-		Reply(c, []any{verb, channel, int64(len(l.channels))})
+		send(c, []any{verb, channel, int64(len(l.channels))})
 	}
 }
 
@@ -237,7 +190,7 @@ func (s *Server) leave(who any) {
 	delete(s.listeners, who)
 }
 
-// publish tells a message to those who listen, and returns how many they are.
+// publish sends a message to the subscribers, and returns their number.
 func (s *Server) publish(channel, text string) any {
 	for _, l := range s.listeners {
 		if l.channels[channel] {
@@ -269,10 +222,8 @@ func (s *Server) Data() map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := make(map[string]string, len(s.keys))
-	for key := range s.keys {
-		if e := s.get(key); e != nil {
-			all[key] = e.text
-		}
+	for key, v := range s.live() {
+		all[key] = v.Text
 	}
 	return all
 }
@@ -281,5 +232,5 @@ func (s *Server) Data() map[string]string {
 func (s *Server) Do(name string, args ...string) any {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.do(name, args)
+	return s.do(strings.ToUpper(name), args...)
 }

@@ -6,24 +6,47 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// Status is a simple reply such as OK. Other replies are int64, string, nil, []any, or an error.
-type Status string
+// status is a simple reply such as OK. Other replies are int64, string, nil, []any, or an error.
+type status string
 
-// Interpreter runs Lua scripts as Redis does. It is not safe for concurrent use.
-type Interpreter struct {
-	vm       *lua.LState
-	do       func(command []string) (reply any)
-	compiled map[string]*lua.LFunction
+// interpreter runs one Lua script at a time.
+type interpreter struct {
+	vm         *lua.LState
+	keys, args *lua.LTable // KEYS and ARGV
+	compiled   map[string]*lua.LFunction
+	do         func(name string, args ...string) any // of the script under way
 }
 
-// NewInterpreter returns one whose scripts give their commands to do.
-func NewInterpreter(do func(command []string) (reply any)) *Interpreter {
+// idle are interpreters for the next scripts of any server: making one, and compiling, costs more than a
+// short test. A sync.Pool would drop them at random under the race detector.
+var idle = make(chan *interpreter, 16)
+
+// Eval runs a Lua script as Redis does, and returns its reply. do runs the script's commands.
+func Eval(text string, keys, args []string, do func(name string, args ...string) any) any {
+	var in *interpreter
+	select {
+	case in = <-idle:
+	default:
+		in = newInterpreter()
+	}
+	in.do = do
+	reply := in.run(text, keys, args)
+	select {
+	case idle <- in:
+	default:
+	}
+	return reply
+}
+
+func newInterpreter() *interpreter {
 	vm := lua.NewState(lua.Options{SkipOpenLibs: true})
 	for _, lib := range []lua.LGFunction{lua.OpenBase, lua.OpenTable, lua.OpenString, lua.OpenMath} {
 		vm.Push(vm.NewFunction(lib))
 		vm.Call(0, 0)
 	}
-	in := &Interpreter{vm, do, make(map[string]*lua.LFunction)}
+	in := &interpreter{vm: vm, keys: vm.NewTable(), args: vm.NewTable(), compiled: make(map[string]*lua.LFunction)}
+	vm.SetGlobal("KEYS", in.keys)
+	vm.SetGlobal("ARGV", in.args)
 	vm.SetGlobal("redis", vm.SetFuncs(vm.NewTable(), map[string]lua.LGFunction{
 		"call":        func(*lua.LState) int { return in.call(true) },
 		"pcall":       func(*lua.LState) int { return in.call(false) },
@@ -32,29 +55,20 @@ func NewInterpreter(do func(command []string) (reply any)) *Interpreter {
 	return in
 }
 
-// Script is a compiled script, for the Interpreter that made it.
-type Script = *lua.LFunction
-
-// Compile compiles a script, once for each text.
-func (in *Interpreter) Compile(text string) Script {
+func (in *interpreter) run(text string, keys, args []string) any {
 	fn := in.compiled[text]
 	if fn == nil {
 		var err error
 		if fn, err = in.vm.LoadString(text); err != nil {
 			panic(err) // a script that does not compile is no input
 		}
+		fn.Proto.IsVarArg = 0 // scripts have no parameters: this saves a table in each run
 		in.compiled[text] = fn
 	}
-	return fn
-}
-
-// Run runs a script and returns its reply.
-func (in *Interpreter) Run(fn Script, keys, args []string) any {
-	in.vm.SetGlobal("KEYS", table(in.vm, keys))
-	in.vm.SetGlobal("ARGV", table(in.vm, args))
+	fill(in.vm, in.keys, keys)
+	fill(in.vm, in.args, args)
 	if err := in.vm.CallByParam(lua.P{Fn: fn, NRet: 1, Protect: true}); err != nil {
-		var raised *lua.ApiError
-		if errors.As(err, &raised) && raised.Object.Type() == lua.LTTable { // by a command
+		if raised, ok := errors.AsType[*lua.ApiError](err); ok && raised.Object.Type() == lua.LTTable { // by a command
 			return toRedis(raised.Object)
 		}
 		return err
@@ -64,12 +78,12 @@ func (in *Interpreter) Run(fn Script, keys, args []string) any {
 }
 
 // call is redis.call, which raises errors, or redis.pcall, which returns them.
-func (in *Interpreter) call(raises bool) int {
+func (in *interpreter) call(raises bool) int {
 	args := make([]string, in.vm.GetTop())
 	for i := range args {
 		args[i] = in.vm.ToString(i + 1)
 	}
-	reply := in.do(args)
+	reply := in.do(args[0], args[1:]...)
 	if _, failed := reply.(error); failed && raises {
 		in.vm.Error(toLua(in.vm, reply), 1)
 	}
@@ -77,8 +91,11 @@ func (in *Interpreter) call(raises bool) int {
 	return 1
 }
 
-func table[T any](vm *lua.LState, list []T) *lua.LTable {
-	t := vm.CreateTable(len(list), 0)
+// fill replaces the elements of t.
+func fill[T any](vm *lua.LState, t *lua.LTable, list []T) *lua.LTable {
+	for range t.Len() {
+		t.Remove(-1)
+	}
 	for _, v := range list {
 		t.Append(toLua(vm, v))
 	}
@@ -98,8 +115,8 @@ func toLua(vm *lua.LState, reply any) lua.LValue {
 	case int64:
 		return lua.LNumber(v)
 	case []any:
-		return table(vm, v)
-	case Status:
+		return fill(vm, vm.CreateTable(len(v), 0), v)
+	case status:
 		return field("ok", string(v))
 	case error:
 		return field("err", v.Error())

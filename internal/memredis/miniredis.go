@@ -37,7 +37,7 @@ func Host(network *faultproxy.Memory, addr string, m *miniredis.Miniredis) {
 }
 
 // Client returns a new client of an address in a network, closed at the end of the test.
-func Client(t testing.TB, network *faultproxy.Memory, addr string, opts ...func(*redis.Options)) *redis.Client {
+func Client(t Test, network *faultproxy.Memory, addr string, opts ...func(*redis.Options)) *redis.Client {
 	o := &redis.Options{Addr: addr, Protocol: 2, DisableIdentity: true, Dialer: network.Dial}
 	for _, f := range opts {
 		f(o)

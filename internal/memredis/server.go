@@ -1,17 +1,16 @@
 // Package memredis has redis-servers in the memory of a test: for bubbles of testing/synctest, in which a test waits for
 // nothing and does not depend on how fast the machine is.
 //
-// A Server is for locks on a majority. It runs the scripts of plain locks as Go and others as Lua,
-// tells who it is and how long it has been up, and
-// loses its data, scripts and identity in a restart, as real ones do that keep nothing on disk. A test of
-// package redlock asks a real one and one of these the same, at random. Miniredis is for all else.
+// A Server runs the library's scripts, many times faster than miniredis. It reports its identity and uptime, and
+// loses its data, scripts and identity in a restart, as real ones do that keep nothing on disk. Tests of the
+// packages redlock and proof/server compare it with a real one, at random. Miniredis is for all else.
 package memredis
 
 import (
 	"crypto/rand"
-	"maps"
+	"net"
+	"strings"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/alicebob/miniredis/v2/server"
@@ -25,21 +24,23 @@ type Server struct {
 	mu        sync.Mutex
 	clock     Clock
 	base      time.Time // when the clock was set
-	keys      map[string]*entry
-	known     map[string]*script // by digest
-	calls     map[string]int64   // of commands, those of scripts included
-	listeners map[any]*listener  // by connection
+	keys      Keyspace
+	scripts   map[string]string // by digest
+	calls     map[string]int64  // of commands, those of scripts included
+	listeners map[any]*listener // by connection
 	id        string
 	start     time.Time // by its clock
 
-	lua *Interpreter // nil until a script needs it
-
+	hook func(name string, args []string, run func() any) any
 	home *home // nil: it is on no network
 }
 
+// Test is what servers and clients end with: a testing.TB, or a case of a property test.
+type Test interface{ Cleanup(func()) }
+
 // home is a server's place on a network.
 type home struct {
-	t       testing.TB
+	t       Test
 	network *faultproxy.Memory
 	addr    string
 	admin   *redis.Client
@@ -54,7 +55,10 @@ type Clock struct {
 
 // New returns a server that has been up for a day, whose clock is right.
 func New() *Server {
-	s := &Server{}
+	s := &Server{
+		listeners: make(map[any]*listener), // which outlasts restarts: connections leave by themselves
+		hook:      func(_ string, _ []string, run func() any) any { return run() },
+	}
 	s.SetClock(Clock{Rate: 1})
 	s.Forget()
 	s.start = s.start.AddDate(0, 0, -1)
@@ -82,11 +86,7 @@ func (s *Server) now() time.Time {
 func (s *Server) Forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.keys, s.known = make(map[string]*entry), make(map[string]*script)
-	s.calls = make(map[string]int64)
-	if s.listeners == nil {
-		s.listeners = make(map[any]*listener) // connections leave by themselves
-	}
+	s.keys, s.scripts, s.calls = Keyspace{}, map[string]string{}, map[string]int64{}
 	s.id, s.start = rand.Text(), s.now()
 }
 
@@ -105,22 +105,41 @@ func (s *Server) Now() time.Time {
 }
 
 // Start puts a new server on a network until the end of the test. What follows is for such servers only.
-func Start(t testing.TB, network *faultproxy.Memory, addr string) *Server {
+func Start(t Test, network *faultproxy.Memory, addr string) *Server {
 	s := New()
 	s.home = &home{t: t, network: network, addr: addr}
 	t.Cleanup(s.Kill)
-	s.open()
+	s.Reopen()
 	s.home.admin = s.Client()
 	return s
 }
 
-func (s *Server) open() {
+// Reopen closes all connections and accepts new ones, without a moment in which they are refused. Data stays.
+func (s *Server) Reopen() {
 	peers := server.NewServerConn()
 	peers.SetPreHook(s.answer)
+	s.replacePeers(peers)
+	s.home.network.Host(s.home.addr, s.accept)
+}
+
+func (s *Server) accept(conn net.Conn) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.home.peers == nil { // killed during the dial
+		_ = conn.Close()
+		return
+	}
+	s.home.peers.ServeConn(conn)
+}
+
+func (s *Server) replacePeers(peers *server.Server) {
+	s.mu.Lock()
+	old := s.home.peers
 	s.home.peers = peers
 	s.mu.Unlock()
-	s.home.network.Host(s.home.addr, peers.ServeConn)
+	if old != nil {
+		old.Close() // waits for commands, which take mu
+	}
 }
 
 // Addr is its address on the network.
@@ -145,27 +164,25 @@ func (s *Server) Alive() bool {
 // Kill ends the server, with its connections. It may be called again.
 func (s *Server) Kill() {
 	s.home.network.Host(s.home.addr, nil)
-	s.mu.Lock()
-	peers := s.home.peers
-	s.home.peers = nil
-	s.mu.Unlock()
-	if peers != nil {
-		peers.Close() // waits for commands, which take mu
-	}
+	s.replacePeers(nil)
 }
 
 // Restart starts the server anew, having killed it if it runs.
 func (s *Server) Restart() {
 	s.Kill()
 	s.Forget()
-	s.open()
+	s.Reopen()
 }
 
 // CommandStats returns how often each command ran since ResetStats, as redistest.Server does.
 func (s *Server) CommandStats() map[string]int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return maps.Clone(s.calls)
+	stats := map[string]int64{}
+	for name, n := range s.calls {
+		stats[strings.ToLower(name)] = n
+	}
+	return stats
 }
 
 // ResetStats sets the counts of CommandStats to 0.

@@ -3,7 +3,6 @@ package kinds
 import (
 	"cmp"
 	"flag"
-	"runtime/debug"
 	"strings"
 	"testing"
 
@@ -21,7 +20,6 @@ var (
 
 func TestMain(m *testing.M) {
 	logging.Disable()
-	debug.SetGCPercent(400)
 	leaktest.Main(m)
 }
 

@@ -243,7 +243,7 @@ func (m *model) play(seed uint64) string {
 	from := [][]client{
 		{writer, released, reader, reader}, {oneOf2, oneOf3, oneOf3, twoOf3}, {writer, released, reader, oneOf2, oneOf3, twoOf3},
 	}[seed%3]
-	m.machine.Reset()
+	m.machine = server.New()
 	for m.clients = nil; len(m.clients) < owners; {
 		m.clients = append(m.clients, from[r.IntN(len(from))])
 	}
@@ -274,14 +274,13 @@ func TestModelInAllOrders(t *testing.T) {
 }
 
 func TestModelAtRandom(t *testing.T) {
-	m := &model{machine: server.New()}
+	m := &model{}
 	for seed := range seeds(200) {
 		require.Empty(t, m.play(seed), "seed %d", seed)
 	}
 }
 
 func TestModelFindsMutants(t *testing.T) {
-	machine := server.New()
 	for fault, want := range map[mutant]string{
 		{"return taken <= smallest", "return taken <= smallest + 1"}:         "at most n",
 		{"math.min(smallest, tonumber(other))", "smallest"}:                  "at most n",
@@ -297,6 +296,6 @@ func TestModelFindsMutants(t *testing.T) {
 		{"(value == owner or ARGV[2]", "(ARGV[2]"}:                           "a hand-over is converted",
 		{"local out = token and {2", "local out = false and {2"}:             "one grant for an owner",
 	} {
-		mustFind(t, fault, want, (&model{machine: machine, mutant: fault}).play)
+		mustFind(t, fault, want, (&model{mutant: fault}).play)
 	}
 }

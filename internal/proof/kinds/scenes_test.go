@@ -13,7 +13,6 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/proof/server"
 )
 
 var errFailed = errors.New("failed")
@@ -172,9 +171,9 @@ func ticks(w *world) {
 func TestSchedules(t *testing.T) {
 	for name, scene := range map[string]func(*world){"groups": groups, "keys": severalKeys, "leaders": leaders, "ticks": ticks} {
 		t.Run(name, func(t *testing.T) {
-			machine, grants := server.New(), 0
+			grants := 0
 			for seed := range seeds(20) {
-				w := play(t, machine, mutant{}, seed, scene)
+				w := play(t, mutant{}, seed, scene)
 				if w.broken != "" {
 					t.Fatalf("seed %d: %s\n%s", seed, w.broken, strings.Join(w.trace, "\n"))
 				}
@@ -187,7 +186,6 @@ func TestSchedules(t *testing.T) {
 }
 
 func TestSchedulesFindMutants(t *testing.T) {
-	machine := server.New()
 	for _, c := range []struct {
 		scene func(*world)
 		fault mutant
@@ -198,6 +196,6 @@ func TestSchedulesFindMutants(t *testing.T) {
 		{leaders, mutant{"and left or ARGV[2 * i]", "and left or 1"}, "readers or a writer"},
 		{ticks, mutant{"local last = read(KEYS[1])", "local last = false"}, "no run after a success"},
 	} {
-		mustFind(t, c.fault, c.want, func(seed uint64) string { return play(t, machine, c.fault, seed, c.scene).broken })
+		mustFind(t, c.fault, c.want, func(seed uint64) string { return play(t, c.fault, seed, c.scene).broken })
 	}
 }

@@ -5,22 +5,17 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
-	resp "github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
-	"github.com/holdfast-go/holdfast/internal/proof/server"
-	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 const (
@@ -28,21 +23,17 @@ const (
 	address = "127.0.0.1:1" // in memory
 )
 
-// world is one Redis and its processes, on virtual time. A miniredis has the connections and channels.
-// Keys and scripts are a Machine's, which is many times faster.
+// world is one Redis and its processes, on virtual time.
 type world struct {
 	t       *testing.T
-	mini    *miniredis.Miniredis
+	server  *memredis.Server
 	network *faultproxy.Memory
 	mutant  mutant
 	work    sync.WaitGroup
 
 	mu      sync.Mutex
 	random  *rand.Rand
-	machine *server.Machine
-	at      server.State
-	scripts map[string]string // by digest
-	calm    time.Time         // from then on nothing fails
+	calm    time.Time // from then on nothing fails
 	beliefs map[string][]belief
 	trace   []string // commands and their answers
 	grants  int
@@ -56,58 +47,30 @@ type belief struct {
 }
 
 // play runs a scene in a new world, and returns that. The seed does not fix the order of goroutines.
-func play(t *testing.T, machine *server.Machine, m mutant, seed uint64, scene func(*world)) (w *world) {
-	machine.Reset()
+func play(t *testing.T, m mutant, seed uint64, scene func(*world)) (w *world) {
 	synctest.Test(t, func(t *testing.T) {
 		w = &world{
-			t: t, mini: miniredis.NewMiniRedis(), network: faultproxy.NewMemory(), mutant: m, machine: machine,
-			random: rand.New(rand.NewPCG(seed, 0)), scripts: map[string]string{}, beliefs: map[string][]belief{},
-			calm: time.Now().Add(4 * ttl),
+			t: t, network: faultproxy.NewMemory(), mutant: m, random: rand.New(rand.NewPCG(seed, 0)),
+			beliefs: map[string][]belief{}, calm: time.Now().Add(4 * ttl),
 		}
-		memredis.Host(w.network, address, w.mini)
-		t.Cleanup(func() { w.mini.Close(); time.Sleep(time.Minute) }) // virtual time, in which closed clients end
-		w.mini.Server().SetPreHook(w.serve)
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time, in which closed clients end
+		w.server = memredis.Start(t, w.network, address)
+		w.server.Intercept(w.serve)
 		scene(w)
 	})
 	return w
 }
 
-// serve answers a command, unless it is about connections or channels.
-func (w *world) serve(peer *resp.Peer, name string, args ...string) bool {
-	if strings.Contains("HELLO CLIENT PING PUBLISH UNSUBSCRIBE", name) {
-		return false
+// serve puts the mutant's fault into scripts, and traces each command.
+func (w *world) serve(name string, args []string, run func() any) any {
+	if name == "EVAL" {
+		args[0] = w.mutant.of(args[0])
 	}
-	o := w.run(name, args...)
-	for _, text := range o.Told { // a Locker heeds only those for its own waiters
-		for _, channel := range w.mini.PubSubChannels("") {
-			if !strings.Contains(channel, ":lead:") {
-				w.mini.Publish(channel, text)
-			}
-		}
-	}
-	memredis.Reply(peer, o.Reply)
-	return true
-}
-
-func (w *world) run(name string, args ...string) server.Outcome {
+	reply := run()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch name {
-	case "EVAL":
-		digest := script.New(args[0]).Digest().(string)
-		w.scripts[digest], args[0] = w.mutant.of(args[0]), digest
-	case "EVALSHA":
-	default:
-		w.scripts[""], args = "return redis.call(unpack(ARGV))", append([]string{"", "0", name}, args...)
-	}
-	var n int
-	if _, err := fmt.Sscan(args[1], &n); err != nil || w.scripts[args[0]] == "" {
-		return server.Outcome{Reply: fmt.Errorf("NOSCRIPT %s", args[0])}
-	}
-	o := w.machine.Run(w.at, time.Duration(time.Now().UnixNano()), w.machine.Call(w.scripts[args[0]], args[2:2+n], args[2+n:]))
-	w.at = o.After
-	w.trace = append(w.trace, fmt.Sprintf("%s %.4s %v: %v %v", time.Now().Format("04:05.000"), args[0], args[2:], o.Reply, o.Told))
-	return o
+	w.trace = append(w.trace, fmt.Sprintf("%s %s %.80q: %v", time.Now().Format("04:05.000"), name, args, reply))
+	return reply
 }
 
 func (w *world) intN(n int) int {
@@ -146,7 +109,7 @@ func (w *world) process(mortal bool, opts ...holdfast.Option) *holdfast.Locker {
 	} {
 		proxy.Inject(faultproxy.Rule{Match: sometimes, Do: fault})
 	}
-	client := redis.NewClient(&redis.Options{Addr: proxy.Addr(), Dialer: w.network.Dial, Protocol: 2, DisableIdentity: true, PoolSize: 100})
+	client := w.server.Client(func(o *redis.Options) { o.Addr, o.PoolSize = proxy.Addr(), 100 })
 	switch at, fate := w.upTo(2*ttl), w.intN(5); {
 	case fate < 2:
 		time.AfterFunc(at, []func(){proxy.Hang, proxy.DropReplies}[fate])
@@ -158,7 +121,7 @@ func (w *world) process(mortal bool, opts ...holdfast.Option) *holdfast.Locker {
 		holdfast.WithTTL(ttl), holdfast.WithFencing(), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
 	}, opts...)...)
 	require.NoError(w.t, err)
-	w.t.Cleanup(func() { _ = l.Close(); _ = client.Close() })
+	w.t.Cleanup(func() { _ = l.Close() })
 	return l
 }
 
@@ -193,7 +156,7 @@ func (w *world) rest(d time.Duration) {
 
 func (w *world) expectFree(keys ...string) {
 	for _, key := range keys {
-		value := w.run("GET", key).Reply
+		value := w.server.Do("GET", key)
 		w.expect(value == nil, "no key is left: %q is %v", key, value)
 	}
 }

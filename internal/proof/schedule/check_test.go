@@ -9,7 +9,7 @@ import (
 func (w *world) check() {
 	w.settle(func() bool { return true })
 	w.served()
-	value, left := w.look(key)
+	value, left := w.look()
 	var believers []*hold
 	for _, h := range w.holds {
 		err := h.Err()
@@ -19,7 +19,7 @@ func (w *world) check() {
 		if err == nil && h.over {
 			w.fail("a released lock is held")
 		}
-		if w.exact() {
+		if w.virtual {
 			w.checkHold(h, err, value, left)
 		}
 	}
@@ -76,7 +76,7 @@ func (w *world) served() {
 		}
 		w.queue = append(w.queue[:i:i], w.queue[i+1:]...)
 		h := &hold{Lock: k, fixed: x.fixed}
-		if value, _ := w.look(key); x.robbed && value != k.Owner() {
+		if value, _ := w.look(); x.robbed && value != k.Owner() {
 			h.spoiled = time.Now()
 		}
 		w.granted(h)
@@ -96,16 +96,16 @@ func (w *world) end() {
 		if l == nil {
 			continue
 		}
-		if err := l.Close(); err != nil && w.exact() {
+		if err := l.Close(); err != nil && w.virtual {
 			w.fail("Close: %w", err)
 		}
 	}
-	if !w.exact() {
+	if !w.virtual {
 		return
 	}
 	w.pass(6 * time.Second) // for what the thief has left, and for queues, which end by themselves
-	for _, name := range w.keys() {
-		if !strings.HasSuffix(name, ":fence") {
+	for _, name := range w.command("KEYS", "*").([]any) {
+		if !strings.HasSuffix(name.(string), ":fence") {
 			w.fail("%q is left behind", name)
 		}
 	}
@@ -121,5 +121,4 @@ func (w *world) cleanUp() {
 			_ = l.Close()
 		}
 	}
-	w.close()
 }

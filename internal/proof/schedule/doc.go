@@ -1,4 +1,4 @@
 // Package schedule has tests alone: random schedules of what users do with locks and what
-// happens to a server, on miniredis under virtual time and on redis-server, compared after each step with
+// happens to a server, in memory under virtual time and on redis-server, compared after each step with
 // what the library promises.
 package schedule

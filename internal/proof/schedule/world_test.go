@@ -8,34 +8,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 )
 
-// place is a server, what is done to it behind the library's back, and its time.
-type place interface {
-	client() *redis.Client
-	// look returns the value of a key, "" if there is none, and what is left of its lease.
-	look(key string) (value string, left time.Duration)
-	put(key, value string, ttl time.Duration)
-	remove(key string)
-	flush()
-	restart() (forgets bool)
-	keys() []string
-	length(queue string) int
-	pass(d time.Duration)
-	// settle waits until done, which must be soon, and reports whether it was.
-	settle(done func() bool) bool
-	// exact says that time stands still while the library works, so that moments can be compared.
-	exact() bool
-	close()
-}
-
 const (
 	key   = "k"
-	thief = "thief/1" // the value of who steals it
+	thief = "thief/1" // the value after a step "steal"
 
 	// redialling is the longest pause of go-redis between two tries.
 	redialling = 512 * time.Millisecond
@@ -46,7 +25,7 @@ const (
 
 // world is one schedule under way: three processes, one lock, and what was promised to them.
 type world struct {
-	place
+	server
 	ttl     time.Duration
 	fenced  bool
 	lockers [3]*holdfast.Locker // made when they are needed
@@ -82,8 +61,8 @@ type broken struct{ error }
 func (w *world) fail(format string, args ...any) { panic(broken{fmt.Errorf(format, args...)}) }
 
 // run makes a schedule happen, and checks after each step what was promised.
-func run(p place, ttl time.Duration, x plan) (err error) {
-	w := &world{place: p, ttl: ttl, fenced: x.fenced}
+func run(on server, ttl time.Duration, x plan) (err error) {
+	w := &world{server: on, ttl: ttl, fenced: x.fenced}
 	defer func() {
 		switch r := recover().(type) {
 		case nil:
@@ -127,17 +106,16 @@ func (w *world) do(s step) {
 	case "pass":
 		w.pass(time.Duration(s.ms) * time.Millisecond)
 	case "steal":
-		w.spoil(func() { w.put(key, thief, 500*time.Millisecond) })
+		w.spoil(func() { w.command("SET", key, thief, "PX", "500") })
 	case "expire":
-		w.spoil(func() { w.remove(key) })
+		w.spoil(func() { w.command("DEL", key) })
 	case "flush":
-		w.spoil(w.flush)
+		w.spoil(func() { w.command("FLUSHALL") })
 		w.forget()
 	case "restart":
 		w.restarted = true
-		forgets := false
-		w.spoil(func() { forgets = w.restart() })
-		if forgets {
+		w.spoil(w.restart)
+		if !w.virtual {
 			w.forget()
 		}
 	}
@@ -151,7 +129,7 @@ func (w *world) locker(i int) *holdfast.Locker {
 		if w.fenced {
 			opts = append(opts, holdfast.WithFencing(fencing.ClockFloor))
 		}
-		if !w.exact() { // so that some come in the time there is
+		if !w.virtual { // so that some come in the time there is
 			opts = append(opts, holdfast.WithRenewEvery(20*time.Millisecond))
 		}
 		var err error
@@ -172,12 +150,12 @@ func (w *world) lease(s step) []holdfast.Option {
 
 // try makes one attempt: it gets the lock exactly if that is free.
 func (w *world) try(s step) {
-	before, left := w.look(key)
+	before, left := w.look()
 	start := time.Now()
 	k, err := w.locker(s.which).TryAcquire(context.Background(), key, w.lease(s)...)
 	// After a restart an attempt takes time, in which a lease may end, or one who gave up may hand the lock back.
 	held := before == thief || slices.ContainsFunc(w.holds, func(h *hold) bool { return h.Owner() == before && h.Err() == nil })
-	taken := w.still() && before != "" || w.exact() && held && time.Since(start) < left
+	taken := w.still() && before != "" || w.virtual && held && time.Since(start) < left
 	switch {
 	case err == nil && taken:
 		w.fail("granted while %q had it", before)
@@ -186,7 +164,7 @@ func (w *world) try(s step) {
 	case w.restarted && errors.Is(err, holdfast.ErrUnavailable): // one of the old connections
 	case !errors.Is(err, holdfast.ErrNotAcquired):
 		w.fail("neither taken nor refused: %w", err)
-	case before == "" && len(w.queue) == 0 && w.exact():
+	case before == "" && len(w.queue) == 0 && w.virtual:
 		w.fail("refused while nobody had it: %w", err)
 	}
 }
@@ -195,14 +173,15 @@ func (w *world) try(s step) {
 func (w *world) wait(s step) {
 	spare := func() int { // places beyond those of the waiters
 		unserved := slices.DeleteFunc(slices.Clone(w.queue), func(x *wait) bool { return len(x.got) > 0 })
-		return w.length("{"+key+"}:queue") - len(unserved)
+		places, _ := w.command("ZCARD", "{"+key+"}:queue").(int64)
+		return int(places) - len(unserved)
 	}
-	if !w.exact() { // a place is given up in the background, and must not be taken for the new one
+	if !w.virtual { // a place is given up in the background, and must not be taken for the new one
 		w.settle(func() bool { return spare() <= 0 })
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	before, _ := w.look(key)
-	free := before == "" || before == thief && !w.exact() // whose lease may end just now
+	before, _ := w.look()
+	free := before == "" || before == thief && !w.virtual // whose lease may end just now
 	x := &wait{fixed: s.fixed, cancel: cancel, got: make(chan *holdfast.Lock, 1), lucky: free}
 	l := w.locker(s.which)
 	go func() { // ended by cancel, at the latest by cleanUp
@@ -212,7 +191,7 @@ func (w *world) wait(s step) {
 	}()
 	w.queue = append(w.queue, x)
 	if !w.settle(func() bool { return len(x.got) > 0 || spare() >= 0 }) {
-		w.fail("who waits has neither the lock nor a place")
+		w.fail("a waiter has neither the lock nor a place")
 	}
 }
 
@@ -239,9 +218,9 @@ func (w *world) giveUp(i int) {
 	}
 }
 
-// release releases a lock: it says whether that was ours until then, and hands it to the first who waits.
+// release releases a lock: it says whether that was ours until then, and hands it to the first waiter.
 func (w *world) release(h *hold) {
-	before, left := w.look(key)
+	before, left := w.look()
 	err := h.Release()
 	ours := before == h.Owner()
 	switch {
@@ -249,35 +228,35 @@ func (w *world) release(h *hold) {
 		w.fail("released again: %v", err)
 	case h.over:
 		return
-	case ours && err != nil && (w.exact() || left > w.ttl/2):
+	case ours && err != nil && (w.virtual || left > w.ttl/2):
 		w.fail("it was ours, and Release says %w", err)
 	case !ours && !errors.Is(err, holdfast.ErrLost):
 		w.fail("%q had it, and Release says %v", before, err)
 	}
 	h.over = true
-	now, _ := w.look(key)
+	now, _ := w.look()
 	if now == h.Owner() || !ours && before != "" && w.still() && now != before {
 		w.fail("after Release %q has it, before it was %q", now, before)
 	}
 	if ours && err == nil && len(w.queue) > 0 && !w.queue[0].loose {
 		x, start := w.queue[0], time.Now()
 		if !w.settle(func() bool { return len(x.got) > 0 }) {
-			w.fail("the first who waits does not get it after a release")
+			w.fail("the first waiter does not get it after a release")
 		}
 		if w.still() && time.Since(start) > 0 {
-			w.fail("the first who waits has it only %v after a release", time.Since(start))
+			w.fail("the first waiter has it only %v after a release", time.Since(start))
 		}
 	}
 }
 
 // extend sets a lease, of a lock that is still ours.
 func (w *world) extend(h *hold) {
-	before, left := w.look(key)
+	before, left := w.look()
 	valid, err := h.Err() == nil, h.Extend(context.Background(), 2*w.ttl)
-	switch now, after := w.look(key); {
-	case err == nil && w.exact() && (before != h.Owner() || now != before || after < 2*w.ttl-slack):
+	switch now, after := w.look(); {
+	case err == nil && w.virtual && (before != h.Owner() || now != before || after < 2*w.ttl-slack):
 		w.fail("extended, while %q had it, and %q has it for %v", before, now, after)
-	case err != nil && valid && before == h.Owner() && !w.restarted && (w.exact() || left > w.ttl/2):
+	case err != nil && valid && before == h.Owner() && !w.restarted && (w.virtual || left > w.ttl/2):
 		w.fail("it was ours, and Extend says %w", err)
 	case err != nil && before != "" && before != h.Owner() && now != before && w.still():
 		w.fail("Extend of a lost lock has changed the key from %q to %q", before, now)
@@ -285,16 +264,16 @@ func (w *world) extend(h *hold) {
 }
 
 // still reports whether all that the library does is done at once: no message is lost, and nothing is tried again.
-func (w *world) still() bool { return w.exact() && !w.restarted }
+func (w *world) still() bool { return w.virtual && !w.restarted }
 
 // spoil lets something take the key from whoever has it.
 func (w *world) spoil(how func()) {
-	value, _ := w.look(key)
+	value, _ := w.look()
 	how()
 	for _, x := range w.queue { // in real time one of them may have got the key since we looked
-		x.robbed = !w.exact()
+		x.robbed = !w.virtual
 	}
-	if now, _ := w.look(key); now != value {
+	if now, _ := w.look(); now != value {
 		for _, h := range w.holds {
 			if h.Owner() == value && h.spoiled.IsZero() {
 				h.spoiled = time.Now()

@@ -2,11 +2,12 @@
 // server knows is a small immutable State, so that all that can happen to it can be tried
 // from each point. What a script does to a state is computed once and remembered.
 //
-// It knows the commands that the scripts use, and TestLikeRedis compares it with a real server.
+// The commands are those of memredis, and TestLikeRedis compares them with a real server.
 package server
 
 import (
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/memredis"
@@ -28,22 +29,16 @@ type Outcome struct {
 
 // Machine runs scripts. It is not safe for concurrent use.
 type Machine struct {
-	lua      *memredis.Interpreter
 	calls    []call
-	callIDs  map[string]Call
-	states   []keyspace
+	callIDs  map[[2]string]Call
+	states   []memredis.Keyspace
 	stateIDs map[string]State
 	outcomes map[question]Outcome
-	later    map[question]State
-
-	// What follows is of the call under way.
-	keys keyspace
-	now  time.Duration
-	told []string
+	aged     map[aging]State
 }
 
 type call struct {
-	script     memredis.Script
+	script     string
 	keys, args []string
 }
 
@@ -53,25 +48,21 @@ type question struct {
 	now  time.Duration
 }
 
+type aging struct {
+	at      State
+	now, by time.Duration
+}
+
 // New returns a Machine.
 func New() *Machine {
-	m := &Machine{}
-	m.lua = memredis.NewInterpreter(m.do)
-	m.Reset()
+	m := &Machine{callIDs: map[[2]string]Call{}, stateIDs: map[string]State{}, outcomes: map[question]Outcome{}, aged: map[aging]State{}}
+	m.intern(memredis.Keyspace{})
 	return m
 }
 
-// Reset forgets all States and Calls. Scripts stay compiled.
-func (m *Machine) Reset() {
-	m.calls, m.callIDs = nil, map[string]Call{}
-	m.states, m.stateIDs = make([]keyspace, 1), map[string]State{"": 0}
-	m.outcomes, m.later = map[question]Outcome{}, map[question]State{}
-}
-
 // Call prepares a call of a script.
-func (m *Machine) Call(text string, keys, args []string) Call {
-	script := m.lua.Compile(text)
-	id := fmt.Sprintf("%p %q %q", script, keys, args)
+func (m *Machine) Call(script string, keys, args []string) Call {
+	id := [2]string{script, fmt.Sprintf("%q %q", keys, args)}
 	if c, ok := m.callIDs[id]; ok {
 		return c
 	}
@@ -87,61 +78,52 @@ func (m *Machine) Run(at State, now time.Duration, c Call) Outcome {
 	if o, ok := m.outcomes[q]; ok {
 		return o
 	}
-	m.keys, m.now, m.told = m.states[at].copy(), now, nil
-	m.keys.expire(m.millis())
-	reply := m.lua.Run(m.calls[c].script, m.calls[c].keys, m.calls[c].args)
-	o := Outcome{m.intern(m.keys), reply, m.told}
+	var told []string
+	keys := maps.Clone(m.states[at])
+	keys.Expire(now)
+	reply := memredis.Eval(m.calls[c].script, m.calls[c].keys, m.calls[c].args, func(name string, args ...string) any {
+		switch name {
+		case "PUBLISH", "SPUBLISH":
+			told = append(told, args[1])
+			return int64(0)
+		case "PUBSUB":
+			return []any{args[1], int64(0)}
+		}
+		return keys.Do(now, name, args...)
+	})
+	o := Outcome{m.intern(keys), reply, told}
 	m.outcomes[q] = o
 	return o
 }
 
 // Later returns what is left of a state when the server's clock shows now.
-func (m *Machine) Later(at State, now time.Duration) State {
-	q := question{at: at, now: now}
-	after, ok := m.later[q]
-	if !ok {
-		keys := m.states[at].copy()
-		keys.expire(now.Milliseconds())
-		after = m.intern(keys)
-		m.later[q] = after
-	}
-	return after
-}
+func (m *Machine) Later(at State, now time.Duration) State { return m.Sooner(at, now, 0) }
 
 // Sooner returns a state in which all that ends does so by earlier: for servers whose clock stands at now while
 // leases end.
 func (m *Machine) Sooner(at State, now, by time.Duration) State {
-	q := question{at: at, call: Call(-by.Milliseconds()), now: now}
-	after, ok := m.later[q]
+	q := aging{at, now, by}
+	after, ok := m.aged[q]
 	if !ok {
-		keys := m.states[at].copy()
-		keys.expire((now + by).Milliseconds())
-		for i := range keys {
-			if keys[i].end != 0 {
-				keys[i].end -= by.Milliseconds()
-			}
+		keys := maps.Clone(m.states[at])
+		keys.Expire(now + by)
+		for key, v := range keys {
+			v.End = max(0, v.End-by)
+			keys[key] = v
 		}
 		after = m.intern(keys)
-		m.later[q] = after
+		m.aged[q] = after
 	}
 	return after
 }
 
 // Get returns a string key, "" if there is none.
-func (m *Machine) Get(at State, key string) string {
-	if v := m.states[at].find(key); v != nil {
-		return v.text
-	}
-	return ""
-}
+func (m *Machine) Get(at State, key string) string { return m.states[at][key].Text }
 
 // Text tells a state to people.
 func (m *Machine) Text(at State) string { return m.states[at].String() }
 
-// States is how many there are.
-func (m *Machine) States() int { return len(m.states) }
-
-func (m *Machine) intern(keys keyspace) State {
+func (m *Machine) intern(keys memredis.Keyspace) State {
 	id := keys.String()
 	s, ok := m.stateIDs[id]
 	if !ok {
@@ -151,5 +133,3 @@ func (m *Machine) intern(keys keyspace) State {
 	}
 	return s
 }
-
-func (m *Machine) millis() int64 { return m.now.Milliseconds() }

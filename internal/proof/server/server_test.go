@@ -89,7 +89,7 @@ func compare(t *testing.T, c *redis.Client, r *rand.Rand, unit time.Duration, sa
 		}
 		reply, err := c.Eval(t.Context(), text, keys, list...).Result()
 		if err != nil && !errors.Is(err, redis.Nil) {
-			reply = replyError(err.Error())
+			reply = err
 		}
 		before := m.Text(at)
 		o := m.Run(at, now, m.Call(text, keys, args))
@@ -97,18 +97,18 @@ func compare(t *testing.T, c *redis.Client, r *rand.Rand, unit time.Duration, sa
 		at = o.After
 		for _, key := range append(keys, "holdfast:floor") {
 			left := c.PTTL(t.Context(), key).Val()
-			v := m.states[at].find(key)
-			if v == nil {
+			v, exists := m.states[at][key]
+			if !exists {
 				require.Equal(t, time.Duration(-2), left, "call %d, %q: %q is there", n, args, key)
 				continue
 			}
-			require.Equal(t, v.end == 0, left == -1, "call %d, %q: %q, %v", n, args, key, left)
-			if v.end != 0 {
-				require.True(t, same(left.Milliseconds(), v.end-now.Milliseconds()), "%q: %v, %s", key, left, m.Text(at))
+			require.Equal(t, v.End == 0, left == -1, "call %d, %q: %q, %v", n, args, key, left)
+			if v.End != 0 {
+				require.True(t, same(left.Milliseconds(), (v.End-now).Milliseconds()), "%q: %v, %s", key, left, m.Text(at))
 			}
 		}
 	}
-	require.Greater(t, m.States(), 50)
+	require.Greater(t, len(m.states), 50)
 }
 
 // seeds returns how many sequences of calls are compared.
