@@ -3,7 +3,7 @@ package explore
 import (
 	"flag"
 	"maps"
-	"sync"
+	"slices"
 	"testing"
 	"time"
 
@@ -28,21 +28,35 @@ func explore[S comparable](t *testing.T, m Model[S], want string) {
 	require.Equal(t, want, r.Broken, "%v", r)
 }
 
-// tallies adds up what has happened in several explorations: what never does proves nothing.
-type tallies struct {
-	mu  sync.Mutex
-	sum map[string]int
+// tally counts what has happened in an exploration.
+type tally map[string]int
+
+func (a tally) counts() tally { return a }
+
+// counting is a model with a tally.
+type counting[S comparable] interface {
+	Model[S]
+	counts() tally
 }
 
-func (a *tallies) add(t *testing.T, one map[string]int) {
-	t.Logf("%v", one)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.sum == nil {
-		a.sum = map[string]int{}
+// exploreAll explores the cases side by side. None may break a promise, and each of events must happen in
+// some: what never does proves nothing.
+func exploreAll[S comparable, M counting[S]](t *testing.T, cases map[string]M, events ...string) {
+	if testing.Short() {
+		t.Skip("it takes seconds")
 	}
-	for what, n := range one {
-		a.sum[what] += n
+	t.Run("all", func(t *testing.T) {
+		for name, c := range cases {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				explore(t, c, "")
+				t.Log(c.counts())
+			})
+		}
+	})
+	for _, what := range events {
+		happened := func(c M) bool { return c.counts()[what] > 0 }
+		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(cases)), happened), what)
 	}
 }
 
@@ -60,10 +74,7 @@ const late = 3 * tick / time.Microsecond
 // A lock on three instances keeps its promises whatever happens to them and to the requests: no two
 // hold it, tokens grow from grant to grant, and nothing is left that nobody holds.
 func TestMajority(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it takes seconds")
-	}
-	cases := map[string]majority{
+	cases := map[string]*majority{
 		"two clients with two tries each":        {clients: 2, tries: 2, lease: 1},
 		"three clients, a request runs twice":    {clients: 3, tries: 1, lease: 1, copies: 1},
 		"three clients, an instance forgets":     {clients: 3, tries: 1, lease: 1, losses: 1},
@@ -78,7 +89,7 @@ func TestMajority(t *testing.T) {
 		"tokens, a loss, and a clock ahead":      {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, skews: us(0, late)},
 	}
 	if *all {
-		maps.Copy(cases, map[string]majority{
+		maps.Copy(cases, map[string]*majority{
 			"two tries each, an instance forgets":   {clients: 2, tries: 2, lease: 1, losses: 1},
 			"two tries each, a request runs twice":  {clients: 2, tries: 2, lease: 1, copies: 1},
 			"three clients, all faults":             {clients: 3, tries: 1, lease: 1, losses: 1, copies: 1},
@@ -88,22 +99,10 @@ func TestMajority(t *testing.T) {
 			"tokens of two tries each over time":    {clients: 2, tries: 2, lease: 1, fenced: true, ticks: 2},
 		})
 	}
-	var sum tallies
-	t.Run("all", func(t *testing.T) {
-		for name, x := range cases {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				explore(t, &x, "")
-				sum.add(t, x.tally)
-			})
-		}
-	})
-	for _, what := range []string{
+	exploreAll(t, cases,
 		"a majority grants", "a majority renews", "a majority has lost it", "an instance is healed", "an instance is vetted",
 		"a token is low", "a token is ahead", "an instance grants what nobody waits for",
-	} {
-		require.NotZero(t, sum.sum[what], what)
-	}
+	)
 }
 
 // Each protocol that looks right at first, and is not, is found out.
@@ -143,40 +142,25 @@ func TestMajorityVariations(t *testing.T) {
 // What a waiter believes of answers and messages ends before the lock does, whatever is lost, late or read twice, and
 // tokens grow in the order of the grants.
 func TestQueue(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it takes seconds")
-	}
-	cases := map[string]queue{
-		"two who wait":                      {stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4},
-		"two who wait for a longer lease":   {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 3},
+	cases := map[string]*queue{
+		"two waiters":                       {stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 4},
+		"two waiters for a longer lease":    {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 3},
 		"three, one of whom does not queue": {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 4, plain: true},
 		"two of one process":                {stays: 2, calls: 2, ttl: claim, tick: claim / 2, ends: 3, together: true},
 		"three of one process":              {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 2, together: true},
-		"three who wait":                    {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 4},
+		"three waiters":                     {stays: 3, calls: 1, ttl: claim, tick: claim / 2, ends: 4},
 	}
 	if *all {
-		maps.Copy(cases, map[string]queue{
-			"three who wait, with two calls each": {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 1},
-			"two who wait for long":               {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 6},
-			"three who wait for long":             {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 2},
+		maps.Copy(cases, map[string]*queue{
+			"three waiters, with two calls each": {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 1},
+			"two waiters, for long":              {stays: 2, calls: 2, ttl: 2 * claim, tick: claim / 2, ends: 6},
+			"three waiters, for long":            {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 2},
 		})
 	}
-	var sum tallies
-	t.Run("all", func(t *testing.T) {
-		for name, x := range cases {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				explore(t, &x, "")
-				sum.add(t, x.tally)
-			})
-		}
-	})
-	for _, what := range []string{
+	exploreAll(t, cases,
 		"a message is believed", "an answer is believed", "a lease is confirmed",
 		"a heartbeat keeps a place", "a waiter joins", "a known waiter is served",
-	} {
-		require.NotZero(t, sum.sum[what], what)
-	}
+	)
 }
 
 func TestQueueVariations(t *testing.T) {

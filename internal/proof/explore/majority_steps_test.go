@@ -197,7 +197,7 @@ func (x *majority) runTake(s *state, t, i int, again bool) {
 	if !again {
 		*p &^= flying | healing
 	}
-	if !n.vetted && (!busy || !x.vet(s, n)) { // who has given up does not send it again
+	if !n.vetted && (!busy || !x.vet(s, n)) { // a client that has given up does not send it again
 		if busy {
 			x.landed(s, t, i, quorum.Fault, false, false, false)
 		}

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	nodes    = 3
-	mostTrys = 4
-	tick     = 10 * time.Second
+	nodes     = 3
+	mostTries = 4
+	tick      = 10 * time.Second
 )
 
 // terms are the library's defaults.
@@ -29,7 +29,7 @@ const epoch = 1_700_000_000 * time.Second
 
 // majority is a lock on three instances, with requests that are lost, late and repeated, and an instance
 // that forgets. The instances run the library's scripts, and clients decide by its packages quorum and lease. Time
-// goes in ticks of a second.
+// goes in ticks.
 //
 // An answer comes at once or never: one that is late tells a client what it would have known before, and all that it does
 // then may be late by itself.
@@ -59,7 +59,7 @@ type majority struct {
 	m     *server.Machine
 	calls map[request]server.Call
 	facts []fact
-	tally map[string]int // what happened, and how often
+	tally
 }
 
 // request names the calls that are made.
@@ -88,7 +88,7 @@ type state struct {
 	copied uint8
 	broken uint8
 	token  int32 // the greatest that was granted, in us since epoch, as all tokens
-	tries  [mostTrys]try
+	tries  [mostTries]try
 	nodes  [nodes]node
 	leads  [3]int32 // of the clients
 }
@@ -117,7 +117,7 @@ type node struct {
 	at     server.State
 	up     uint8 // ticks since its start, as far as it matters
 	vetted bool
-	places [mostTrys]place
+	places [mostTries]place
 }
 
 // place is packed: it is copied and compared all the time.
@@ -175,7 +175,7 @@ func (x *majority) clock(s *state) time.Duration {
 // Start is three instances that have been up for long, and know nothing.
 func (x *majority) Start() state {
 	x.m, x.calls = cmp.Or(x.m, server.New()), map[request]server.Call{}
-	x.facts, x.tally = nil, map[string]int{}
+	x.facts, x.tally = nil, tally{}
 	s := state{token: math.MinInt32}
 	for i := range s.nodes {
 		s.nodes[i] = node{vetted: true}

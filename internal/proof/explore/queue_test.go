@@ -14,8 +14,7 @@ import (
 )
 
 const (
-	second    = time.Second
-	claim     = 2 * second // the lease of a hand-over, and how long a place is kept
+	claim     = 2 * time.Second // the lease of a hand-over, and how long a place is kept
 	mostStays = 3
 	mostNews  = 4
 
@@ -47,7 +46,7 @@ type queue struct {
 	keys  []string
 	asks  map[ask]server.Call
 	facts map[server.State]string
-	tally map[string]int // what happened, and how often
+	tally
 }
 
 // ask names the calls that are made.
@@ -116,7 +115,7 @@ func ms(n int16) time.Duration { return time.Duration(n) * time.Millisecond }
 // Start is an empty server.
 func (x *queue) Start() queueState {
 	x.m, x.asks, x.facts = server.New(), map[ask]server.Call{}, map[server.State]string{}
-	x.tally = map[string]int{}
+	x.tally = tally{}
 	c, _ := keyspace.CompanionsOf("k")
 	x.keys = []string{"k", c.Queue, c.Waiters, c.Fence}
 	counter := x.m.Call("return redis.call('SET', KEYS[1], ARGV[1])", x.keys[3:], []string{strconv.FormatInt(firstToken, 10)})

@@ -39,7 +39,6 @@ func callsOf(events []Event) ([]*call, error) {
 	for _, e := range events {
 		at := id{e.Process, e.Call}
 		switch c := open[at]; {
-		case e.What == note:
 		case e.Stage == invoke && c != nil:
 			return nil, fmt.Errorf("history: call %d of %q begins twice", e.Call, e.Process)
 		case e.Stage == invoke:

@@ -49,14 +49,14 @@ type Event struct {
 	Wall    time.Time     `json:"wall"` // for people
 	Process string        `json:"process"`
 	Call    int64         `json:"call"`  // joins the events of one call
-	What    string        `json:"what"`  // acquire, check, release, enter, write, update, read or note
+	What    string        `json:"what"`  // acquire, check, release, enter, write, update or read
 	Stage   string        `json:"stage"` // invoke, ok, fail (it did surely nothing, or: not held) or info (not known)
 	Key     string        `json:"key,omitempty"`
 	Owner   string        `json:"owner,omitempty"`
 	Token   int64         `json:"token,omitempty"`
 	Value   string        `json:"value,omitempty"` // written or read
 	Saw     string        `json:"saw,omitempty"`   // what an update found
-	Text    string        `json:"text,omitempty"`  // an error, or a note
+	Text    string        `json:"text,omitempty"`  // an error
 }
 
 // String tells the event to people.
@@ -97,7 +97,6 @@ const (
 	write   = "write"
 	update  = "update"
 	read    = "read"
-	note    = "note"
 )
 
 // Load reads the events of several logs and returns them in the order in which they

@@ -198,9 +198,7 @@ func TestCorrectHistoriesPass(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		s := correct(r, rapid.IntRange(1, 30).Draw(t, "holds"))
-		if err := Judge(s.sorted(), limit).Err(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, Judge(s.sorted(), limit).Err())
 	})
 }
 
@@ -261,7 +259,6 @@ func TestLog(t *testing.T) {
 	}
 	_, err := Acquire(a, "k", func() (*fakeLock, error) { return nil, holdfast.ErrNotAcquired })
 	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
-	a.Note("a is %s", "paused")
 	require.ErrorIs(t, a.Write("r", 1, "x", func() error { return &fencing.StaleError{} }), fencing.ErrStale)
 	require.Error(t, a.Update("r", 1, func() (string, string, error) { return "", "", errors.New("broken") }))
 	_, err = b.Read("r", func() (string, error) { return "", nil })
@@ -291,8 +288,6 @@ func TestLoadRefusesWhatIsNoHistory(t *testing.T) {
 func BenchmarkJudge(b *testing.B) {
 	events := correct(rand.New(rand.NewPCG(1, 2)), 5000).sorted()
 	for b.Loop() {
-		if err := Judge(events, time.Minute).Err(); err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, Judge(events, time.Minute).Err())
 	}
 }

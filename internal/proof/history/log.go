@@ -186,8 +186,3 @@ func (l *Log) Read(resource string, fn func() (string, error)) (string, error) {
 	l.end(e, stageOf(err, nil), err)
 	return e.Value, err
 }
-
-// Note records something that is no call, for people: a fault that is injected.
-func (l *Log) Note(format string, args ...any) {
-	l.add(Event{What: note, Stage: info, Text: fmt.Sprintf(format, args...)})
-}

@@ -2,18 +2,27 @@ package load
 
 import (
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
+
+// compete lets so many goroutines for each lock, spread over the Lockers, work under it for some rounds.
+func compete(t *testing.T, locks, each, rounds int, lockers ...*holdfast.Locker) {
+	places := make([]place, locks)
+	spread(t, locks*each, locks*each*rounds, func(i int) error {
+		return use(t.Context(), lockers[i/locks%len(lockers)], fmt.Sprint("busy:", i%locks), &places[i%locks])
+	})
+	for i := range places {
+		require.Equal(t, each*rounds, places[i].visits)
+	}
+}
 
 // 6,000 goroutines of two processes compete for 300 locks, or 20,000 for 1,000. Each gets its own, nobody else has it then, and nothing is left.
 func TestCrowd(t *testing.T) {
@@ -22,18 +31,7 @@ func TestCrowd(t *testing.T) {
 	s := redistest.Start(t)
 	clients := []*redis.Client{s.Client(named), s.Client(named)}
 	lockers := []*holdfast.Locker{newLocker(t, clients[0]), newLocker(t, clients[1])}
-	places := make([]place, size(1000, 300, 100))
-	var wg sync.WaitGroup
-	for i := range each * len(places) {
-		n := i % len(places)
-		wg.Go(func() {
-			assert.NoError(t, use(t.Context(), lockers[i/len(places)%2], fmt.Sprint("crowd:", n), &places[n]))
-		})
-	}
-	wg.Wait()
-	for i := range places {
-		require.Equal(t, each, places[i].visits)
-	}
+	compete(t, size(1000, 300, 100), each, 1, lockers...)
 	for i := range lockers {
 		require.NoError(t, lockers[i].Close())
 		require.NoError(t, clients[i].Close())
@@ -42,7 +40,7 @@ func TestCrowd(t *testing.T) {
 }
 
 // One connection, for which commands wait no longer than 20 ms, is enough for locks that are held, and renewed all
-// the time, and for hundreds who take locks and wait for them.
+// the time, and for hundreds of goroutines that take locks and wait for them.
 func TestOneConnection(t *testing.T) {
 	leaktest.Check(t)
 	const (
@@ -61,20 +59,7 @@ func TestOneConnection(t *testing.T) {
 		held[i], err = l.Acquire(t.Context(), fmt.Sprint("held:", i))
 		require.NoError(t, err)
 	}
-	places := make([]place, 40)
-	var wg sync.WaitGroup
-	for i := range each * len(places) {
-		n := i % len(places)
-		wg.Go(func() {
-			for range rounds {
-				assert.NoError(t, use(t.Context(), l, fmt.Sprint("busy:", n), &places[n]))
-			}
-		})
-	}
-	wg.Wait()
-	for i := range places {
-		require.Equal(t, each*rounds, places[i].visits)
-	}
+	compete(t, 40, each, rounds, l)
 	for _, k := range held {
 		end := k.ValidUntil()
 		redistest.Eventually(t, time.Minute, "one more renewal", func() bool { return k.ValidUntil().After(end) })

@@ -2,11 +2,8 @@ package load
 
 import (
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
@@ -24,31 +21,23 @@ func TestCycles(t *testing.T) {
 	s := redistest.Start(t)
 	client := s.Client(named)
 	l := newLocker(t, client)
-	var done atomic.Int64
+	done := 0
 	run := func(n int) {
-		var wg sync.WaitGroup
-		for range workers {
-			wg.Go(func() {
-				for i := done.Add(1); i <= int64(n); i = done.Add(1) {
-					k, err := l.Acquire(t.Context(), fmt.Sprint("cycle:", i)) // a new name each time
-					if err == nil {
-						err = release(k)
-					}
-					if !assert.NoError(t, err) {
-						return
-					}
-				}
-			})
-		}
-		wg.Wait()
-		done.Store(int64(n))
+		spread(t, workers, n, func(i int) error {
+			k, err := l.Acquire(t.Context(), fmt.Sprint("cycle:", done+i)) // a new name each time
+			if err != nil {
+				return err
+			}
+			return release(k)
+		})
+		done += n
 	}
 	run(cycles / 10) // connections, buffers and pools
 	before := heap()
-	for part := range 3 {
-		run(cycles/10 + (part+1)*cycles*3/10)
+	for range 3 {
+		run(cycles * 3 / 10)
 		now := heap()
-		t.Logf("after %d cycles: %d kB of heap", done.Load(), now>>10)
+		t.Logf("after %d cycles: %d kB of heap", done, now>>10)
 		require.Less(t, now, before+slack)
 	}
 	require.NoError(t, l.Close())

@@ -2,14 +2,12 @@ package load
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -37,7 +35,7 @@ func TestHeldLocksOnSlowServer(t *testing.T) {
 		l := newLocker(t, client, holdfast.WithTTL(ttl))
 		defer l.Close()
 		locks := make([]*holdfast.Lock, size(10_000, 3_000, 1_000))
-		spread(t, len(locks), func(i int) (err error) {
+		spread(t, 500, len(locks), func(i int) (err error) {
 			locks[i], err = l.Acquire(t.Context(), fmt.Sprint("held:", i))
 			return err
 		})
@@ -50,26 +48,8 @@ func TestHeldLocksOnSlowServer(t *testing.T) {
 			require.NoError(t, k.Err())
 		}
 		require.Len(t, m.Keys(), len(locks))
-		spread(t, len(locks), func(i int) error { return locks[i].Release() })
+		spread(t, 500, len(locks), func(i int) error { return locks[i].Release() })
 		require.NoError(t, l.Close())
 		require.Empty(t, m.Keys())
 	})
-}
-
-// spread calls do for 0 to n-1, on 500 goroutines.
-func spread(t *testing.T, n int, do func(i int) error) {
-	t.Helper()
-	var wg sync.WaitGroup
-	const workers = 500
-	for from := range workers {
-		wg.Go(func() {
-			for i := from; i < n; i += workers {
-				assert.NoError(t, do(i))
-			}
-		})
-	}
-	wg.Wait()
-	if t.Failed() {
-		t.FailNow()
-	}
 }

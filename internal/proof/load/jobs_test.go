@@ -39,7 +39,7 @@ func (s *soak) hold(l *holdfast.Locker, key string, long time.Duration, opts ...
 	pause(5 * time.Millisecond) // so that there is some time for others on the machine
 	k, err := l.Acquire(context.Background(), key, opts...)
 	if errors.Is(err, holdfast.ErrNotAcquired) || errors.Is(err, holdfast.ErrUnavailable) {
-		if len(opts) > 0 { // only who does not wait for ever may be sent away
+		if len(opts) > 0 { // only a caller with a limit to its wait may be sent away
 			return nil
 		}
 	}
@@ -69,7 +69,7 @@ func (s *soak) hold(l *holdfast.Locker, key string, long time.Duration, opts ...
 
 // grown looks whether the token of a valid lock is greater than all before.
 func (s *soak) grown(k *holdfast.Lock) error {
-	newest, token := s.newest[k.Key()], int64(k.Token())
+	newest, token := &s.locks[k.Key()].token, int64(k.Token())
 	seen := newest.Load()
 	if k.Err() != nil || token == 0 {
 		return nil

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -45,9 +46,10 @@ func newLocker(t *testing.T, client redis.UniversalClient, opts ...holdfast.Opti
 	return l
 }
 
-// place is where those work who hold one lock. Nothing else guards it.
+// place is what one lock protects. Nothing else guards it.
 type place struct {
 	latest atomic.Pointer[holdfast.Lock]
+	token  atomic.Int64 // the newest
 	visits int
 }
 
@@ -87,6 +89,22 @@ func release(k *holdfast.Lock) error {
 		return nil
 	}
 	return err
+}
+
+// spread calls do for 0 to n-1, on so many goroutines. Each stops at its first error, which ends the test.
+func spread(t *testing.T, workers, n int, do func(i int) error) {
+	t.Helper()
+	errs := make([]error, workers)
+	var wg sync.WaitGroup
+	for w := range workers {
+		wg.Go(func() {
+			for i := w; i < n && errs[w] == nil; i += workers {
+				errs[w] = do(i)
+			}
+		})
+	}
+	wg.Wait()
+	require.NoError(t, errors.Join(errs...))
 }
 
 // heap returns the bytes in use after a collection.

@@ -26,30 +26,28 @@ var soaking = flag.Duration("soak", 4*time.Second, "how long TestSoak works")
 
 // soak is a few processes that do all that one can do with locks, on a server to which connections break.
 type soak struct {
-	t         *testing.T
-	server    *redistest.Server
-	proxy     *faultproxy.Proxy
-	lockers   []*holdfast.Locker
-	clients   []*redis.Client
-	start     time.Time
-	end       time.Time // of the work
-	idle      int       // goroutines when nothing is done
-	done      map[string]*atomic.Int64
-	lost      atomic.Int64 // locks that broken connections, or a busy machine, have ended
-	locks     map[string]*place
-	newest    map[string]*atomic.Int64 // tokens
-	breathing time.Duration            // between two lines of the log
+	t       *testing.T
+	server  *redistest.Server
+	proxy   *faultproxy.Proxy
+	lockers []*holdfast.Locker
+	clients []*redis.Client
+	start   time.Time
+	end     time.Time // of the work
+	idle    int       // goroutines when nothing is done
+	done    map[string]*atomic.Int64
+	lost    atomic.Int64 // locks that broken connections, or a busy machine, have ended
+	locks   map[string]*place
 }
 
 func newSoak(t *testing.T) *soak {
-	s := &soak{t: t, server: redistest.Start(t), start: time.Now(), breathing: min(*soaking/8, 30*time.Second)}
+	s := &soak{t: t, server: redistest.Start(t), start: time.Now()}
 	s.proxy = faultproxy.New(t, s.server.Addr())
 	s.proxy.Jitter(2 * time.Millisecond)
-	s.locks, s.newest, s.done = map[string]*place{}, map[string]*atomic.Int64{}, map[string]*atomic.Int64{}
+	s.locks, s.done = map[string]*place{}, map[string]*atomic.Int64{}
 	for _, j := range jobs {
 		s.done[j.name] = new(atomic.Int64)
 		for n := range j.keys {
-			s.locks[j.key(n)], s.newest[j.key(n)] = new(place), new(atomic.Int64)
+			s.locks[j.key(n)] = new(place)
 		}
 	}
 	for range 3 {
@@ -67,7 +65,7 @@ func newSoak(t *testing.T) *soak {
 
 // work lets all jobs run for some time, each at least once.
 func (s *soak) work(long time.Duration) {
-	var working, watching sync.WaitGroup
+	var working sync.WaitGroup
 	s.end = time.Now().Add(long)
 	for _, j := range jobs {
 		for i := range j.workers {
@@ -83,25 +81,18 @@ func (s *soak) work(long time.Duration) {
 		}
 	}
 	over := make(chan struct{})
-	watching.Go(func() { s.every(s.breathing, over, s.log) })
-	watching.Go(func() {
-		s.every(500*time.Millisecond, over, func() {
-			s.proxy.CutAll()
-			s.proxy.ResetLog() // it grows
-		})
-	})
-	working.Wait()
-	close(over)
-	watching.Wait()
-}
-
-func (s *soak) every(pause time.Duration, over <-chan struct{}, do func()) {
-	ticker := time.NewTicker(pause)
-	defer ticker.Stop()
+	go func() { // ends with the jobs
+		working.Wait()
+		close(over)
+	}()
+	logs, cuts := time.Tick(min(*soaking/8, 30*time.Second)), time.Tick(500*time.Millisecond)
 	for {
 		select {
-		case <-ticker.C:
-			do()
+		case <-logs:
+			s.log()
+		case <-cuts:
+			s.proxy.CutAll()
+			s.proxy.ResetLog() // it grows
 		case <-over:
 			return
 		}
