@@ -14,14 +14,11 @@ const turnCycles = 100
 // runAlternate is the job in which one goroutine uses all subjects in turns of some milliseconds.
 // A round trip depends on where the kernel has put client and server, by a factor that hides
 // the differences between libraries, so a process and a server for each subject will not do.
-func runAlternate(j job) (*report, error) {
+func runAlternate(j job) *report {
 	all := make([]turns, len(j.Subjects))
 	for i, name := range j.Subjects {
 		j.Subject = name
-		s, err := j.open(1)
-		if err != nil {
-			return nil, err
-		}
+		s := j.open(1)
 		all[i] = turns{s: s, key: fmt.Sprint("bench:", i)}
 	}
 	r := &report{Figures: map[string]figures{}}
@@ -29,8 +26,7 @@ func runAlternate(j job) (*report, error) {
 	for end := now() + int64(j.Duration)*int64(len(all)); now() < end; {
 		for _, i := range rand.Perm(len(all)) {
 			if err := all[i].take(); err != nil {
-				r.Failures++
-				r.Failure = j.Subjects[i] + ": " + err.Error()
+				r.fail(fmt.Errorf("%s: %w", j.Subjects[i], err))
 			}
 		}
 	}
@@ -44,7 +40,7 @@ func runAlternate(j job) (*report, error) {
 			figSent: float64(t.sent) / n, figMallocs: median(t.mallocs),
 		}
 	}
-	return r, nil
+	return r
 }
 
 // turns records the turns of one subject.

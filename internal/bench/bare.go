@@ -48,6 +48,22 @@ func goRedis(s settings, addr string) *redis.Client {
 	return c
 }
 
+// clients has one for each server.
+type clients []redis.UniversalClient
+
+func connect(s settings) (all clients) {
+	for _, addr := range s.addrs {
+		all = append(all, goRedis(s, addr))
+	}
+	return all
+}
+
+func (all clients) close() {
+	for _, c := range all {
+		_ = c.Close()
+	}
+}
+
 type emptyHook struct{}
 
 func (emptyHook) DialHook(next redis.DialHook) redis.DialHook { return next }
@@ -99,38 +115,23 @@ func (b *bareGoRedis) keep(ctx context.Context, key string) (kept, error) {
 }
 
 // ours makes an error of the answer of one of the scripts that says no.
-func ours(n int64, err error) error {
-	if err == nil && n == 0 {
-		return errNotOurs
-	}
-	return err
-}
+func ours(n int64, err error) error { return positive(n != 0, err) }
 
 // bareMajority asks all servers at once, and goes on with the answers of a majority. What
 // the others answer, or do not, is nobody's business.
 type bareMajority struct {
 	settings
+	clients
 
-	clients []*redis.Client
 	deletes *redis.Script
 }
 
 func openBareMajority(s settings) (subject, error) {
-	b := &bareMajority{settings: s, deletes: redis.NewScript(deleteText)}
-	for _, addr := range s.addrs {
-		b.clients = append(b.clients, goRedis(s, addr))
-	}
-	return b, nil
-}
-
-func (b *bareMajority) close() {
-	for _, c := range b.clients {
-		_ = c.Close()
-	}
+	return &bareMajority{s, connect(s), redis.NewScript(deleteText)}, nil
 }
 
 // ask calls do for each server and returns when most have agreed, or cannot any more.
-func (b *bareMajority) ask(do func(c *redis.Client) error) error {
+func (b *bareMajority) ask(do func(c redis.UniversalClient) error) error {
 	answers := make(chan error, len(b.clients))
 	for _, c := range b.clients {
 		go func() { answers <- do(c) }() // ends by the client's own timeouts
@@ -151,12 +152,8 @@ func (b *bareMajority) ask(do func(c *redis.Client) error) error {
 
 func (b *bareMajority) acquire(ctx context.Context, key string) (hold, error) {
 	h := &bareMajorityHold{b, key, rand.Text()}
-	return h, b.ask(func(c *redis.Client) error {
-		ok, err := c.SetNX(ctx, key, h.token, b.ttl).Result()
-		if err == nil && !ok {
-			err = errNotOurs
-		}
-		return err
+	return h, b.ask(func(c redis.UniversalClient) error {
+		return positive(c.SetNX(ctx, key, h.token, b.ttl).Result())
 	})
 }
 
@@ -170,7 +167,7 @@ type bareMajorityHold struct {
 }
 
 func (h *bareMajorityHold) release() error {
-	return h.b.ask(func(c *redis.Client) error {
+	return h.b.ask(func(c redis.UniversalClient) error {
 		return ours(h.b.deletes.Run(context.Background(), c, []string{h.key}, h.token).Int64())
 	})
 }

@@ -36,13 +36,15 @@ var smokeScale = scale{
 	largeLimit: 16, followers: 5, leaderTTL: 3 * time.Second, following: 200 * time.Millisecond,
 }
 
-// newBench is a bench of what matches, whose temporary files are in the returned folder.
-func newBench(t *testing.T, run string) (*bench, string) {
-	t.Helper()
-	redistest.Need(t)
+// checkNoFilesLeft fails t if temporary files are left at its end.
+func checkNoFilesLeft(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
-	return benchOf(run), dir
+	t.Cleanup(func() {
+		files, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		require.Empty(t, files)
+	})
 }
 
 func benchOf(run string) *bench {
@@ -52,20 +54,10 @@ func benchOf(run string) *bench {
 	}
 }
 
-// requireNothingLeft fails if one of the bench's processes or files is still there.
-func requireNothingLeft(t *testing.T, b *bench, dir string) {
-	t.Helper()
-	requireEnded(t, b)
-	files, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	require.Empty(t, files)
-}
-
 func requireEnded(t *testing.T, b *bench) {
 	t.Helper()
-	require.NotEmpty(t, b.launcher.started)
-	require.Empty(t, b.launcher.children)
-	for _, pid := range b.launcher.started {
+	require.NotEmpty(t, b.pids)
+	for _, pid := range b.pids {
 		_, err := os.Stat(filepath.Join("/proc", fmt.Sprint(pid)))
 		require.ErrorIs(t, err, os.ErrNotExist, "process %d", pid)
 	}
@@ -74,13 +66,7 @@ func requireEnded(t *testing.T, b *bench) {
 // Every workload of every subject, as short as can be: what the figures rest on.
 func TestSmoke(t *testing.T) {
 	redistest.Need(t)
-	dir := t.TempDir()
-	t.Setenv("TMPDIR", dir)
-	t.Cleanup(func() {
-		files, err := os.ReadDir(dir)
-		require.NoError(t, err)
-		require.Empty(t, files)
-	})
+	checkNoFilesLeft(t)
 	for _, w := range smokeScale.workloads() {
 		t.Run(w.id, func(t *testing.T) {
 			t.Parallel()
@@ -237,29 +223,29 @@ func checkCycles(t *testing.T, d description, values func(figure) float64) {
 
 // A run that is broken off leaves nothing behind either.
 func TestBrokenOff(t *testing.T) {
-	b, dir := newBench(t, "^processes$")
+	redistest.Need(t)
+	checkNoFilesLeft(t)
+	b := benchOf("^processes$")
 	b.scale.cycles = time.Minute
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	_, err := b.do(ctx)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	requireNothingLeft(t, b, dir)
+	requireEnded(t, b)
 }
 
 func TestChildTellsWhyItCannot(t *testing.T) {
-	b, _ := newBench(t, "")
-	b.launcher = newLauncher()
-	defer b.launcher.close()
-	unknown := &trial{launcher: b.launcher}
-	defer unknown.close()
-	err := unknown.prepare(t.Context(), job{Kind: "cycles", Subject: "nobody", Limit: time.Minute})
+	redistest.Need(t)
+	b := benchOf("")
+	err := b.trial(t.Context(), func(t *trial) { t.prepare(job{Kind: "cycles", Subject: "nobody"}) })
 	require.ErrorContains(t, err, `no subject "nobody"`)
 	// A child that does not come to its end ends itself.
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // and accepts nothing
 	require.NoError(t, err)
 	defer func() { _ = silent.Close() }()
-	hung := &trial{launcher: b.launcher, addrs: []string{silent.Addr().String()}}
-	defer hung.close()
-	err = hung.prepare(t.Context(), job{Kind: "cycles", Subject: "bare go-redis", Workers: 1, Limit: 50 * time.Millisecond})
+	err = b.trial(t.Context(), func(t *trial) {
+		t.addrs = []string{silent.Addr().String()}
+		t.prepare(job{Kind: "cycles", Subject: "bare go-redis", Workers: 1, Limit: 50 * time.Millisecond})
+	})
 	require.ErrorContains(t, err, "not done within 50ms")
 }

@@ -3,16 +3,15 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"runtime"
 	"sync"
 	"time"
-)
 
-// jobVariable holds a child's job, as JSON. A process without it is the parent.
-const jobVariable = "HOLDFAST_BENCH_JOB"
+	"github.com/holdfast-go/holdfast/internal/harness"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
 
 // job is what a child is to do.
 type job struct {
@@ -43,7 +42,7 @@ type job struct {
 	roundTrip time.Duration // to the server
 }
 
-// report is what a child hands back, as JSON on its stdout.
+// report is what a child hands back.
 type report struct {
 	Figures    map[string]figures // of an alternate job, by subject
 	Workers    []workerReport
@@ -60,8 +59,13 @@ type report struct {
 	Failure    string
 }
 
+func (r *report) fail(err error) {
+	r.Failures++
+	r.Failure = err.Error()
+}
+
 // jobs are the kinds of work that a child can do.
-var jobs = map[string]func(job) (*report, error){
+var jobs = map[string]func(job) *report{
 	"alternate": runAlternate, "cycles": runCycles, "wake": runWake, "held": runHeld, "silent": runSilent, "majority": runMajority,
 	"leader": runLeader, "followers": runFollowers,
 }
@@ -69,13 +73,13 @@ var jobs = map[string]func(job) (*report, error){
 // ready sends the parent an empty report, sleeps until the time that it answers with, and returns
 // that. It ends the process if the parent is gone.
 func ready() (start int64) {
-	fmt.Println("{}")
-	_, err := fmt.Scanln(&start)
-	exitOn(err)
+	exitOn(harness.Report(report{}))
+	exitOn(harness.Input(&start))
 	sleepUntil(start)
 	return start
 }
 
+// exitOn ends a child that cannot go on. Its parent reports the error.
 func exitOn(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -85,21 +89,17 @@ func exitOn(err error) {
 
 // runChild does the job of this process, if it is a child, and ends it.
 func runChild() {
-	text := os.Getenv(jobVariable)
-	if text == "" {
-		return
-	}
-	var j job
-	exitOn(json.Unmarshal([]byte(text), &j))
-	time.AfterFunc(j.Limit, func() { exitOn(fmt.Errorf("not done within %v", j.Limit)) })
-	r, err := jobs[j.Kind](j)
-	exitOn(err)
-	exitWith(r)
+	redistest.RunChild(map[string]func(){"job": func() {
+		var j job
+		exitOn(harness.Input(&j))
+		time.AfterFunc(j.Limit, func() { exitOn(fmt.Errorf("not done within %v", j.Limit)) })
+		exitWith(jobs[j.Kind](j))
+	}})
 }
 
 // exitWith sends the last report and ends the process.
 func exitWith(r *report) {
-	exitOn(json.NewEncoder(os.Stdout).Encode(r))
+	exitOn(harness.Report(r))
 	os.Exit(0)
 }
 
@@ -112,20 +112,18 @@ type opened struct {
 }
 
 // open opens the job's subject, and warms it up for so many goroutines.
-func (j job) open(goroutines int) (*opened, error) {
+func (j job) open(goroutines int) *opened {
 	list := subjects
 	if len(j.Addrs) > 1 {
 		list = majoritySubjects
 	}
 	d, err := find(list, j.Subject)
-	if err != nil {
-		return nil, err
-	}
+	exitOn(err)
 	o := &opened{wire: &wire{}, goroutines: runtime.NumGoroutine()}
-	if o.subject, err = d.open(settings{addrs: j.Addrs, ttl: j.TTL, hook: j.Hook, wire: o.wire}); err != nil {
-		return nil, err
-	}
-	return o, parallel(goroutines, goroutines, func(i int) error { return warm(o, fmt.Sprintf("warm:%d:%d", os.Getpid(), i)) })
+	o.subject, err = d.open(settings{addrs: j.Addrs, ttl: j.TTL, hook: j.Hook, wire: o.wire})
+	exitOn(err)
+	exitOn(parallel(goroutines, goroutines, func(i int) error { return warm(o, fmt.Sprintf("warm:%d:%d", os.Getpid(), i)) }))
+	return o
 }
 
 // warm opens a connection and loads the scripts, so that they are not measured. It tolerates some

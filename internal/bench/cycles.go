@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
@@ -16,18 +16,11 @@ const (
 )
 
 // measureCycles lets workers, in one process or several, acquire and release over and over.
-func measureCycles(ctx context.Context, t *trial, j job) (figures, error) {
-	reports, used, err := t.run(ctx, slices.Repeat([]job{j}, max(1, j.processes))...)
-	if err != nil {
-		return nil, err
-	}
-	f, err := cycleFigures(reports, j.Shared, j.Duration, used)
-	if err != nil {
-		return nil, err
-	}
-	keys, err := t.servers[0].keys(ctx)
-	f[figKeys] = float64(keys)
-	return f, err
+func measureCycles(t *trial, j job) figures {
+	reports, used := t.run(slices.Repeat([]job{j}, max(1, j.processes))...)
+	f := cycleFigures(reports, j.Shared, j.Duration, used)
+	f[figKeys] = float64(t.keys())
+	return f
 }
 
 // event is one cycle: asked for the lock, had it, began to give it back, was through.
@@ -38,21 +31,8 @@ type event struct {
 
 // workerReport is what one worker did.
 type workerReport struct {
-	Events []byte // packed
-	Cut    int64  // length of the wait that the end of the run cut off, in ns; 0: none
-}
-
-func pack(events []event) []byte {
-	b, _ := binary.Append(nil, binary.LittleEndian, events) // only fixed sizes: cannot fail
-	return b
-}
-
-func unpack(b []byte) ([]event, error) {
-	events := make([]event, len(b)/binary.Size(event{}))
-	if _, err := binary.Decode(b, binary.LittleEndian, events); err != nil {
-		return nil, fmt.Errorf("events: %w", err)
-	}
-	return events, nil
+	Events []event
+	Cut    int64 // length of the wait that the end of the run cut off, in ns; 0: none
 }
 
 // worker takes and gives back one lock over and over.
@@ -64,7 +44,7 @@ type worker struct {
 	events   []event
 	cut      int64
 	failures int
-	failure  error
+	failure  string
 }
 
 // run goes on until end. ctx ends at that time, too, and with it the last wait.
@@ -103,16 +83,13 @@ func (w *worker) run(ctx context.Context, end int64) {
 
 func (w *worker) fail(err error) {
 	w.failures++
-	w.failure = err
+	w.failure = err.Error()
 	time.Sleep(failurePause) // a subject that refuses at once is not asked without pause
 }
 
 // runCycles is the job of one process with any number of workers.
-func runCycles(j job) (*report, error) {
-	s, err := j.open(min(j.Workers, 64))
-	if err != nil {
-		return nil, err
-	}
+func runCycles(j job) *report {
+	s := j.open(min(j.Workers, 64))
 	workers := make([]*worker, j.Workers)
 	for i := range workers {
 		key := "bench"
@@ -122,7 +99,7 @@ func runCycles(j job) (*report, error) {
 		workers[i] = &worker{s: s.subject, j: j, key: key, events: make([]event, 0, min(1<<12, 1<<18/j.Workers))}
 	}
 	runtime.GC()
-	return runWorkers(s, j, workers, ready()), nil
+	return runWorkers(s, j, workers, ready())
 }
 
 func runWorkers(s *opened, j job, workers []*worker, start int64) *report {
@@ -141,18 +118,15 @@ func runWorkers(s *opened, j job, workers []*worker, start int64) *report {
 	sleepUntil(end)
 	cancel()
 	r := &report{}
-	stuck := time.NewTimer(stuckLimit)
-	defer stuck.Stop()
+	stuck := time.After(stuckLimit)
 collect:
 	for range workers {
 		select {
 		case w := <-done:
-			r.Workers = append(r.Workers, workerReport{pack(w.events), w.cut})
+			r.Workers = append(r.Workers, workerReport{w.events, w.cut})
 			r.Failures += w.failures
-			if w.failure != nil {
-				r.Failure = w.failure.Error()
-			}
-		case <-stuck.C:
+			r.Failure = cmp.Or(w.failure, r.Failure)
+		case <-stuck:
 			r.Stuck = len(workers) - len(r.Workers)
 			break collect
 		}

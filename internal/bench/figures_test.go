@@ -61,6 +61,13 @@ func TestFramer(t *testing.T) {
 	}
 }
 
+func requireFigures(t *testing.T, got, want figures) {
+	t.Helper()
+	for name, value := range want {
+		require.InDelta(t, value, got[name], 1e-9, name)
+	}
+}
+
 // Times in milliseconds, of two workers:
 //
 //	0: asks 0, has 1, releases 3, through 4; asks 4, has 9, releases 10, through 11
@@ -70,11 +77,10 @@ func TestHistory(t *testing.T) {
 		return event{begin * 1e6, got * 1e6, gone * 1e6, back * 1e6, false}
 	}
 	reports := []*report{
-		{Workers: []workerReport{{Events: pack([]event{ms(0, 1, 3, 4), ms(4, 9, 10, 11)})}}, Sent: 7, Mallocs: 30},
-		{Workers: []workerReport{{Events: pack([]event{ms(0, 5, 8, 9)}), Cut: 7e6}}, Sent: 5},
+		{Workers: []workerReport{{Events: []event{ms(0, 1, 3, 4), ms(4, 9, 10, 11)}}}, Sent: 7, Mallocs: 30},
+		{Workers: []workerReport{{Events: []event{ms(0, 5, 8, 9)}, Cut: 7e6}}, Sent: 5},
 	}
-	h, err := newHistory(reports)
-	require.NoError(t, err)
+	h := newHistory(reports)
 	require.Equal(t, []int{2, 1}, h.counts)
 	require.Equal(t, []float64{1, 5, 5, 7}, h.waits())
 	require.Equal(t, []float64{2, 1}, h.gaps())
@@ -83,29 +89,24 @@ func TestHistory(t *testing.T) {
 	require.Zero(t, h.outOfTurn())
 	require.Equal(t, []float64{2000, 6000, 6000}, h.cycles())
 
-	f, err := cycleFigures(reports, true, 30*time.Millisecond, usage{commands: 18, cpu: 3 * time.Millisecond})
-	require.NoError(t, err)
-	for name, want := range (figures{
+	f := cycleFigures(reports, true, 30*time.Millisecond, usage{commands: 18, cpu: 3 * time.Millisecond})
+	requireFigures(t, f, figures{
 		figRate: 100, figCut: 1, figWaitP50: 5, figWaitP99: 7, figWaitMax: 7, figGapP50: 1, figGapP99: 2,
 		figSent: 4, figScripted: 2, figMallocs: 10, figServerCPU: 1000, figLeast: 1, figMost: 2, figMoved: 100,
 		figOverlaps: 0, figCycleP50: 6000,
-	}) {
-		require.InDelta(t, want, f[name], 1e-9, name)
-	}
+	})
 
 	// One holds long; the other two have it meanwhile, one after the other.
-	h, err = newHistory([]*report{{Workers: []workerReport{
-		{Events: pack([]event{ms(0, 1, 20, 21)})}, {Events: pack([]event{ms(0, 2, 3, 4), ms(4, 5, 6, 7)})},
+	h = newHistory([]*report{{Workers: []workerReport{
+		{Events: []event{ms(0, 1, 20, 21)}}, {Events: []event{ms(0, 2, 3, 4), ms(4, 5, 6, 7)}},
 	}}})
-	require.NoError(t, err)
 	require.Equal(t, 2, h.overlaps())
 	require.InDelta(t, 50, h.moved(), 0)
 
 	// One waits while the other has it twice.
-	h, err = newHistory([]*report{{Workers: []workerReport{
-		{Events: pack([]event{ms(0, 8, 9, 10)})}, {Events: pack([]event{ms(0, 2, 3, 4), ms(4, 5, 6, 7)})},
+	h = newHistory([]*report{{Workers: []workerReport{
+		{Events: []event{ms(0, 8, 9, 10)}}, {Events: []event{ms(0, 2, 3, 4), ms(4, 5, 6, 7)}},
 	}}})
-	require.NoError(t, err)
 	require.InDelta(t, 33.3, h.outOfTurn(), 0.1)
 }
 
@@ -132,32 +133,20 @@ func TestOtherFigures(t *testing.T) {
 	require.InDelta(t, 1, f[figCut], 0)
 
 	f = silentFigures([]int64{100e6, 100e6, 100e6}, []int64{90e6, 0, 107e6})
-	require.InDelta(t, -10, f[figToldFirst], 0)
-	require.InDelta(t, 7, f[figToldLast], 0)
-	require.InDelta(t, 1, f[figUntold], 0)
+	require.Subset(t, f, figures{figToldFirst: -10, figToldLast: 7, figUntold: 1})
 
 	r := &report{Lost: 1, Sent: 40, Heap: 1000, CPU: time.Second}
 	f = heldFigures(r, 10, 4*time.Second, 7, usage{commands: 100, cpu: 2 * time.Second})
-	for name, want := range (figures{
+	requireFigures(t, f, figures{
 		figLost: 3, figSentRate: 10, figScriptedRate: 15, figHeap: 100, figCPUShare: 25, figServerCPUShare: 50,
-	}) {
-		require.InDelta(t, want, f[name], 1e-9, name)
-	}
+	})
 
 	f = majorityFigures(&report{Times: []int64{1e6, 2e6, 3e6}}, 4)
-	require.InDelta(t, 1, f[figCycles], 0)
-	require.InDelta(t, 3, f[figAcquireP99], 0)
-	require.InDelta(t, 2, f[figReleaseP99], 0)
-	require.InDelta(t, 4, f[figKeys], 0)
+	require.Subset(t, f, figures{figCycles: 1, figAcquireP99: 3, figReleaseP99: 2, figKeys: 4})
 }
 
 func TestDelayProxy(t *testing.T) {
-	redistest.Need(t)
-	s := redistest.Start(t)
-	p, err := newDelayProxy(s.Addr(), 2*time.Millisecond)
-	require.NoError(t, err)
-	defer p.close()
-	c := goRedis(settings{wire: &wire{}}, p.addr())
+	c := goRedis(settings{wire: &wire{}}, startDelayProxy(t, redistest.Start(t).Addr(), 2*time.Millisecond))
 	defer func() { _ = c.Close() }()
 	long := strings.Repeat("x", 100_000)
 	require.NoError(t, c.Set(t.Context(), "k", long, 0).Err())

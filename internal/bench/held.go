@@ -15,34 +15,24 @@ const (
 )
 
 // measureHeld measures what locks, and waiters for the first of them, cost while nothing happens.
-func measureHeld(ctx context.Context, t *trial, j job) (figures, error) {
-	reports, used, err := t.run(ctx, j)
-	if err != nil {
-		return nil, err
-	}
-	keys, err := t.servers[0].keys(ctx)
-	return heldFigures(reports[0], j.Keys, j.Duration, keys, used), err
+func measureHeld(t *trial, j job) figures {
+	reports, used := t.run(j)
+	return heldFigures(reports[0], j.Keys, j.Duration, t.keys(), used)
 }
 
 // takeMany fills locks. Their contexts have no end: it would be part of what a lock costs.
-func takeMany(s subject, locks []kept) error {
+func takeMany(s subject, locks []kept) {
 	defer time.AfterFunc(takeLimit, func() { exitOn(fmt.Errorf("%d locks were not to be had within %v", len(locks), takeLimit)) }).Stop()
-	return parallel(takers, len(locks), func(i int) (err error) {
+	exitOn(parallel(takers, len(locks), func(i int) (err error) {
 		locks[i], err = s.keep(context.Background(), fmt.Sprint("bench:", i))
 		return err
-	})
+	}))
 }
 
 // startWaiters lets j.Workers goroutines of a second client wait for the first lock, and gives
 // them time to join its queue. A wait that ends spoils the measurement, and ends the process.
-func startWaiters(j job) error {
-	if j.Workers == 0 {
-		return nil
-	}
-	s, err := j.open(1)
-	if err != nil {
-		return err
-	}
+func startWaiters(j job) {
+	s := j.open(1)
 	for range j.Workers {
 		go func() { // ends with this process
 			_, err := s.acquire(context.Background(), "bench:0")
@@ -50,7 +40,6 @@ func startWaiters(j job) error {
 		}()
 	}
 	time.Sleep(j.Duration)
-	return nil
 }
 
 // memory returns the bytes of heap and stacks in use.
@@ -63,22 +52,17 @@ func memory() (heap, stack int64) {
 }
 
 // runHeld is the job that holds many locks.
-func runHeld(j job) (*report, error) {
-	s, err := j.open(takers)
-	if err != nil {
-		return nil, err
-	}
+func runHeld(j job) *report {
+	s := j.open(takers)
 	locks := make([]kept, j.Keys)
 	heap, stack := memory()
 	goroutines := runtime.NumGoroutine()
-	if err := takeMany(s, locks); err != nil {
-		return nil, fmt.Errorf("take %d locks: %w", j.Keys, err)
-	}
+	takeMany(s, locks)
 	r := &report{}
 	r.Heap, r.Stack = memory()
 	r.Heap, r.Stack = r.Heap-heap, r.Stack-stack
-	if err := startWaiters(j); err != nil {
-		return nil, err
+	if j.Workers > 0 {
+		startWaiters(j)
 	}
 	start := ready()
 	cpu, sent := cpuTime(), s.wire.sent.Load()
@@ -94,7 +78,7 @@ func runHeld(j job) (*report, error) {
 		default:
 		}
 	}
-	return r, nil // the locks end with their server
+	return r // the locks end with their server
 }
 
 // heldFigures makes the figures of a run of length d with n locks. The server has left

@@ -21,29 +21,25 @@ type history struct {
 	counts []int // of events, by worker
 }
 
-func newHistory(reports []*report) (*history, error) {
+func newHistory(reports []*report) *history {
 	h := &history{}
 	for _, r := range reports {
 		for _, w := range r.Workers {
-			events, err := unpack(w.Events)
-			if err != nil {
-				return nil, err
-			}
-			for _, e := range events {
+			for _, e := range w.Events {
 				h.events = append(h.events, owned{e, len(h.counts)})
 			}
-			h.counts = append(h.counts, len(events))
+			h.counts = append(h.counts, len(w.Events))
 			if w.Cut > 0 {
 				h.cuts = append(h.cuts, w.Cut)
 			}
 		}
 	}
 	slices.SortFunc(h.events, func(a, b owned) int { return cmp.Compare(a.Got, b.Got) })
-	return h, nil
+	return h
 }
 
 // waits returns the waits for the lock in milliseconds, and among them those that the
-// end of the run cut off, which would have been longer: who starves would else be left
+// end of the run cut off, which would have been longer: a starved worker would else be left
 // out of the figures.
 func (h *history) waits() []float64 {
 	var waits []float64
@@ -129,11 +125,8 @@ func (h *history) cycles() []float64 {
 }
 
 // cycleFigures makes the figures of a run of length d. The usage is the server's.
-func cycleFigures(reports []*report, shared bool, d time.Duration, u usage) (figures, error) {
-	h, err := newHistory(reports)
-	if err != nil {
-		return nil, err
-	}
+func cycleFigures(reports []*report, shared bool, d time.Duration, u usage) figures {
+	h := newHistory(reports)
 	var sum report
 	for _, r := range reports {
 		sum.Sent += r.Sent
@@ -169,5 +162,5 @@ func cycleFigures(reports []*report, shared bool, d time.Duration, u usage) (fig
 		f[figOutOfTurn], f[figAtOnce] = h.outOfTurn(), float64(h.mostAtOnce())
 		f[figMoved], f[figOverlaps] = h.moved(), float64(h.overlaps())
 	}
-	return f, nil
+	return f
 }

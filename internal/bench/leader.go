@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"math/rand/v2"
 	"time"
 )
@@ -24,38 +23,29 @@ func lead(s subject, work func()) error {
 
 // measureLeader starts a leader, and then its followers in another process. The leader ends after
 // j.Duration and a random part of a pause of those that poll.
-func measureLeader(ctx context.Context, t *trial, j job) (figures, error) {
+func measureLeader(t *trial, j job) figures {
 	followers := j
 	followers.Kind = "followers"
-	for _, j := range []job{j, followers} {
-		if err := t.prepare(ctx, j); err != nil {
-			return nil, err
-		}
-	}
-	reports, err := t.step(ctx)
-	if err != nil {
-		return nil, err
-	}
+	t.prepare(j)
+	t.prepare(followers)
+	reports := t.step()
 	ended, expires, next := reports[0].Times[0], reports[0].Times[1], reports[1].Times[0]
 	if next < ended {
-		return nil, errors.New("the leader was deposed before its end")
+		t.Fatal("the leader was deposed before its end")
 	}
 	return figures{
 		figNextLeader: millis(next - ended), figAfterLease: millis(next - expires),
 		figSentRate: float64(reports[0].Sent+reports[1].Sent) / j.Duration.Seconds(),
-	}, nil
+	}
 }
 
 // runLeader reports when the leader has ended, and when its lease would have. With j.Dies the process
 // exits without a release.
-func runLeader(j job) (*report, error) {
-	s, err := j.open(1)
-	if err != nil {
-		return nil, err
-	}
+func runLeader(j job) *report {
+	s := j.open(1)
 	admin := goRedis(settings{wire: &wire{}}, j.Addrs[0])
 	r := &report{}
-	return r, lead(s.subject, func() {
+	exitOn(lead(s.subject, func() {
 		keys, err := admin.Keys(context.Background(), "*"+leaderKey).Result() // rueidislock has a prefix
 		exitOn(err)
 		r.Sent = sentDuring(j.Duration, s)
@@ -65,24 +55,22 @@ func runLeader(j job) (*report, error) {
 		if r.Times = []int64{now(), now() + int64(left)}; j.Dies {
 			exitWith(r)
 		}
-	})
+	}))
+	return r
 }
 
 // runFollowers reports when the first of j.Workers followers, each with a client of its own, began to lead.
-func runFollowers(j job) (*report, error) {
+func runFollowers(j job) *report {
 	followers, first := make([]*opened, j.Workers), make(chan int64, j.Workers)
 	for i := range followers {
-		var err error
-		if followers[i], err = j.open(1); err != nil {
-			return nil, err
-		}
+		followers[i] = j.open(1)
 	}
 	for _, s := range followers {
 		go func() { exitOn(lead(s.subject, func() { first <- now(); select {} })) }() // ends with this process
 	}
 	time.Sleep(j.Duration / 4) // their first attempts are not counted
 	sent := sentDuring(j.Duration, followers...)
-	return &report{Sent: sent, Times: []int64{<-first}}, nil
+	return &report{Sent: sent, Times: []int64{<-first}}
 }
 
 // sentDuring waits for the start of the measurement, and counts the commands of the next d.

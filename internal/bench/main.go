@@ -9,7 +9,7 @@
 // not waited for. At the end, also after Ctrl-C, nothing is left running.
 //
 // workload.go lists what is measured, subject.go on which libraries, and targets.go the goals.
-// A measurement (trial.go) starts children (parent.go, child.go), which do the jobs in alternate.go,
+// A measurement (trial.go) starts children (child.go), which do the jobs in alternate.go,
 // cycles.go (with kinds.go), wake.go, held.go, silent.go, leader.go and majority.go. table.go prints the results.
 package main
 
@@ -25,9 +25,13 @@ import (
 	"os/signal"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
+
+	"github.com/holdfast-go/holdfast/internal/harness"
 )
 
 // options are the command line.
@@ -44,9 +48,11 @@ type options struct {
 type bench struct {
 	options
 
-	launcher *launcher
 	progress io.Writer
 	table    *table
+
+	mu   sync.Mutex
+	pids []int // of all processes that it has started
 }
 
 func main() {
@@ -115,14 +121,15 @@ func (o options) chosen(w workload) []description {
 
 // do runs everything and returns the text.
 func (b *bench) do(ctx context.Context) (string, error) {
-	b.launcher = newLauncher()
-	defer b.launcher.close()
-	s, err := startServer(ctx, b.launcher)
+	var version string
+	err := b.trial(ctx, func(t *trial) {
+		t.addServer(0)
+		version = t.servers[0].Admin().InfoMap(ctx, "server").Item("Server", "redis_version") // after an error: unknown
+	})
 	if err != nil {
 		return "", err
 	}
-	version, load := s.version(ctx), loadAverage()
-	s.end()
+	load := loadAverage()
 	b.table = &table{}
 	for _, w := range b.scale.workloads() {
 		if w.subjects = b.chosen(w); len(w.subjects) == 0 {
@@ -155,7 +162,7 @@ func (b *bench) round(ctx context.Context, block *block) {
 		j := block.job
 		j.Subject = block.subjects[(i+len(block.results))%len(block.subjects)].name
 		wg.Go(func() { // ended by the job's limit, or ctx
-			b.try(ctx, block, j.Subject, func(t *trial) (figures, error) { return block.measure(ctx, t, j) })
+			b.try(ctx, block, j.Subject, func(t *trial) figures { return block.measure(t, j) })
 		})
 		if !block.together && !b.scale.together {
 			wg.Wait()
@@ -170,27 +177,39 @@ func (b *bench) alternate(ctx context.Context, block *block) {
 	for _, d := range block.subjects {
 		j.Subjects = append(j.Subjects, d.name)
 	}
-	b.try(ctx, block, "all subjects", func(t *trial) (figures, error) {
-		reports, _, err := t.run(ctx, j)
-		for _, r := range reports {
-			for name, f := range r.Figures {
-				b.table.note(block, name, f, nil)
-			}
+	b.try(ctx, block, "all subjects", func(t *trial) figures {
+		reports, _ := t.run(j)
+		for name, f := range reports[0].Figures {
+			b.table.note(block, name, f, nil)
 		}
-		return nil, err
+		return nil
 	})
 }
 
 // try notes the result of measure, and repeats it if it fails.
-func (b *bench) try(ctx context.Context, block *block, subject string, measure func(*trial) (figures, error)) {
+func (b *bench) try(ctx context.Context, block *block, subject string, measure func(*trial) figures) {
 	for try := 1; try <= b.scale.tries && ctx.Err() == nil; try++ {
-		t := &trial{launcher: b.launcher}
-		f, err := measure(t)
-		t.close()
-		if err == nil {
+		err := b.trial(ctx, func(t *trial) {
+			f := measure(t)
 			b.table.note(block, subject, f, t.remarks)
+		})
+		if err == nil {
 			return
 		}
-		b.table.note(block, subject, nil, []string{fmt.Sprintf("not measured (try %d of %d): %v", try, b.scale.tries, err)})
+		why := strings.Join(strings.Fields(err.Error()), " ") // in one line; at its end are the logs of servers
+		b.table.note(block, subject, nil, []string{fmt.Sprintf("not measured (try %d of %d): %.400s", try, b.scale.tries, why)})
 	}
+}
+
+// trial runs fn with a new trial, and ends that.
+func (b *bench) trial(ctx context.Context, fn func(*trial)) error {
+	var t trial
+	err := harness.Run(ctx, func(scope testing.TB) {
+		t.TB = scope
+		fn(&t)
+	})
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.pids = append(b.pids, t.pids...)
+	return err
 }

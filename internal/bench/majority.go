@@ -30,11 +30,8 @@ var faults = []fault{
 
 // runMajority is the job that takes one lock after the other, each on a key of its own.
 // Times holds the lengths of acquisition and release by turns.
-func runMajority(j job) (*report, error) {
-	s, err := j.open(1)
-	if err != nil {
-		return nil, err
-	}
+func runMajority(j job) *report {
+	s := j.open(1)
 	start := ready()
 	r := &report{}
 	spent := make(chan time.Duration)
@@ -49,15 +46,14 @@ func runMajority(j job) (*report, error) {
 				r.Times = append(r.Times, int64(d))
 			}
 		case err := <-failed:
-			r.Failures++
-			r.Failure = err.Error()
+			r.fail(err)
 		case <-limit.C:
 			r.Stuck, over = 1, true
 		}
 	}
 	ready()
 	r.Goroutines = max(0, s.shut()-r.Stuck) // the stuck one is ours
-	return r, nil
+	return r
 }
 
 // cycleMajority goes on until end, or with this process.
@@ -81,63 +77,41 @@ func cycleMajority(s subject, end int64, spent chan<- time.Duration, failed chan
 }
 
 // measure runs one subject against five servers with the fault.
-func (f fault) measure(ctx context.Context, t *trial, j job) (figures, error) {
+func (f fault) measure(t *trial, j job) figures {
 	for i := 0; i < majorityServers && !f.alone; i++ {
 		var roundTrip time.Duration
 		if i < f.far {
 			roundTrip = distance
 		}
-		if err := t.addServer(ctx, roundTrip); err != nil {
-			return nil, err
-		}
+		t.addServer(roundTrip)
 	}
-	if err := t.prepare(ctx, j); err != nil {
-		return nil, err
-	}
+	t.prepare(j)
 	alive := len(t.servers) - f.killed
 	for _, s := range t.servers[alive:] {
-		s.proc.kill()
+		s.Kill()
 	}
 	hanging := t.servers[alive-f.hanging : alive]
 	for _, s := range hanging {
-		if err := suspend(s.proc.pid()); err != nil {
-			return nil, err
-		}
+		s.Stop()
 	}
-	if _, err := t.step(ctx); err != nil { // the cycles
-		return nil, err
-	}
+	t.step() // the cycles
 	for _, s := range hanging {
-		if err := resume(s.proc.pid()); err != nil {
-			return nil, err
-		}
+		s.Cont()
 		time.Sleep(time.Second) // in which the subject can clean up there
 	}
-	reports, err := t.step(ctx) // the subject closes
-	if err != nil {
-		return nil, err
-	}
-	keys, err := orphans(ctx, t.servers[:alive])
-	return majorityFigures(reports[0], keys), err
+	reports := t.step() // the subject closes
+	return majorityFigures(reports[0], orphans(t))
 }
 
 // orphans returns how many keys are left when all that is under way has arrived.
-func orphans(ctx context.Context, servers []*server) (sum int64, err error) {
+func orphans(t *trial) (keys int64) {
 	for range 4 { // a busy machine needs longer for it
 		time.Sleep(10 * distance)
-		sum = 0
-		for _, s := range servers {
-			n, err := s.keys(ctx)
-			if err != nil {
-				return 0, err
-			}
-			sum += n
-		}
-		if sum == 0 {
+		if keys = t.keys(); keys == 0 {
 			break
 		}
 	}
-	return sum, nil
+	return keys
 }
 
 func majorityFigures(r *report, keys int64) figures {

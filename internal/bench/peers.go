@@ -60,8 +60,8 @@ func (r *redislockSubject) keep(ctx context.Context, key string) (kept, error) {
 // 32 tries with random pauses of 50 to 250 ms.
 type redsyncSubject struct {
 	settings
+	clients
 
-	clients []*redis.Client
 	locks   *redsync.Redsync
 	options []redsync.Option
 }
@@ -74,21 +74,13 @@ func openRedsyncFailFast(s settings) (subject, error) {
 }
 
 func newRedsync(s settings, options ...redsync.Option) subject {
-	r := &redsyncSubject{settings: s, options: append(options, redsync.WithExpiry(s.ttl))}
+	r := &redsyncSubject{settings: s, clients: connect(s), options: append(options, redsync.WithExpiry(s.ttl))}
 	var pools []syncredis.Pool
-	for _, addr := range s.addrs {
-		client := goRedis(s, addr)
-		r.clients = append(r.clients, client)
+	for _, client := range r.clients {
 		pools = append(pools, goredis.NewPool(client))
 	}
 	r.locks = redsync.New(pools...)
 	return r
-}
-
-func (r *redsyncSubject) close() {
-	for _, c := range r.clients {
-		_ = c.Close()
-	}
 }
 
 // redsyncHold is a mutex of one acquisition: redsync's are not for several at a time.

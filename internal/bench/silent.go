@@ -1,44 +1,28 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/harness"
 )
 
-func measureSilent(ctx context.Context, t *trial, j job) (figures, error) {
-	if err := t.prepare(ctx, j); err != nil {
-		return nil, err
-	}
-	ends, err := expiries(ctx, t.servers[0], j.Keys, j.TTL)
-	if err != nil {
-		return nil, err
-	}
-	if err := suspend(t.servers[0].proc.pid()); err != nil {
-		return nil, err
-	}
-	reports, err := t.step(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return silentFigures(ends, reports[0].Times), nil
+func measureSilent(t *trial, j job) figures {
+	t.prepare(j)
+	ends := expiries(t, j.Keys, j.TTL)
+	t.servers[0].Stop()
+	return silentFigures(ends, t.step()[0].Times)
 }
 
 // runSilent is the job that holds locks while the server falls silent. Times holds when
 // the holder of each was told; 0 if it was not within Duration.
-func runSilent(j job) (*report, error) {
-	s, err := j.open(0)
-	if err != nil {
-		return nil, err
-	}
+func runSilent(j job) *report {
+	s := j.open(0)
 	locks := make([]kept, j.Keys)
-	if err := takeMany(s, locks); err != nil {
-		return nil, err
-	}
+	takeMany(s, locks)
 	r := &report{Times: make([]int64, j.Keys)}
 	over := make(chan struct{})
 	var wg sync.WaitGroup
@@ -54,31 +38,25 @@ func runSilent(j job) (*report, error) {
 	ready()
 	time.AfterFunc(j.Duration, func() { close(over) })
 	wg.Wait()
-	return r, nil // nothing is given back: the server does not answer
+	return r // nothing is given back: the server does not answer
 }
 
 // expiries waits until no lock is about to be renewed, and returns when their keys end,
 // in the order of their numbers.
-func expiries(ctx context.Context, s *server, n int, ttl time.Duration) ([]int64, error) {
+func expiries(t *trial, n int, ttl time.Duration) []int64 {
 	// All subjects renew at a third or a half of the TTL: no renewal is due while more
 	// than seven tenths are left.
 	const least, most = 70, 85
-	ctx, cancel := context.WithTimeout(ctx, 4*ttl)
-	defer cancel()
-	for {
-		names, err := lockKeys(ctx, s, n)
-		if err != nil {
-			return nil, err
-		}
+	keys := lockKeys(t, n)
+	for deadline := time.Now().Add(4 * ttl); time.Now().Before(deadline); time.Sleep(ttl / 100) {
+		pipe := t.servers[0].Admin().Pipeline()
 		answers := make([]*redis.DurationCmd, n)
+		for i := range answers {
+			answers[i] = pipe.PTTL(t.Context(), keys[i])
+		}
 		asked := now()
-		pipe := s.admin.Pipeline()
-		for i, name := range names {
-			answers[i] = pipe.PTTL(ctx, name)
-		}
-		if _, err := pipe.Exec(ctx); err != nil {
-			return nil, err
-		}
+		_, err := pipe.Exec(t.Context())
+		harness.Must(t, err)
 		fit := true
 		ends := make([]int64, n)
 		for i, a := range answers {
@@ -87,36 +65,25 @@ func expiries(ctx context.Context, s *server, n int, ttl time.Duration) ([]int64
 			ends[i] = asked + int64(a.Val())
 		}
 		if fit {
-			return ends, nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil, fmt.Errorf("the locks are renewed at no common time: %w", ctx.Err())
-		case <-time.After(ttl / 100):
+			return ends
 		}
 	}
+	t.Fatal("the locks are renewed at no common time")
+	return nil
 }
 
 // lockKeys returns the keys of the locks on the server. Subjects may put something
 // before a lock's name.
-func lockKeys(ctx context.Context, s *server, n int) ([]string, error) {
-	all, err := s.admin.Keys(ctx, "*").Result()
-	if err != nil {
-		return nil, err
-	}
-	names := make([]string, n)
-	for i := range names {
-		want := fmt.Sprint("bench:", i)
-		for _, key := range all {
-			if key == want || strings.HasSuffix(key, ":"+want) {
-				names[i] = key
-			}
+func lockKeys(t *trial, n int) (keys []string) {
+	for i := range n {
+		found, err := t.servers[0].Admin().Keys(t.Context(), fmt.Sprint("*bench:", i)).Result()
+		harness.Must(t, err)
+		if len(found) == 0 {
+			t.Fatalf("no key of lock %d", i)
 		}
-		if names[i] == "" {
-			return nil, fmt.Errorf("no key of lock %d", i)
-		}
+		keys = append(keys, found[0])
 	}
-	return names, nil
+	return keys
 }
 
 // silentFigures makes the figures of the times at which the keys ended and their holders

@@ -4,7 +4,6 @@ package main
 
 import (
 	"errors"
-	"os/exec"
 	"time"
 )
 
@@ -13,8 +12,5 @@ import (
 var supported = errors.New("this benchmark runs on Linux only")
 
 func kernelClock() int64     { return 0 }
-func bind(*exec.Cmd)         {}
 func cpuTime() time.Duration { return 0 }
 func loadAverage() string    { return "" }
-func suspend(int) error      { return supported }
-func resume(int) error       { return supported }

@@ -2,77 +2,63 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
+	"testing"
 	"time"
+
+	"github.com/holdfast-go/holdfast/internal/harness"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// trial is one measurement. It owns the servers, proxies and children that it starts.
+// trial is one measurement. The servers, proxies and children that it starts end with it, and any
+// failure ends it.
 type trial struct {
-	launcher *launcher
-	servers  []*server
-	proxies  []*delayProxy
+	testing.TB
+
+	servers  []*redistest.Server
 	addrs    []string // by which children reach the servers
-	children []*child
+	children []*harness.Child
+	pids     []int // of servers and children
 	remarks  []string
 }
 
 // addServer starts a server that is roundTrip away from the children.
-func (t *trial) addServer(ctx context.Context, roundTrip time.Duration) error {
-	s, err := startServer(ctx, t.launcher)
-	if err != nil {
-		return err
-	}
-	t.servers = append(t.servers, s)
-	addr := s.addr
+func (t *trial) addServer(roundTrip time.Duration) {
+	s := redistest.Start(t)
+	addr := s.Addr()
 	if roundTrip > 0 {
-		p, err := newDelayProxy(addr, roundTrip)
-		if err != nil {
-			return err
-		}
-		t.proxies, addr = append(t.proxies, p), p.addr()
+		addr = startDelayProxy(t, addr, roundTrip)
 	}
-	t.addrs = append(t.addrs, addr)
-	return nil
+	t.servers, t.addrs, t.pids = append(t.servers, s), append(t.addrs, addr), append(t.pids, s.PID())
 }
 
 // prepare starts a child for each job, and a server if there is none yet. It returns when all are ready.
-func (t *trial) prepare(ctx context.Context, jobs ...job) error {
+func (t *trial) prepare(jobs ...job) {
 	if len(t.addrs) == 0 {
-		if err := t.addServer(ctx, jobs[0].roundTrip); err != nil {
-			return err
-		}
+		t.addServer(jobs[0].roundTrip)
 	}
 	for _, j := range jobs {
 		j.Addrs, j.TTL, j.Limit = t.addrs, cmp.Or(j.TTL, cycleTTL), cmp.Or(j.Limit, jobLimit)
-		m, err := startChild(t.launcher, j)
-		if err != nil {
-			return err
-		}
-		t.children = append(t.children, m)
+		child := harness.Start(t, "job", j)
+		t.children, t.pids = append(t.children, child), append(t.pids, child.PID())
 	}
-	_, err := t.collect(ctx, t.children[len(t.children)-len(jobs):])
-	return err
+	t.collect(t.children[len(t.children)-len(jobs):])
 }
 
 // step lets all children go on at the same moment, and returns their next reports.
-func (t *trial) step(ctx context.Context) ([]*report, error) {
+func (t *trial) step() []*report {
 	start := now() + int64(20*time.Millisecond) // all hear of it before
-	for _, m := range t.children {
-		if _, err := fmt.Fprintln(m.in, start); err != nil {
-			return nil, fmt.Errorf("a child process ended: %s", &m.stderr)
-		}
+	for _, child := range t.children {
+		child.Send(start)
 	}
-	return t.collect(ctx, t.children)
+	return t.collect(t.children)
 }
 
 // collect waits for a report of each child, and notes the failures that no figure shows.
-func (t *trial) collect(ctx context.Context, children []*child) (reports []*report, err error) {
-	for _, m := range children {
-		r, err := m.next(ctx)
-		if err != nil {
-			return nil, err
-		}
+func (t *trial) collect(children []*harness.Child) (reports []*report) {
+	for _, child := range children {
+		r := &report{}
+		child.Receive(r, 2*jobLimit) // it ends itself before
 		reports = append(reports, r)
 		if r.Failures > 0 {
 			t.remarks = append(t.remarks, fmt.Sprintf("%d calls failed, the last with %q", r.Failures, r.Failure))
@@ -81,30 +67,51 @@ func (t *trial) collect(ctx context.Context, children []*child) (reports []*repo
 			t.remarks = append(t.remarks, fmt.Sprintf("%d calls were not back in time", r.Stuck))
 		}
 	}
-	return reports, nil
+	return reports
 }
 
 // run does jobs of one step on one server. It also returns what the step cost the server.
-func (t *trial) run(ctx context.Context, jobs ...job) ([]*report, usage, error) {
-	if err := t.prepare(ctx, jobs...); err != nil {
-		return nil, usage{}, err
-	}
-	before, errBefore := t.servers[0].usage(ctx)
-	reports, err := t.step(ctx)
-	after, errAfter := t.servers[0].usage(ctx)
-	return reports, usage{after.commands - before.commands, after.cpu - before.cpu}, cmp.Or(errBefore, err, errAfter)
+func (t *trial) run(jobs ...job) ([]*report, usage) {
+	t.prepare(jobs...)
+	before := t.usage()
+	reports := t.step()
+	after := t.usage()
+	return reports, usage{after.commands - before.commands, after.cpu - before.cpu}
 }
 
-// close ends all that the trial has started.
-func (t *trial) close() {
-	for _, m := range t.children {
-		m.proc.kill()
-		_ = m.out.Close()
+// usage is what a server has done so far.
+type usage struct {
+	commands int64 // sent ones and those run in scripts
+	cpu      time.Duration
+}
+
+// adminCommands are those of this program itself.
+var adminCommands = map[string]bool{"info": true, "dbsize": true, "keys": true, "pttl": true}
+
+// usage asks the first server.
+func (t *trial) usage() (u usage) {
+	for name, calls := range t.servers[0].CommandStats() {
+		if !adminCommands[name] {
+			u.commands += calls
+		}
 	}
-	for _, p := range t.proxies {
-		p.close()
+	info := t.servers[0].Admin().InfoMap(t.Context(), "cpu")
+	for _, name := range []string{"used_cpu_sys", "used_cpu_user"} {
+		used, err := time.ParseDuration(info.Item("CPU", name) + "s")
+		harness.Must(t, cmp.Or(info.Err(), err))
+		u.cpu += used
 	}
+	return u
+}
+
+// keys returns how many keys the servers have that were not killed.
+func (t *trial) keys() (sum int64) {
 	for _, s := range t.servers {
-		s.end()
+		if s.PID() != 0 {
+			n, err := s.Admin().DBSize(t.Context()).Result()
+			harness.Must(t, err)
+			sum += n
+		}
 	}
+	return sum
 }

@@ -20,23 +20,17 @@ const (
 	slotSpare  = 20 * time.Millisecond // at the end of a slot, in which nobody waits
 )
 
-func measureWake(ctx context.Context, t *trial, holder job) (figures, error) {
+func measureWake(t *trial, holder job) figures {
 	waiter := holder
 	waiter.Waiter = true
-	reports, _, err := t.run(ctx, holder, waiter)
-	if err != nil {
-		return nil, err
-	}
-	return wakeFigures(reports[0], reports[1]), nil
+	reports, _ := t.run(holder, waiter)
+	return wakeFigures(reports[0], reports[1])
 }
 
 // runWake is the job of one of the two processes. Times holds, for each key and slot,
 // when the holder began to release or the waiter had the lock.
-func runWake(j job) (*report, error) {
-	s, err := j.open(j.Keys)
-	if err != nil {
-		return nil, err
-	}
+func runWake(j job) *report {
+	s := j.open(j.Keys)
 	start := ready()
 	r := &report{Times: make([]int64, j.Keys*j.Slots)}
 	var mu sync.Mutex
@@ -49,8 +43,7 @@ func runWake(j job) (*report, error) {
 				at, err := meet(s, j.Waiter, fmt.Sprint("bench:", k), first+int64(i)*int64(slotLength))
 				mu.Lock()
 				if err != nil {
-					r.Failures++
-					r.Failure = err.Error()
+					r.fail(err)
 				}
 				r.Times[k*j.Slots+i] = at
 				mu.Unlock()
@@ -59,7 +52,7 @@ func runWake(j job) (*report, error) {
 	}
 	wg.Wait()
 	r.Goroutines = s.shut()
-	return r, nil
+	return r
 }
 
 // meet plays one part in the slot that begins at start. It returns 0 if the lock was

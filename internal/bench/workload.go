@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"time"
@@ -64,7 +63,7 @@ type workload struct {
 	job       job
 
 	// measure runs the job of one subject. If it is nil, all alternate in one process.
-	measure func(context.Context, *trial, job) (figures, error)
+	measure func(*trial, job) figures
 }
 
 // workloads returns all of them.

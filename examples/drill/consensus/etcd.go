@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/examples/drill/internal/drill"
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/store/etcd"
 )
@@ -42,12 +43,7 @@ func startEtcd(t testing.TB, n int) (all []drill.Member) {
 	for i := range n {
 		peer := fmt.Sprint("127.0.0.1:", redistest.FreePort(t))
 		host := fmt.Sprint("127.0.0.1:", redistest.FreePort(t))
-		dir, err := os.MkdirTemp("", "etcd")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = os.RemoveAll(dir) })
-		all = append(all, &etcdMember{t: t, host: host, env: []string{fmt.Sprint("NAME=m", i), "DIR=" + dir, "PEER=" + peer, "CLIENT=" + host}})
+		all = append(all, &etcdMember{t: t, host: host, env: []string{fmt.Sprint("NAME=m", i), "DIR=" + t.TempDir(), "PEER=" + peer, "CLIENT=" + host}})
 		peers = append(peers, fmt.Sprintf("m%d=http://%s", i, peer))
 	}
 	for _, m := range all {
@@ -101,17 +97,11 @@ func dialEtcd(addrs []string) (*clientv3.Client, error) {
 	})
 }
 
-func openEtcd(addrs []string, options ...holdfast.Option) (*holdfast.Locker, func(), error) {
+func openEtcd(t testing.TB, addrs []string, options ...holdfast.Option) (*holdfast.Locker, error) {
 	c, err := dialEtcd(addrs)
-	if err != nil {
-		return nil, nil, err
-	}
-	l, err := etcd.New(c, options...)
-	if err != nil {
-		_ = c.Close()
-		return nil, nil, err
-	}
-	return l, func() { _ = c.Close() }, nil // there is nothing to be done about its error
+	harness.Must(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return etcd.New(c, options...)
 }
 
 func leftInEtcd(addrs []string, part string) (left []string, err error) {

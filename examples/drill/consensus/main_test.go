@@ -53,9 +53,8 @@ func TestLeft(t *testing.T) {
 				zktest.Need(t)
 			}
 			addrs := []string{f.Start(t, 1)[0].Addr()}
-			l, closeClient, err := f.Open(addrs)
+			l, err := f.Open(t, addrs)
 			require.NoError(t, err)
-			defer closeClient()
 			defer func() { _ = l.Close() }()
 			k, err := l.Acquire(t.Context(), "b1:0")
 			require.NoError(t, err)

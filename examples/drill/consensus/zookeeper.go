@@ -5,6 +5,8 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
+	"log"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/examples/drill/internal/drill"
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/internal/zktest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
 )
@@ -38,28 +41,16 @@ func startZooKeeper(t testing.TB, n int) (all []drill.Member) {
 }
 
 func (m zkMember) Leads() bool { return m.Mode() == "leader" }
-func (m zkMember) Start()      { m.must(m.Member.Start()) }
-func (m zkMember) Stop()       { m.must(m.Member.Stop()) }
-func (m zkMember) Cont()       { m.must(m.Member.Cont()) }
+func (m zkMember) Start()      { harness.Must(m.t, m.Member.Start()) }
+func (m zkMember) Stop()       { harness.Must(m.t, m.Member.Stop()) }
+func (m zkMember) Cont()       { harness.Must(m.t, m.Member.Cont()) }
 
-func (m zkMember) must(err error) {
-	if err != nil {
-		m.t.Fatal(err)
-	}
+func openZooKeeper(_ testing.TB, addrs []string, options ...holdfast.Option) (*holdfast.Locker, error) {
+	return zookeeper.New(addrs, append(options, zookeeper.WithRoot(root), zookeeper.WithTick(zktest.Tick))...)
 }
-
-func openZooKeeper(addrs []string, options ...holdfast.Option) (*holdfast.Locker, func(), error) {
-	l, err := zookeeper.New(addrs, append(options, zookeeper.WithRoot(root), zookeeper.WithTick(zktest.Tick))...)
-	return l, func() {}, err
-}
-
-// silence is a logger that says nothing.
-type silence struct{}
-
-func (silence) Printf(string, ...any) {}
 
 func leftInZooKeeper(addrs []string, part string) (left []string, err error) {
-	c, _, err := zk.Connect(addrs, 10*time.Second, zk.WithLogger(silence{}))
+	c, _, err := zk.Connect(addrs, 10*time.Second, zk.WithLogger(log.New(io.Discard, "", 0)))
 	if err != nil {
 		return nil, err
 	}

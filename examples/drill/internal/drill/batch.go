@@ -3,31 +3,24 @@
 package drill
 
 import (
-	"encoding/json"
+	"bytes"
+	"context"
 	"errors"
-	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
-	"sync"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/internal/proof/history"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// Variables of the environment that name files: with the program of a batch, and the orders of a worker.
-const (
-	programVariable = "DRILL_PROGRAM"
-	ordersVariable  = "DRILL_ORDERS"
-)
-
 // How long a batch waits for what should be there much sooner.
 const (
-	takeLimit = 30 * time.Second // until all have taken their locks
-	byeLimit  = 40 * time.Second // until a worker has ended
+	takeLimit   = 30 * time.Second // until all have taken their locks
+	reportLimit = 40 * time.Second // until a worker has ended
 )
 
 // program is what the process of a batch is told.
@@ -42,7 +35,6 @@ type program struct {
 	Trials    []trial
 	Servers   *servers // nil: it starts its own
 	Show      int      // the trial whose history is wanted; negative: of the worst
-	Result    string   // file for that
 }
 
 // result is what it says at its end.
@@ -59,9 +51,7 @@ type batch struct {
 	fault *fault
 
 	t        testing.TB
-	dir      string
 	rnd      *rand.Rand
-	servers  *servers
 	resource *Resource
 	holder   *party
 	rival    *party
@@ -71,72 +61,37 @@ type batch struct {
 
 // party is one process of a batch.
 type party struct {
-	process *redistest.Process
+	process *harness.Child
 	proxies []proxy // to each of servers.all(), if the fault needs them
 	orders  orders
-	bye     farewell
-}
-
-// dice can be thrown by several goroutines.
-type dice struct {
-	mu sync.Mutex
-	*rand.Rand
-}
-
-func (d *dice) oneIn(n int) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.IntN(n) == 0
+	report  workerReport
 }
 
 // playBatch is the main function of the process of a batch.
 func playBatch() {
+	var b batch
 	var r result
-	b, err := readProgram(os.Getenv(programVariable))
-	if err == nil {
-		err = inScope(func(t testing.TB) (err error) {
-			r.Outcomes, err = b.play(t)
-			return err
-		})
-	}
-	if err != nil {
-		r.Error, r.NoClock = err.Error(), errors.Is(err, redistest.ErrNoClock)
-	}
-	text, err := json.Marshal(r)
-	if err == nil {
-		err = os.WriteFile(b.Result, text, 0o600)
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "drill:", err)
-		os.Exit(1)
-	}
-	fmt.Println("done")
-}
-
-func readProgram(file string) (*batch, error) {
-	b := &batch{}
-	text, err := os.ReadFile(file)
-	if err == nil {
-		err = json.Unmarshal(text, &b.program)
-	}
-	b.fault = faultOf(b.Fault)
-	return b, err
-}
-
-// play plays the batch and judges it.
-func (b *batch) play(t testing.TB) (outcomes []outcome, err error) {
-	if b.servers = b.Servers; b.servers == nil {
-		if b.servers, err = startServers(t, b.Kind, b.TTL, *b.fault); err != nil {
-			return nil, err
+	exitOn(harness.Input(&b.program))
+	err := harness.Run(context.Background(), func(t testing.TB) {
+		b.t, b.fault, b.rnd = t, faultOf(b.Fault), rand.New(rand.NewPCG(b.Seed, 0))
+		if b.fault.clocks {
+			_, err := redistest.NewClock(t)
+			r.NoClock = errors.Is(err, redistest.ErrNoClock)
+			b.must(err)
 		}
-	}
-	if err := b.run(t); err != nil {
-		return nil, err
-	}
-	events, err := b.events()
+		b.run()
+		r.Outcomes = b.outcomes()
+		b.must(b.leftovers())
+	})
 	if err != nil {
-		return nil, err
+		r.Error = err.Error()
 	}
+	exitOn(harness.Report(r))
+}
+
+// outcomes judges all trials.
+func (b *batch) outcomes() (outcomes []outcome) {
+	events := b.events()
 	shown := max(0, b.Show)
 	for i, t := range b.Trials {
 		outcomes = append(outcomes, b.judge(i, events[t.Key]))
@@ -149,102 +104,79 @@ func (b *batch) play(t testing.TB) (outcomes []outcome, err error) {
 			outcomes[i].History, outcomes[i].Gaps = nil, nil
 		}
 	}
-	return outcomes, b.leftovers()
+	return outcomes
 }
 
 // run is the course of the batch: the holders take their locks, the rivals wait for them, the fault happens,
 // and when it is over all is given back.
-func (b *batch) run(t testing.TB) (err error) {
-	b.t = t
-	b.rnd = rand.New(rand.NewPCG(b.Seed, 0))
-	if b.dir, err = os.MkdirTemp("", "b"); err != nil {
-		return err
+func (b *batch) run() {
+	if b.Servers == nil {
+		b.Servers = startServers(b.t, b.Kind, b.TTL, *b.fault)
 	}
-	t.Cleanup(func() { _ = os.RemoveAll(b.dir) })
-	var socket string
-	if b.resource, socket, err = openResource(t, b.dir, b.Trials); err != nil {
-		return err
-	}
-	if b.holder, err = b.start("holder", socket); err != nil {
-		return err
-	}
-	await(takeLimit, func() bool { return b.resource.entered("holder") == len(b.Trials) })
-	if b.rival, err = b.start("rival", socket); err != nil {
-		return err
-	}
-	await(takeLimit, b.resource.greeted("rival"))
+	b.resource = openResource(b.t, b.Trials)
+	b.holder = b.start("holder")
+	await(takeLimit, b.hasAll("holder"))
+	b.rival = b.start("rival")
 	time.Sleep(b.Pace/2 + share(b.rnd, 0, b.Pace/3))
 	b.fault.do(b)
 	b.to = history.Now()
-	return b.finish()
+	b.finish()
 }
 
-// must ends the batch if something that has to be does not work.
-func (b *batch) must(err error) {
-	if err != nil {
-		b.t.Fatal(err)
-	}
+// hasAll returns a function that reports whether a worker has taken the locks of all trials.
+func (b *batch) hasAll(role string) func() bool {
+	return func() bool { return b.resource.entered(role) == len(b.Trials) }
 }
+
+// must ends the batch if err is not nil.
+func (b *batch) must(err error) { harness.Must(b.t, err) }
 
 // begin is called when the fault begins.
 func (b *batch) begin() { b.from = history.Now() }
 
 // finish lets those rivals take their locks that have not yet, and ends both processes.
-func (b *batch) finish() error {
-	taken := func() bool { return b.resource.entered("rival") == len(b.Trials) }
-	await(b.Pace, taken) // those whose holder has lost it
+func (b *batch) finish() {
+	await(b.Pace, b.hasAll("rival")) // those whose holder has lost it
 	time.Sleep(b.Pace / 3)
 	b.holder.end()
-	await(takeLimit, taken)
+	await(takeLimit, b.hasAll("rival"))
 	time.Sleep(b.Pace / 3)
 	b.rival.end()
 	for _, p := range []*party{b.holder, b.rival} {
-		if err := json.Unmarshal([]byte(p.process.ReadLine(byeLimit)), &p.bye); err != nil {
-			return fmt.Errorf("the last words of the %s: %w", p.orders.Role, err)
-		}
+		p.process.Receive(&p.report, reportLimit)
 		if code := p.process.Wait(); code != 0 {
-			return fmt.Errorf("the %s has ended with %d", p.orders.Role, code)
+			b.t.Fatalf("the %s has ended with %d", p.orders.Role, code)
 		}
 	}
-	return nil
 }
 
-// start starts a worker for all trials.
-func (b *batch) start(role, socket string) (*party, error) {
+// start starts a worker for all trials, and waits until it runs.
+func (b *batch) start(role string) *party {
 	p := &party{orders: orders{
-		Role: role, Seed: b.rnd.Uint64(), Kind: b.Kind, Servers: b.servers.addrs(), Master: b.servers.Master, Routes: map[string]string{},
-		Resource: socket, History: filepath.Join(b.dir, role+".jsonl"), TTL: b.TTL, Pace: b.Pace, Trials: b.Trials,
+		Role: role, Seed: b.rnd.Uint64(), Kind: b.Kind, Servers: b.Servers.addrs(), Master: b.Servers.Master, Routes: map[string]string{},
+		Resource: b.resource.socket, TTL: b.TTL, Pace: b.Pace, Trials: b.Trials,
 	}}
 	if b.fault.proxied {
-		for _, addr := range b.servers.all() {
+		for _, addr := range b.Servers.all() {
 			proxy, at := b.proxyTo(addr)
 			p.proxies = append(p.proxies, proxy)
 			p.orders.Routes[addr] = at
 		}
 	}
-	text, err := json.Marshal(p.orders)
-	if err != nil {
-		return nil, err
-	}
-	file := filepath.Join(b.dir, role+".json")
-	if err := os.WriteFile(file, text, 0o600); err != nil {
-		return nil, err
-	}
-	p.process = redistest.Child(b.t, "worker", ordersVariable+"="+file)
-	return p, nil
+	p.process = harness.Start(b.t, "worker", p.orders)
+	p.process.ReadLine(batchLimit)
+	return p
 }
 
 // end tells a worker to give back what it has.
-func (p *party) end() { _ = p.process.Stdin.(io.Closer).Close() } // a worker that is gone is noticed by its last words
+func (p *party) end() { _ = p.process.Stdin.(io.Closer).Close() } // a worker that is gone is noticed by its missing report
 
 // proxies returns those of both workers.
-func (b *batch) proxies() []proxy {
-	return append(append([]proxy{}, b.holder.proxies...), b.rival.proxies...)
-}
+func (b *batch) proxies() []proxy { return b.proxiesOf(len(b.holder.proxies)) }
 
 // proxiesOf returns those of the first n servers, of both workers.
 func (b *batch) proxiesOf(n int) []proxy {
-	return append(append([]proxy{}, b.holder.proxies[:n]...), b.rival.proxies[:n]...)
+	return slices.Concat(b.holder.proxies[:n], b.rival.proxies[:n])
 }
 
 // await waits until done says so, or for as long as limit.
@@ -255,23 +187,12 @@ func await(limit time.Duration, done func() bool) {
 }
 
 // events returns the history of each trial, by its key.
-func (b *batch) events() (map[string][]history.Event, error) {
-	var logs []io.Reader
-	for _, p := range []*party{b.holder, b.rival} {
-		f, err := os.Open(p.orders.History)
-		if err != nil {
-			return nil, err
-		}
-		defer func() { _ = f.Close() }() // it was only read
-		logs = append(logs, f)
-	}
-	all, err := history.Load(logs...)
-	if err != nil {
-		return nil, err
-	}
+func (b *batch) events() map[string][]history.Event {
+	all, err := history.Load(bytes.NewReader(b.holder.report.History), bytes.NewReader(b.rival.report.History))
+	b.must(err)
 	events := make(map[string][]history.Event, len(b.Trials))
 	for _, e := range all {
 		events[e.Key] = append(events[e.Key], e)
 	}
-	return events, nil
+	return events
 }

@@ -63,9 +63,13 @@ func Main(on ...Foundation) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := Run(ctx, os.Args[1:], os.Stdout)
 	stop()
-	switch {
-	case errors.Is(err, flag.ErrHelp): // which was printed
-	case err != nil:
+	if !errors.Is(err, flag.ErrHelp) { // which was printed
+		exitOn(err)
+	}
+}
+
+func exitOn(err error) {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "drill:", err)
 		os.Exit(1)
 	}

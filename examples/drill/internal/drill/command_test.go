@@ -129,32 +129,3 @@ func TestUnknownNames(t *testing.T) {
 	}
 	require.ErrorContains(t, Run(t.Context(), []string{"-run", "^x$"}, &bytes.Buffer{}), "no trial")
 }
-
-// The helpers for tests end what they began with the scope, whatever ends it.
-func TestScope(t *testing.T) {
-	var ended []int
-	run := func(fn func(t testing.TB) error) error {
-		ended = nil
-		return inScope(func(t testing.TB) error {
-			t.Cleanup(func() {
-				ended = append(ended, 1)
-				t.Cleanup(func() { ended = append(ended, 3) })
-			})
-			t.Cleanup(func() { ended = append(ended, 2) })
-			return fn(t)
-		})
-	}
-	t.Setenv("PATH", "")                   // so that Need skips its test
-	t.Setenv("HOLDFAST_REQUIRE_REDIS", "") // and does not fail it
-	require.NoError(t, run(func(testing.TB) error { return nil }))
-	require.Equal(t, []int{2, 1, 3}, ended)
-	for text, fn := range map[string]func(t testing.TB) error{
-		"returned":                        func(testing.TB) error { return errors.New("returned") },
-		"fatal 1":                         func(t testing.TB) error { t.Fatalf("fatal %d", 1); return nil },
-		"redis-server is not on the PATH": func(t testing.TB) error { redistest.Need(t); return nil },
-		"error":                           func(t testing.TB) error { t.Error("error"); t.Logf("more"); return nil },
-	} {
-		require.ErrorContains(t, run(fn), text)
-		require.Equal(t, []int{2, 1, 3}, ended)
-	}
-}

@@ -4,14 +4,12 @@ package drill
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"io"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -19,7 +17,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/harness"
 )
 
 // batchLimit is how long a batch may take.
@@ -30,13 +28,12 @@ type drill struct {
 	options
 	out    io.Writer
 	start  time.Time
-	dir    string                            // for the files of all batches
-	shared map[Kind]func() (*servers, error) // for all batches that do not hurt them
+	shared map[Kind]func() *servers // for all batches that do not hurt them
 
 	mu sync.Mutex
 	// What follows is guarded by mu.
 	batches  int
-	under    int // way
+	running  int
 	outcomes []outcome
 	worst    *outcome // with its history
 	problems []string // that are no outcome of a trial
@@ -45,7 +42,7 @@ type drill struct {
 }
 
 func newDrill(o options, out io.Writer) *drill {
-	return &drill{options: o, out: out, start: time.Now(), shared: map[Kind]func() (*servers, error){}}
+	return &drill{options: o, out: out, start: time.Now(), shared: map[Kind]func() *servers{}}
 }
 
 // job is a batch that is to be played.
@@ -95,10 +92,8 @@ func (d *drill) play(ctx context.Context) error {
 	}
 	stopProgress := d.progress()
 	defer stopProgress()
-	return inScope(func(t testing.TB) error {
-		if err := d.prepare(t); err != nil {
-			return err
-		}
+	return harness.Run(ctx, func(t testing.TB) {
+		d.prepare(t)
 		var all sync.WaitGroup
 		defer all.Wait()
 		g := newGate(d.parallel, d.scale)
@@ -109,7 +104,7 @@ func (d *drill) play(ctx context.Context) error {
 					break
 				}
 				if !g.enter(ctx) {
-					return context.Cause(ctx)
+					return
 				}
 				all.Go(func() { // ended by the end of the batch, or of ctx
 					defer g.leave()
@@ -117,7 +112,6 @@ func (d *drill) play(ctx context.Context) error {
 				})
 			}
 		}
-		return nil
 	})
 }
 
@@ -126,17 +120,18 @@ func (d *drill) playsRound(round int) bool {
 	return round == 0 || round < d.rounds || d.rounds == 0 && time.Since(d.start) < d.again
 }
 
-// prepare makes a folder, and the servers that batches share. They start when they are needed. All
-// ends with t.
-func (d *drill) prepare(t testing.TB) (err error) {
-	if d.dir, err = os.MkdirTemp("", "drill"); err != nil {
-		return err
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(d.dir) })
+// prepare provides the servers that batches share. They start when they are needed, and end with t.
+func (d *drill) prepare(t testing.TB) {
 	for _, k := range played() {
-		d.shared[k] = sync.OnceValues(func() (*servers, error) { return startShared(t, k, d.ttl) })
+		d.shared[k] = sync.OnceValue(func() *servers {
+			started := make(chan *servers, 1)
+			go func() { // of its own, because a failure of t ends it; then the servers are nil
+				defer close(started)
+				started <- startServers(t, k, d.ttl, fault{})
+			}()
+			return <-started
+		})
 	}
-	return nil
 }
 
 // variants are the set-ups that share a batch.
@@ -155,7 +150,7 @@ func (j job) variants() (all []trial) {
 // countOf returns how many trials of each set-up a batch has.
 func (d *drill) countOf(j job) int {
 	switch {
-	case j.fault.long || j.kind == majority && d.scale.again > 0: // where those who wait ask five servers, again and again
+	case j.fault.long || j.kind == majority && d.scale.again > 0: // where waiters ask five servers, again and again
 		return (d.scale.count + 2) / 3
 	case j.fault.control != complete && d.scale.again == 0: // one that shows nothing by chance would be a false alarm
 		return 3 * d.scale.count
@@ -172,7 +167,6 @@ func (d *drill) programOf(j job, seed uint64, count int) program {
 		TTL: d.ttl * time.Duration(max(1, j.fault.slow)), Pace: d.ttl, Partition: d.partition, Show: -1,
 	}
 	d.mu.Unlock()
-	p.Result = filepath.Join(d.dir, p.ID+".result")
 	for range count {
 		for _, t := range j.variants() {
 			t.Key = fmt.Sprintf("%s:%d", p.ID, len(p.Trials))
@@ -185,15 +179,12 @@ func (d *drill) programOf(j job, seed uint64, count int) program {
 // take plays a batch and takes in what has come of it.
 func (d *drill) take(ctx context.Context, j job, p program) {
 	d.mu.Lock()
-	d.under++
+	d.running++
 	d.mu.Unlock()
-	r, err := d.send(ctx, j, p)
-	if err != nil {
-		r.Error = err.Error()
-	}
+	r := d.send(ctx, j, p)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.under--
+	d.running--
 	switch {
 	case ctx.Err() != nil:
 		return
@@ -215,39 +206,19 @@ func (d *drill) take(ctx context.Context, j job, p program) {
 }
 
 // send plays a batch in a process of its own.
-func (d *drill) send(ctx context.Context, j job, p program) (r result, err error) {
+func (d *drill) send(ctx context.Context, j job, p program) (r result) {
 	if !j.fault.own {
-		if p.Servers, err = d.shared[j.kind](); err == nil && p.Servers == nil {
-			err = errors.New("the servers that are shared have not started")
-		}
-		if err != nil {
-			return r, err
+		if p.Servers = d.shared[j.kind](); p.Servers == nil {
+			return result{Error: "the servers that are shared have not started"}
 		}
 	}
-	file := filepath.Join(d.dir, p.ID+".json")
-	text, err := json.Marshal(p)
-	if err == nil {
-		err = os.WriteFile(file, text, 0o600)
-	}
-	if err != nil {
-		return r, err
-	}
-	err = inScope(func(t testing.TB) error {
-		process := redistest.Child(t, "batch", programVariable+"="+file, "TMPDIR="+d.dir)
-		stop := context.AfterFunc(ctx, process.Kill) // and with it all that it has started
-		defer stop()
-		process.ReadLine(batchLimit)
-		process.Wait()
-		return nil
+	err := harness.Run(ctx, func(t testing.TB) { // the end of ctx kills the process, and with it all that it has started
+		harness.Start(t, "batch", p, "TMPDIR="+t.TempDir()).Receive(&r, batchLimit)
 	})
 	if err != nil {
-		return r, err
+		r.Error = err.Error()
 	}
-	text, err = os.ReadFile(p.Result)
-	if err == nil {
-		err = json.Unmarshal(text, &r)
-	}
-	return r, err
+	return r
 }
 
 // progress shows how far it is, on a terminal, until the returned function is called.
@@ -256,22 +227,28 @@ func (d *drill) progress() (stop func()) {
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return func() {}
 	}
-	end, ended := make(chan struct{}), make(chan struct{})
-	go func() { // ended by end
-		defer close(ended)
-		ticker := time.NewTicker(time.Second / 4)
-		defer ticker.Stop()
-		for {
+	stopTicks := every(time.Second/4, func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		fmt.Fprintf(f, "\r\x1b[K%v: %d trials, %d batches under way", time.Since(d.start).Round(time.Second), len(d.outcomes), d.running)
+	})
+	return func() {
+		stopTicks()
+		fmt.Fprint(f, "\r\x1b[K")
+	}
+}
+
+// every calls do periodically until stop, which waits for a call under way.
+func every(period time.Duration, do func()) (stop func()) {
+	end := make(chan struct{})
+	go func() { // ended by stop
+		for ticks := time.Tick(period); ; do() {
 			select {
 			case <-end:
-				fmt.Fprint(f, "\r\x1b[K")
 				return
-			case <-ticker.C:
-				d.mu.Lock()
-				fmt.Fprintf(f, "\r\x1b[K%v: %d trials, %d batches under way", time.Since(d.start).Round(time.Second), len(d.outcomes), d.under)
-				d.mu.Unlock()
+			case <-ticks:
 			}
 		}
 	}()
-	return func() { close(end); <-ended }
+	return func() { end <- struct{}{} }
 }

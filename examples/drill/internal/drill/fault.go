@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
@@ -62,34 +63,12 @@ var networkFaults = []fault{
 		do: func(b *batch) {
 			b.rules(4*b.TTL, faultproxy.DelayRequest(3*b.TTL/2), faultproxy.Delay(3*b.TTL/2))
 		}},
-	{name: "cut-holder", text: "the holder is cut off", kinds: everywhere, proxied: true, long: true,
-		do: func(b *batch) {
-			b.cut(b.holder.proxies, proxy.Hang)
-		}},
-	{name: "cut-holder-oneway", text: "replies to the holder are cut off",
-		kinds: everywhere, proxied: true, long: true, full: true,
-		do: func(b *batch) {
-			b.cut(b.holder.proxies, proxy.DropReplies)
-		}},
-	{name: "cut-minority", text: "a minority of servers is cut off", kinds: voting, proxied: true, long: true,
-		do: func(b *batch) {
-			b.cut(b.proxiesOf(b.Kind.minority()), proxy.Hang)
-		}},
-	{name: "cut-minority-oneway", text: "replies of a minority are cut off",
-		kinds: voting, proxied: true, long: true, full: true,
-		do: func(b *batch) {
-			b.cut(b.proxiesOf(b.Kind.minority()), proxy.DropReplies)
-		}},
-	{name: "cut-majority", text: "a majority of servers is cut off",
-		kinds: voting, proxied: true, long: true, full: true,
-		do: func(b *batch) {
-			b.cut(b.proxiesOf(b.Kind.majority()), proxy.Hang)
-		}},
-	{name: "cut-majority-oneway", text: "replies of a majority are cut off",
-		kinds: voting, proxied: true, long: true,
-		do: func(b *batch) {
-			b.cut(b.proxiesOf(b.Kind.majority()), proxy.DropReplies)
-		}},
+	partition("cut-holder", "the holder is cut off", everywhere, false, ofHolder, proxy.Hang),
+	partition("cut-holder-oneway", "replies to the holder are cut off", everywhere, true, ofHolder, proxy.DropReplies),
+	partition("cut-minority", "a minority of servers is cut off", voting, false, ofMinority, proxy.Hang),
+	partition("cut-minority-oneway", "replies of a minority are cut off", voting, true, ofMinority, proxy.DropReplies),
+	partition("cut-majority", "a majority of servers is cut off", voting, true, ofMajority, proxy.Hang),
+	partition("cut-majority-oneway", "replies of a majority are cut off", voting, false, ofMajority, proxy.DropReplies),
 	{name: "split", text: "primary and holder are cut off from all others", kinds: []Kind{sentinel}, proxied: true, long: true,
 		own: true, failover: true,
 		forgets: []Kind{sentinel}, do: (*batch).split},
@@ -103,6 +82,18 @@ func faultOf(name string) *fault {
 	}
 	return &faults[i]
 }
+
+// partition changes some proxies for the time of a partition.
+func partition(name, text string, kinds []Kind, full bool, which func(*batch) []proxy, how func(proxy)) fault {
+	return fault{
+		name: name, text: text, kinds: kinds, full: full, proxied: true, long: true,
+		do: func(b *batch) { b.cutFor(b.Partition, which(b), how) },
+	}
+}
+
+func ofHolder(b *batch) []proxy   { return b.holder.proxies }
+func ofMinority(b *batch) []proxy { return b.proxiesOf(b.Kind.minority()) }
+func ofMajority(b *batch) []proxy { return b.proxiesOf(b.Kind.majority()) }
 
 func jitter(most time.Duration, full bool) fault {
 	return fault{
@@ -143,7 +134,7 @@ var serverFaults = []fault{
 	{name: "kill-minority", text: "a minority of servers is killed", kinds: []Kind{majority}, own: true,
 		do: func(b *batch) {
 			b.begin()
-			for _, s := range b.servers.data[:b.Kind.minority()] {
+			for _, s := range b.Servers.data[:b.Kind.minority()] {
 				s.Kill()
 			}
 			time.Sleep(2 * b.TTL)
@@ -155,12 +146,7 @@ var serverFaults = []fault{
 		}},
 	{name: "failover", text: "the primary is killed, the replica takes over", kinds: []Kind{sentinel}, own: true, failover: true,
 		forgets: []Kind{sentinel},
-		do: func(b *batch) {
-			b.begin()
-			b.servers.set.Primary.Kill()
-			b.servers.set.WaitFailover(30 * time.Second)
-			b.servers.set.Primary.Restart() // it becomes the replica
-		}},
+		do:      (*batch).failover},
 	{name: "failover-behind", text: "the same with a replica that is 1.5 TTL behind", kinds: []Kind{sentinel},
 		own: true, failover: true, full: true,
 		forgets: []Kind{sentinel}, do: (*batch).failoverBehind},
@@ -171,7 +157,7 @@ var clockFaults = []fault{
 		forgets: []Kind{single, sentinel},
 		do: func(b *batch) {
 			b.begin()
-			b.must(b.servers.clocks[0].Step(2 * b.TTL))
+			b.must(b.Servers.clocks[0].Step(2 * b.TTL))
 			time.Sleep(b.TTL)
 		}},
 	fast(1.01, nil, true), fast(1.1, onRedis, false),
@@ -218,16 +204,13 @@ func (b *batch) restartUnheard() {
 	b.holder.process.Stop()
 	defer b.holder.process.Cont()
 	b.restart(0)
-	await(b.TTL/2-(history.Now()-b.from), func() bool { return b.resource.entered("rival") == len(b.Trials) })
+	await(b.TTL/2-(history.Now()-b.from), b.hasAll("rival"))
 }
 
 // restart kills the server, the primary or a majority of servers, and starts them again without
 // their data after some time.
 func (b *batch) restart(after time.Duration) {
-	hit := b.servers.data[:1]
-	if b.Kind == majority {
-		hit = b.servers.data[:b.Kind.majority()]
-	}
+	hit := b.Servers.data[:b.Kind.majority()]
 	b.begin()
 	for _, s := range hit {
 		s.Kill()
@@ -236,11 +219,6 @@ func (b *batch) restart(after time.Duration) {
 	for _, s := range hit {
 		s.Restart()
 	}
-}
-
-// cut changes proxies for the time of a partition.
-func (b *batch) cut(proxies []proxy, how func(proxy)) {
-	b.cutFor(b.Partition, proxies, how)
 }
 
 func (b *batch) cutFor(d time.Duration, proxies []proxy, how func(proxy)) {
@@ -257,10 +235,20 @@ func (b *batch) rules(d time.Duration, actions ...faultproxy.Action) {
 	b.begin()
 	for i, p := range b.proxies() {
 		for j, action := range actions {
-			rnd := &dice{Rand: rand.New(rand.NewPCG(b.Seed, uint64(i*len(actions)+j)))}
-			h := p.(*faultproxy.Proxy).Inject(faultproxy.Rule{Match: faultproxy.AfterHandshake(func([]string) bool { return rnd.oneIn(5) }), Do: action})
+			sometimes := oneIn(5, rand.New(rand.NewPCG(b.Seed, uint64(i*len(actions)+j))))
+			h := p.(*faultproxy.Proxy).Inject(faultproxy.Rule{Match: faultproxy.AfterHandshake(sometimes), Do: action})
 			defer h.Remove()
 		}
 	}
 	time.Sleep(d)
+}
+
+// oneIn matches one command in n, at random, for several goroutines.
+func oneIn(n int, rnd *rand.Rand) func([]string) bool {
+	var mu sync.Mutex
+	return func([]string) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return rnd.IntN(n) == 0
+	}
 }

@@ -19,8 +19,8 @@ type Foundation struct {
 
 	// Start starts n members until the end of t, and waits until they serve.
 	Start func(t testing.TB, n int) []Member
-	// Open returns a Locker on the members at these addresses, and what ends its client after it.
-	Open func(addrs []string, options ...holdfast.Option) (l *holdfast.Locker, closeClient func(), err error)
+	// Open returns a Locker on the members at these addresses. Its client is closed at the end of t.
+	Open func(t testing.TB, addrs []string, options ...holdfast.Option) (*holdfast.Locker, error)
 	// Left returns the keys at these addresses that have a part in their names, and are there for a lock
 	// or somebody who waits for it.
 	Left func(addrs []string, part string) ([]string, error)
@@ -98,43 +98,35 @@ var memberFaults = []fault{
 		}
 		time.Sleep(3 * b.TTL)
 	}},
-	{name: "kill-leader", text: "the leader is killed, and back after 2 TTL", kinds: consensus, own: true, do: func(b *batch) {
-		m := b.leader()
-		b.begin()
-		m.Kill()
-		time.Sleep(2 * b.TTL)
-		m.Start()
-	}},
-	{name: "stop-leader", text: "the leader is stopped for 3 TTL", kinds: consensus, own: true, do: func(b *batch) {
-		m := b.leader()
-		b.begin()
-		m.Stop()
-		time.Sleep(3 * b.TTL)
-		m.Cont()
-	}},
-	{name: "kill-all", text: "all members are killed, and back with their data after 2 TTL", kinds: consensus, own: true, do: func(b *batch) {
-		b.begin()
-		for _, m := range b.servers.members {
-			m.Kill()
-		}
-		time.Sleep(2 * b.TTL)
-		for _, m := range b.servers.members {
-			m.Start()
-		}
-	}},
+	outage("kill-leader", "the leader is killed, and back after 2 TTL", (*batch).leader, Member.Kill, 2, Member.Start),
+	outage("stop-leader", "the leader is stopped for 3 TTL", (*batch).leader, Member.Stop, 3, Member.Cont),
+	outage("kill-all", "all members are killed, and back with their data after 2 TTL", (*batch).members, Member.Kill, 2, Member.Start),
 }
 
-// leader returns the member that leads.
-func (b *batch) leader() (found Member) {
-	await(takeLimit, func() bool {
-		i := slices.IndexFunc(b.servers.members, Member.Leads)
-		if i >= 0 {
-			found = b.servers.members[i]
+// outage takes some members down, and brings them up after so many TTLs.
+func outage(name, text string, which func(*batch) []Member, down func(Member), ttls int, up func(Member)) fault {
+	return fault{name: name, text: text, kinds: consensus, own: true, do: func(b *batch) {
+		hit := which(b)
+		b.begin()
+		for _, m := range hit {
+			down(m)
+			defer up(m)
 		}
+		time.Sleep(time.Duration(ttls) * b.TTL)
+	}}
+}
+
+func (b *batch) members() []Member { return b.Servers.members }
+
+// leader returns only the member that leads.
+func (b *batch) leader() []Member {
+	i := -1
+	await(takeLimit, func() bool {
+		i = slices.IndexFunc(b.members(), Member.Leads)
 		return i >= 0
 	})
-	if found == nil {
+	if i < 0 {
 		b.t.Fatal("the members have no leader")
 	}
-	return found
+	return b.members()[i : i+1]
 }

@@ -9,7 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strings"
-	"sync"
+	"testing"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -33,7 +33,7 @@ func (w *worker) hold(t trial, k lock, h *hold, rnd *rand.Rand) error {
 		close(heard)
 	})
 	belief := w.log.Believe(k)
-	w.looks.add(belief)
+	w.beliefs.Store(belief, true)
 	err := w.write(t, k, rnd)
 	if errors.Is(err, fencing.ErrStale) {
 		h.Refused++
@@ -42,13 +42,14 @@ func (w *worker) hold(t trial, k lock, h *hold, rnd *rand.Rand) error {
 	if err == nil {
 		select {
 		case <-k.Context().Done():
-		case <-w.end:
+		case <-w.ctx.Done():
 		}
 	}
-	w.looks.remove(belief)
+	w.beliefs.Delete(belief)
+	_ = belief.Ask() // once more: the error is in the history
+	belief.Close()
 	if !stop() { // it has run, or is about to
 		<-heard
-		h.Why = context.Cause(k.Context()).Error()
 		// It cleans up, for longer than the margin: what another gets before that, it has not got from here.
 		time.Sleep(w.TTL / 4)
 	}
@@ -70,16 +71,15 @@ func (w *worker) write(t trial, k lock, rnd *rand.Rand) error {
 		c.Owner = ""
 	}
 	if c.Token != 0 {
-		err := w.log.Enter(t.Key, c.Token, func() error { return w.ask("Enter", c, &Answer{}) })
+		err := w.log.Enter(t.Key, c.Token, func() error {
+			_, err := w.ask("Enter", c)
+			return err
+		})
 		if err != nil {
 			return err
 		}
 	}
-	_, err := w.log.Read(t.Key, func() (string, error) {
-		var a Answer
-		err := w.ask("Read", c, &a)
-		return a.Value, err
-	})
+	_, err := w.log.Read(t.Key, func() (string, error) { return w.ask("Read", c) })
 	if err != nil {
 		return err
 	}
@@ -94,9 +94,8 @@ func (w *worker) write(t trial, k lock, rnd *rand.Rand) error {
 		time.Sleep(share(rnd, w.Pace/50, w.Pace/15)) // the write is on its way, for less than the margin
 		c.Value = fmt.Sprint(w.Role, " ", n)
 		err := w.log.Update(t.Key, c.Token, func() (saw, wrote string, err error) {
-			var a Answer
-			err = w.ask("Write", c, &a)
-			return a.Value, c.Value, err
+			saw, err = w.ask("Write", c)
+			return saw, c.Value, err
 		})
 		if err != nil {
 			return err
@@ -104,62 +103,29 @@ func (w *worker) write(t trial, k lock, rnd *rand.Rand) error {
 	}
 }
 
-// ask calls the resource.
-func (w *worker) ask(method string, c Claim, a *Answer) error {
-	if err := w.resource.Call("Resource."+method, c, a); err != nil {
-		return err
+// ask calls the resource, and returns the value that was there.
+func (w *worker) ask(method string, c Claim) (string, error) {
+	var a Answer
+	err := w.resource.Call("Resource."+method, c, &a)
+	if a.Stale != nil {
+		err = a.Stale
 	}
-	return a.err(c)
+	return a.Value, err
 }
 
-// looks asks all locks of a process again and again whether they are held.
-type looks struct {
-	mu      sync.Mutex
-	beliefs map[*history.Belief]bool
-
-	gaps []gap // read when run has ended
-}
-
-func (l *looks) add(b *history.Belief) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.beliefs == nil {
-		l.beliefs = map[*history.Belief]bool{}
-	}
-	l.beliefs[b] = true
-}
-
-func (l *looks) remove(b *history.Belief) {
-	_ = b.Ask() // once more: the error is in the history
-	b.Close()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.beliefs, b)
-}
-
-func (l *looks) run(stop <-chan struct{}) {
-	ticker := time.NewTicker(lookEvery)
-	defer ticker.Stop()
+// poll asks all locks again and again whether they are held, and notes when the process did not run.
+func (w *worker) poll() (stop func()) {
 	last := history.Now()
-	for {
-		select {
-		case <-stop:
-			return
-		case <-ticker.C:
-		}
+	return every(pollEvery, func() {
 		now := history.Now()
 		if now-last > longGap {
-			l.gaps = append(l.gaps, gap{last, now})
+			w.report.Gaps = append(w.report.Gaps, gap{last, now})
 		}
 		last = now
-		l.mu.Lock()
-		for b := range l.beliefs {
-			if b.Ask() != nil {
-				delete(l.beliefs, b)
-			}
+		for belief := range w.beliefs.Range {
+			_ = belief.(*history.Belief).Ask() // the error is in the history
 		}
-		l.mu.Unlock()
-	}
+	})
 }
 
 // sockets returns how many this process has open, 0 where that cannot be seen.
@@ -173,13 +139,13 @@ func sockets() (n int) {
 	return n
 }
 
-// awaitSockets returns how many more than before are still open after some time.
-func awaitSockets(before int) (more int) {
-	for range 100 {
-		if more = sockets() - before; more <= 0 {
-			return 0
+// checkSockets fails t if more sockets are open some time after its end than now.
+func checkSockets(t testing.TB) {
+	before := sockets()
+	t.Cleanup(func() {
+		await(5*time.Second, func() bool { return sockets() <= before })
+		if n := sockets() - before; n > 0 {
+			t.Error(fmt.Sprint(n, " connections left"))
 		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	return more
+	})
 }

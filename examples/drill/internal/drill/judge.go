@@ -44,9 +44,9 @@ func (b *batch) judge(i int, events []history.Event) outcome {
 	t := b.Trials[i]
 	o := outcome{
 		Trial: b.name(i), Kind: b.Kind, Fault: b.fault.name, Replicas: t.Replicas, Fenced: t.Fenced,
-		History: events, From: b.from, To: b.to, Gaps: b.holder.bye.Gaps,
+		History: events, From: b.from, To: b.to, Gaps: b.holder.report.Gaps,
 	}
-	holder, rival := b.holder.bye.Holds[i], b.rival.bye.Holds[i]
+	holder, rival := b.holder.report.Holds[i], b.rival.report.Holds[i]
 	o.Refused = holder.Refused + rival.Refused
 	o.Early = holder.Got == 0 || holder.Heard > 0 && holder.Heard < b.from
 	if holder.Heard >= b.from {
@@ -98,29 +98,24 @@ func (o *outcome) worse(than *outcome) bool {
 	return o.Ahead < than.Ahead // two had the lock for longer
 }
 
-func (o *outcome) badness() (n int) {
+func (o *outcome) badness() int {
 	if faultOf(o.Fault).control != complete {
 		return -1 // it had to be so
 	}
-	for i, bad := range []bool{o.Believed, o.Wrote, len(o.Broken) > 0} {
-		if bad {
-			n += 1 << i
-		}
-	}
-	return n
+	return count(o.Believed) + 2*count(o.Wrote) + 4*count(len(o.Broken) > 0)
 }
 
 // leftovers returns an error about what the batch has left behind, and what went wrong in it.
 func (b *batch) leftovers() error {
-	keys, err := b.servers.left(b.Kind, b.ID+":")
+	keys, err := b.Servers.left(b.Kind, b.ID+":")
 	if err == nil && len(keys) > 0 {
 		err = fmt.Errorf("%d keys are left: %s", len(keys), strings.Join(keys, ", "))
 	}
 	for _, p := range []*party{b.holder, b.rival} {
-		if p.bye.Left != "" {
-			err = errors.Join(err, fmt.Errorf("the %s has left: %s", p.orders.Role, p.bye.Left))
+		if p.report.Left != "" {
+			err = errors.Join(err, fmt.Errorf("the %s has left: %s", p.orders.Role, p.report.Left))
 		}
-		for i, h := range p.bye.Holds {
+		for i, h := range p.report.Holds {
 			if h.Failed != "" {
 				err = errors.Join(err, fmt.Errorf("the %s of %s has failed: %s", p.orders.Role, b.name(i), h.Failed))
 			}
@@ -131,7 +126,7 @@ func (b *batch) leftovers() error {
 
 // stalled returns for how long a worker's process did not run between two moments.
 func (p *party) stalled(from, to time.Duration) (sum time.Duration) {
-	for _, g := range p.bye.Gaps {
+	for _, g := range p.report.Gaps {
 		sum += max(0, min(g.To, to)-max(g.From, from))
 	}
 	return sum
@@ -142,13 +137,11 @@ func (p *party) stalled(from, to time.Duration) (sum time.Duration) {
 // one of a newer is found, whether or not it has compared tokens, and whatever those were.
 func ranked(events []history.Event) []history.Event {
 	rank := map[string]int64{} // by process: each has one lock
+	refused := map[int64]bool{}
 	for _, e := range events {
 		if e.What == "acquire" && e.Stage == "ok" {
 			rank[e.Process] = int64(len(rank) + 1)
 		}
-	}
-	refused := map[int64]bool{}
-	for _, e := range events {
 		if e.Stage == "fail" {
 			refused[e.Call] = true
 		}

@@ -44,14 +44,14 @@ func (s *story) write(role, stage string, at int, token int64, saw, value string
 	s.call(role, "update", stage, at, at+1, history.Event{Token: token, Saw: saw, Value: value})
 }
 
-// trialOf is a batch of one trial with such a history, in which the fault came at 100 ms and a
+// judge judges a batch of one trial with such a history, in which the fault came at 100 ms and a
 // holder was lost at 200.
 func (s *story) judge(f string, k Kind, fenced bool, change func(b *batch)) outcome {
 	slices.SortStableFunc(s.events, func(a, b history.Event) int { return cmp.Compare(a.At, b.At) })
 	b := &batch{fault: faultOf(f), from: 100 * time.Millisecond}
 	b.program = program{Kind: k, TTL: time.Second, Trials: []trial{{Key: "b1:0", Fenced: fenced}}}
-	b.holder = &party{bye: farewell{Holds: []hold{{Got: 1, Heard: 200 * time.Millisecond}}}}
-	b.rival = &party{bye: farewell{Holds: []hold{{Got: 300 * time.Millisecond}}}}
+	b.holder = &party{report: workerReport{Holds: []hold{{Got: 1, Heard: 200 * time.Millisecond}}}}
+	b.rival = &party{report: workerReport{Holds: []hold{{Got: 300 * time.Millisecond}}}}
 	if change != nil {
 		change(b)
 	}
@@ -86,7 +86,7 @@ func TestJudge(t *testing.T) {
 
 	s = handOver(1, 2)
 	s.write("holder", "fail", 320, 1, "", "")
-	o = s.judge("cut-holder", single, true, func(b *batch) { b.holder.bye.Holds[0].Refused = 1 })
+	o = s.judge("cut-holder", single, true, func(b *batch) { b.holder.report.Holds[0].Refused = 1 })
 	require.False(t, o.Wrote)
 	require.Equal(t, 1, o.Refused)
 	require.Empty(t, o.Broken)
@@ -123,8 +123,8 @@ func TestJudgeBeliefs(t *testing.T) {
 func TestJudgeHearing(t *testing.T) {
 	late := func(gaps ...gap) outcome {
 		return handOver(0, 0).judge("cut-holder", single, false, func(b *batch) {
-			b.holder.bye.Holds[0].Heard = 310 * time.Millisecond
-			b.holder.bye.Gaps = gaps
+			b.holder.report.Holds[0].Heard = 310 * time.Millisecond
+			b.holder.report.Gaps = gaps
 		})
 	}
 	require.Len(t, late().Broken, 1)
@@ -132,7 +132,7 @@ func TestJudgeHearing(t *testing.T) {
 	o := late(gap{150 * time.Millisecond, 309 * time.Millisecond})
 	require.True(t, o.Stalled)
 	require.Empty(t, o.Broken)
-	early := handOver(0, 0).judge("cut-holder", single, false, func(b *batch) { b.holder.bye.Holds[0].Heard = 50 * time.Millisecond })
+	early := handOver(0, 0).judge("cut-holder", single, false, func(b *batch) { b.holder.report.Holds[0].Heard = 50 * time.Millisecond })
 	require.True(t, early.Early)
 	require.False(t, early.Lost)
 }

@@ -9,12 +9,14 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/redlock"
 )
 
@@ -35,19 +37,8 @@ const replicaLimit = 200 * time.Millisecond
 // perLocker is how many trials share a Locker and its clients, as locks of a service do.
 const perLocker = 5
 
-// lockers returns a Locker for each few trials, and what closes them and their clients.
-func (w *worker) lockers() (all []*holdfast.Locker, closeAll func(), err error) {
-	var closeClients []func()
-	closeAll = func() {
-		var closing sync.WaitGroup
-		for _, l := range all {
-			closing.Go(func() { _ = l.Close() }) // bounded; what it could not release ends by itself
-		}
-		closing.Wait()
-		for _, c := range closeClients {
-			c()
-		}
-	}
+// lockers returns a Locker for each few trials, closed at the end of t.
+func (w *worker) lockers(t testing.TB) (all []*holdfast.Locker) {
 	options := []holdfast.Option{
 		holdfast.WithTTL(w.TTL), holdfast.WithHolder(w.Role), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
 	}
@@ -55,36 +46,39 @@ func (w *worker) lockers() (all []*holdfast.Locker, closeAll func(), err error) 
 		options = append(options, redlock.WithDurableInstances())
 	}
 	for range (len(w.Trials) + perLocker - 1) / perLocker {
-		l, closeClient, err := w.open(options)
-		if err != nil {
-			closeAll()
-			return nil, nil, err
-		}
-		all, closeClients = append(all, l), append(closeClients, closeClient)
+		l, err := w.open(t, options)
+		harness.Must(t, err)
+		all = append(all, l)
 	}
-	return all, closeAll, nil
+	t.Cleanup(func() { // before their clients
+		var closing sync.WaitGroup
+		for _, l := range all {
+			closing.Go(func() { _ = l.Close() }) // bounded; what it could not release ends by itself
+		}
+		closing.Wait()
+	})
+	return all
 }
 
-// open returns a Locker with clients of its own, and what closes those after it.
-func (w *worker) open(options []holdfast.Option) (l *holdfast.Locker, closeClients func(), err error) {
+// open returns a Locker with clients of its own, which are closed at the end of t.
+func (w *worker) open(t testing.TB, options []holdfast.Option) (l *holdfast.Locker, err error) {
 	if f := w.Kind.foundation(); f != nil {
 		addrs := slices.Clone(w.Servers)
 		for i, addr := range addrs {
 			addrs[i] = cmp.Or(w.Routes[addr], addr)
 		}
-		return f.Open(addrs, options...)
+		return f.Open(t, addrs, options...)
 	}
 	clients := w.clients()
-	if w.Kind == majority {
-		l, err = redlock.New(clients, options...)
-	} else if w.counter, err = fencing.NewCounter(clients[0]); err == nil {
-		l, err = holdfast.New(clients[0], options...)
+	for _, c := range clients {
+		t.Cleanup(func() { _ = c.Close() })
 	}
-	return l, func() {
-		for _, c := range clients {
-			_ = c.Close() // there is nothing to be done about it
-		}
-	}, err
+	if w.Kind == majority {
+		return redlock.New(clients, options...)
+	}
+	w.counter, err = fencing.NewCounter(clients[0])
+	harness.Must(t, err)
+	return holdfast.New(clients[0], options...)
 }
 
 // options are those of one lock.
@@ -121,10 +115,7 @@ func (w *worker) dialer() func(ctx context.Context, network, addr string) (net.C
 		return nil
 	}
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if by := w.Routes[addr]; by != "" {
-			addr = by
-		}
-		return (&net.Dialer{Timeout: 5 * time.Second, KeepAlive: 5 * time.Minute}).DialContext(ctx, network, addr)
+		return (&net.Dialer{Timeout: 5 * time.Second, KeepAlive: 5 * time.Minute}).DialContext(ctx, network, cmp.Or(w.Routes[addr], addr))
 	}
 }
 

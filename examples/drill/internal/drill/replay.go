@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/holdfast-go/holdfast/internal/harness"
 )
 
 // replay plays the batch of one trial again, and prints the history of that. All random choices are
@@ -28,14 +30,11 @@ func (d *drill) replay(ctx context.Context) error {
 	}
 	j := job{kind: Kind(parts[0]), fault: f}
 	var r result
-	err := inScope(func(t testing.TB) (err error) {
-		if err = d.prepare(t); err != nil {
-			return err
-		}
+	err := harness.Run(ctx, func(t testing.TB) {
+		d.prepare(t)
 		p := d.programOf(j, seed, max(d.countOf(j), index/len(j.variants())+1))
 		p.Show = index
-		r, err = d.send(ctx, j, p)
-		return err
+		r = d.send(ctx, j, p)
 	})
 	if err == nil && r.Error != "" {
 		err = errors.New(r.Error)

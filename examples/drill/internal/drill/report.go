@@ -109,16 +109,10 @@ func rowOf(f *fault, setup string, outcomes []outcome) row {
 	var heard, again []time.Duration
 	for _, o := range outcomes {
 		r.Refused += o.Refused
-		for _, c := range []struct {
-			n  *int
-			is bool
-		}{
-			{&r.Fenced, o.Fenced}, {&r.Believed, o.Believed}, {&r.Wrote, o.Wrote && !o.Fenced}, {&r.Accepted, o.Wrote && o.Fenced},
-		} {
-			if c.is {
-				*c.n++
-			}
-		}
+		r.Fenced += count(o.Fenced)
+		r.Believed += count(o.Believed)
+		r.Wrote += count(o.Wrote && !o.Fenced)
+		r.Accepted += count(o.Wrote && o.Fenced)
 		if !o.Lost {
 			continue
 		}
@@ -133,6 +127,13 @@ func rowOf(f *fault, setup string, outcomes []outcome) row {
 	}
 	r.Heard, r.Again = spanOf(heard), spanOf(again)
 	return r
+}
+
+func count(is bool) int {
+	if is {
+		return 1
+	}
+	return 0
 }
 
 // ErrBlind says that no promise was broken, but that a control has not shown the violation that there must be. On
@@ -151,7 +152,7 @@ func (d *drill) report() error {
 	}
 	blind := 0
 	for _, r := range rows {
-		if r.Control && !r.shown() {
+		if r.Control && !faultOf(r.Fault).shows(r) {
 			broken = append(broken, r.Happens+": the violation that there must be was not seen")
 			blind++
 		}
@@ -183,9 +184,7 @@ func (d *drill) report() error {
 func (d *drill) notes() (texts []string) {
 	early := 0
 	for _, o := range d.outcomes {
-		if o.Early {
-			early++
-		}
+		early += count(o.Early)
 	}
 	if early > 0 {
 		texts = append(texts, fmt.Sprintf("in %d trials the holder had no lock any more when the fault came: the machine was too busy", early))
@@ -233,6 +232,3 @@ func (d *drill) summary(rows []row, broken []string) string {
 	return fmt.Sprintf("%d trials in %v. With fencing a stale write was accepted in %d of %d. %s",
 		trials, time.Since(d.start).Round(time.Second), accepted, fenced, kept)
 }
-
-// shown reports whether a control has shown what it must.
-func (r row) shown() bool { return faultOf(r.Fault).shows(r) }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"net"
 	"net/rpc"
-	"os"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -17,17 +16,18 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/fencing/sqlfence"
+	"github.com/holdfast-go/holdfast/internal/harness"
 )
 
 // Resource is what the locks protect: a table in SQLite, with a row for each trial. Workers ask it
 // by net/rpc, so that one that is stopped keeps no transaction open.
 type Resource struct {
-	db    *sql.DB
-	fence *sqlfence.Fence
+	db     *sql.DB
+	fence  *sqlfence.Fence
+	socket string
 
 	mu     sync.Mutex
-	begun  map[string]bool            // workers, by their roles
-	inside map[string]map[string]bool // and the locks that they have taken
+	inside map[string]map[string]bool // the locks that each worker has taken, by its role
 }
 
 // Claim is what a holder shows to the resource, and what it writes.
@@ -41,61 +41,38 @@ type Claim struct {
 
 // Answer is what the resource says.
 type Answer struct {
-	Value string // that was there
-	Stale bool   // the token was refused
-	Seen  fencing.Token
+	Value string              // that was there
+	Stale *fencing.StaleError // the token was refused
 }
 
-// openResource serves a new table on a socket in dir, until the end of t.
-func openResource(t testing.TB, dir string, trials []trial) (r *Resource, socket string, err error) {
+// openResource serves a new table on a socket, until the end of t.
+func openResource(t testing.TB, trials []trial) *Resource {
+	dir := t.TempDir()
 	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "resource.db")+
 		"?_txlock=immediate&_pragma=busy_timeout(10000)&_pragma=journal_mode(wal)&_pragma=synchronous(off)")
-	if err != nil {
-		return nil, "", err
-	}
+	harness.Must(t, err)
 	t.Cleanup(func() { _ = db.Close() })
 	db.SetMaxOpenConns(1) // SQLite writes one after the other in any case
-	r = &Resource{db: db, begun: map[string]bool{}, inside: map[string]map[string]bool{}}
-	if r.fence, err = sqlfence.New(sqlfence.SQLite); err != nil {
-		return nil, "", err
-	}
-	if err := r.create(trials); err != nil {
-		return nil, "", err
-	}
-	socket = filepath.Join(dir, "resource")
-	return r, socket, r.serve(t, socket)
-}
-
-func (r *Resource) create(trials []trial) error {
-	if err := r.fence.Create(context.Background(), r.db); err != nil {
-		return err
-	}
-	tx, err := r.db.Begin()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }() // after a commit it does nothing
-	if _, err := tx.Exec("CREATE TABLE things (name TEXT PRIMARY KEY, value TEXT NOT NULL, before TEXT NOT NULL)"); err != nil {
-		return err
-	}
+	fence, err := sqlfence.New(sqlfence.SQLite)
+	harness.Must(t, err)
+	harness.Must(t, fence.Create(t.Context(), db))
+	_, err = db.Exec("CREATE TABLE things (name TEXT PRIMARY KEY, value TEXT NOT NULL, before TEXT NOT NULL)")
+	harness.Must(t, err)
 	for _, trial := range trials {
-		if _, err := tx.Exec("INSERT INTO things VALUES (?, 'new', '')", trial.Key); err != nil {
-			return err
-		}
+		_, err = db.Exec("INSERT INTO things VALUES (?, 'new', '')", trial.Key)
+		harness.Must(t, err)
 	}
-	return tx.Commit()
+	r := &Resource{db: db, fence: fence, socket: filepath.Join(dir, "resource"), inside: map[string]map[string]bool{"holder": {}, "rival": {}}}
+	r.serve(t)
+	return r
 }
 
 // serve answers on the socket until the end of t.
-func (r *Resource) serve(t testing.TB, socket string) error {
+func (r *Resource) serve(t testing.TB) {
 	server := rpc.NewServer()
-	if err := server.Register(r); err != nil {
-		return err
-	}
-	listener, err := net.Listen("unix", socket)
-	if err != nil {
-		return err
-	}
+	harness.Must(t, server.Register(r))
+	listener, err := net.Listen("unix", r.socket)
+	harness.Must(t, err)
 	var all sync.WaitGroup
 	all.Go(func() { // ended by closing the listener
 		for {
@@ -109,26 +86,7 @@ func (r *Resource) serve(t testing.TB, socket string) error {
 	t.Cleanup(func() {
 		_ = listener.Close()
 		all.Wait()
-		_ = os.Remove(socket)
 	})
-	return nil
-}
-
-// Greet says that a worker has begun.
-func (r *Resource) Greet(role string, _ *Answer) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.begun[role] = true
-	return nil
-}
-
-// greeted returns a function that reports whether the worker has begun.
-func (r *Resource) greeted(role string) func() bool {
-	return func() bool {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		return r.begun[role]
-	}
 }
 
 // entered returns how many locks a worker has taken.
@@ -142,9 +100,6 @@ func (r *Resource) entered(role string) int {
 func (r *Resource) enters(c Claim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.inside[c.Role] == nil {
-		r.inside[c.Role] = map[string]bool{}
-	}
 	r.inside[c.Role][c.Key] = true
 }
 
@@ -182,18 +137,8 @@ func (r *Resource) Write(c Claim, a *Answer) error {
 
 // take makes a refusal an answer: errors cross processes as texts.
 func (a *Answer) take(err error) error {
-	var stale *fencing.StaleError
-	if errors.As(err, &stale) {
-		a.Stale, a.Seen = true, stale.Seen
+	if errors.As(err, &a.Stale) {
 		return nil
 	}
 	return err
-}
-
-// err makes it an error again.
-func (a *Answer) err(c Claim) error {
-	if !a.Stale {
-		return nil
-	}
-	return &fencing.StaleError{Resource: c.Key, Token: c.Token, Seen: a.Seen}
 }

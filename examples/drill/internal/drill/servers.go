@@ -3,8 +3,8 @@
 package drill
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -15,6 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -35,20 +36,15 @@ const (
 func (k Kind) size() int {
 	switch k {
 	case majority:
-		return votes
+		return 5
 	case Etcd, ZooKeeper:
-		return members
+		return 3
 	}
 	return 1
 }
 
 func (k Kind) majority() int { return k.size()/2 + 1 }
 func (k Kind) minority() int { return k.size() - k.majority() }
-
-const (
-	votes   = 5
-	members = 3
-)
 
 // servers are those of one or of many batches. What has no capital letter is there only in the
 // process that has started them.
@@ -65,22 +61,21 @@ type servers struct {
 
 // startServers starts them, until the end of t, and waits until they can grant locks. The fault says
 // whether each has a clock of its own, and how that goes.
-func startServers(t testing.TB, k Kind, ttl time.Duration, f fault) (s *servers, err error) {
-	s = &servers{}
+func startServers(t testing.TB, k Kind, ttl time.Duration, f fault) *servers {
+	s := &servers{}
 	if x := k.foundation(); x != nil {
 		for _, m := range x.Start(t, k.size()) {
 			s.members, s.Data = append(s.members, m), append(s.Data, m.Addr())
 		}
-		return s, nil
+		return s
 	}
 	options := func() []redistest.Option {
-		if !f.clocks || err != nil {
+		if !f.clocks {
 			return nil
 		}
-		var c *redistest.Clock
-		if c, err = redistest.NewClock(t); err == nil && f.rate != 0 {
-			err = c.Rate(f.rate)
-		}
+		c, err := redistest.NewClock(t)
+		harness.Must(t, err)
+		harness.Must(t, c.Rate(cmp.Or(f.rate, 1)))
 		s.clocks = append(s.clocks, c)
 		return []redistest.Option{redistest.WithClock(c)}
 	}
@@ -89,63 +84,41 @@ func startServers(t testing.TB, k Kind, ttl time.Duration, f fault) (s *servers,
 		s.data = []*redistest.Server{s.set.Primary, s.set.Replica}
 		s.Sentinels, s.Master = s.set.SentinelAddrs(), s.set.MasterName
 	}
-	for range map[Kind]int{single: 1, majority: votes}[k] {
+	for len(s.data) < k.size() {
 		s.data = append(s.data, redistest.Start(t, options()...))
 	}
 	for _, server := range s.data {
 		s.Data = append(s.Data, server.Addr())
 	}
 	switch {
-	case err != nil:
 	case k == majority:
-		err = s.mature(ttl)
+		s.mature(t, ttl)
 	case k == sentinel && !f.failover:
-		err = s.forbidFailover()
+		s.forbidFailover(t)
 	}
-	return s, err
-}
-
-// startShared is startServers for servers that several goroutines wait for. If those do not start that fails t, which
-// ends the goroutine that starts them: it is one of its own, and there are none.
-func startShared(t testing.TB, k Kind, ttl time.Duration) (s *servers, err error) {
-	done := make(chan struct{})
-	go func() { // ended by startServers
-		defer close(done)
-		s, err = startServers(t, k, ttl, fault{})
-	}()
-	<-done
-	return s, err
+	return s
 }
 
 // forbidFailover makes the Sentinels patient, which else take a busy machine for a dead primary.
-func (s *servers) forbidFailover() error {
+func (s *servers) forbidFailover(t testing.TB) {
 	for _, server := range s.set.Sentinels {
-		err := server.Admin().Do(context.Background(), "SENTINEL", "SET", s.set.MasterName, "down-after-milliseconds", "600000").Err()
-		if err != nil {
-			return err
-		}
+		harness.Must(t, server.Admin().Do(t.Context(), "SENTINEL", "SET", s.Master, "down-after-milliseconds", "600000").Err())
 	}
-	return nil
 }
 
 // mature waits until all have a vote for leases of ttl, with tokens and without.
-func (s *servers) mature(ttl time.Duration) error {
+func (s *servers) mature(t testing.TB, ttl time.Duration) {
 	for _, server := range s.data {
 		l, err := redlock.New([]redis.UniversalClient{server.Admin()}, holdfast.WithTTL(ttl), redlock.WithNodeTimeout(ttl/4),
 			holdfast.WithLogger(slog.New(slog.DiscardHandler))) // it would say that there is no lock yet
-		if err != nil {
-			return err
-		}
+		harness.Must(t, err)
+		defer l.Close()
 		for _, options := range [][]holdfast.Option{nil, {holdfast.WithFencing()}} {
-			k, err := l.Acquire(context.Background(), "mature", append(options, holdfast.WithWait(2*ttl+20*time.Second))...)
-			if err != nil {
-				return errors.Join(err, l.Close())
-			}
+			k, err := l.Acquire(t.Context(), "mature", append(options, holdfast.WithWait(2*ttl+20*time.Second))...)
+			harness.Must(t, err)
 			_ = k.Release() // if the machine is too busy for that, the lock ends by itself
 		}
-		_ = l.Close()
 	}
-	return nil
 }
 
 // all returns the addresses that clients connect to.

@@ -3,7 +3,6 @@
 package drill
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"time"
@@ -20,10 +19,10 @@ const (
 
 // split is a partition with the primary and the holder on one side, and all others on the other.
 func (b *batch) split() {
-	set := b.servers.set
+	set := b.Servers.set
 	admin := b.admin()
 	b.begin()
-	for i, addr := range b.servers.all() {
+	for i, addr := range b.Servers.all() {
 		proxy := b.holder.proxies[i]
 		if addr == set.Primary.Addr() {
 			proxy = b.rival.proxies[i]
@@ -31,25 +30,28 @@ func (b *batch) split() {
 		proxy.Hang()
 		defer proxy.Heal()
 	}
-	b.must(shutOut(context.Background(), admin, isReplica, isSentinel))
+	b.shutOut(admin, isReplica, isSentinel)
 	time.Sleep(b.Partition)
-	b.must(admin.ConfigSet(context.Background(), "requirepass", "").Err())
+	b.must(admin.ConfigSet(b.t.Context(), "requirepass", "").Err())
 }
 
 // failoverBehind cuts the replica off, and kills the primary some time later.
 func (b *batch) failoverBehind() {
-	set := b.servers.set
-	b.must(shutOut(context.Background(), b.admin(), isReplica))
+	b.shutOut(b.admin(), isReplica)
 	time.Sleep(3 * b.TTL / 2)
+	b.failover()
+}
+
+func (b *batch) failover() {
 	b.begin()
-	set.Primary.Kill()
-	set.WaitFailover(30 * time.Second)
-	set.Primary.Restart()
+	b.Servers.set.Primary.Kill()
+	b.Servers.set.WaitFailover(30 * time.Second)
+	b.Servers.set.Primary.Restart() // it becomes the replica
 }
 
 // admin returns a client of the primary that can log in.
 func (b *batch) admin() *redis.Client {
-	return b.servers.set.Primary.Client(func(o *redis.Options) { o.Username, o.Password = defaultUser, password })
+	return b.Servers.set.Primary.Client(func(o *redis.Options) { o.Username, o.Password = defaultUser, password })
 }
 
 // What CLIENT LIST says of the connections of others.
@@ -57,14 +59,11 @@ func isSentinel(field string) bool { return strings.HasPrefix(field, "name=senti
 func isReplica(field string) bool  { return strings.HasPrefix(field, "flags=S") }
 
 // shutOut lets a server want the password, and closes the connections of some kinds.
-func shutOut(ctx context.Context, admin *redis.Client, kinds ...func(field string) bool) error {
-	if err := admin.ConfigSet(ctx, "requirepass", password).Err(); err != nil {
-		return err
-	}
+func (b *batch) shutOut(admin *redis.Client, kinds ...func(field string) bool) {
+	ctx := b.t.Context()
+	b.must(admin.ConfigSet(ctx, "requirepass", password).Err())
 	list, err := admin.ClientList(ctx).Result()
-	if err != nil {
-		return err
-	}
+	b.must(err)
 	for line := range strings.Lines(list) {
 		fields := strings.Fields(line)
 		if !slices.ContainsFunc(kinds, func(is func(string) bool) bool { return slices.ContainsFunc(fields, is) }) {
@@ -72,8 +71,7 @@ func shutOut(ctx context.Context, admin *redis.Client, kinds ...func(field strin
 		}
 		addr := strings.TrimPrefix(fields[1], "addr=")
 		if err := admin.ClientKill(ctx, addr).Err(); err != nil && !strings.Contains(err.Error(), "No such client") {
-			return err
+			b.t.Fatal(err)
 		}
 	}
-	return nil
 }

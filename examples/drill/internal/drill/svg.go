@@ -6,6 +6,7 @@ import (
 	"encoding/xml"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/proof/history"
@@ -198,12 +199,9 @@ func (c *chart) mark(x, y float64, words string) {
 
 // newerThan reports whether the rival had written before a moment.
 func (o *outcome) newerThan(at time.Duration) bool {
-	for _, e := range o.History {
-		if e.Process == "rival" && e.What == "update" && e.Stage == "ok" && e.At < at {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(o.History, func(e history.Event) bool {
+		return e.Process == "rival" && e.What == "update" && e.Stage == "ok" && e.At < at
+	})
 }
 
 func (c *chart) legend() {

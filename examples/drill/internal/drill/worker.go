@@ -3,9 +3,8 @@
 package drill
 
 import (
-	"bufio"
+	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,13 +17,14 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/harness"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/proof/history"
 )
 
 // What a worker finds out about itself.
 const (
-	lookEvery = 5 * time.Millisecond  // between two questions whether a lock is held
+	pollEvery = 5 * time.Millisecond  // between two questions whether a lock is held
 	longGap   = 25 * time.Millisecond // more than that between them: the process was not running
 )
 
@@ -41,7 +41,6 @@ type orders struct {
 	Master   string            // as the Sentinels call it
 	Routes   map[string]string // by way of which address a server is reached, if not directly
 	Resource string            // socket
-	History  string            // file
 	TTL      time.Duration
 	Pace     time.Duration // see program
 	Trials   []trial
@@ -61,7 +60,6 @@ type trial struct {
 type hold struct {
 	Got     time.Duration // the lock
 	Heard   time.Duration // that the lock was lost
-	Why     string        // it was lost, or not taken
 	Refused int           // stale writes
 	Failed  string        // what went wrong, and has nothing to do with the fault
 }
@@ -69,11 +67,12 @@ type hold struct {
 // gap is a time in which a process was not running.
 type gap struct{ From, To time.Duration }
 
-// farewell is what a worker says at its end, in one line.
-type farewell struct {
-	Holds []hold // by trial
-	Gaps  []gap
-	Left  string // goroutines and connections that are still there
+// workerReport is what a worker sends at its end.
+type workerReport struct {
+	Holds   []hold // by trial
+	History []byte
+	Gaps    []gap
+	Left    string // goroutines and connections that are still there
 }
 
 // worker is one process with a part in all trials of a batch.
@@ -81,82 +80,49 @@ type worker struct {
 	orders
 	log      *history.Log
 	resource *rpc.Client
-	end      chan struct{} // closed when locks are to be given back
-	looks    looks
+	ctx      context.Context // ends when locks are to be given back
+	beliefs  sync.Map        // keys are the *history.Belief of each lock that is held
+	report   workerReport
 
 	counter *fencing.Counter // which has no floor, for a control
 }
 
 // work is the main function of a worker.
 func work() {
-	if err := runWorker(os.Getenv(ordersVariable)); err != nil {
-		fmt.Fprintln(os.Stderr, "drill:", err)
-		os.Exit(1)
-	}
-}
-
-func runWorker(file string) error {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	w := &worker{end: make(chan struct{})}
-	if err := json.Unmarshal(text, &w.orders); err != nil {
-		return err
-	}
-	out, err := os.Create(w.History)
-	if err != nil {
-		return err
-	}
-	lines := bufio.NewWriterSize(out, 1<<16)
-	w.log = history.NewLog(lines, w.Role)
-	if w.resource, err = rpc.Dial("unix", w.Resource); err != nil {
-		return err
-	}
-	if err := w.resource.Call("Resource.Greet", w.Role, &Answer{}); err != nil {
-		return err
-	}
+	ctx, end := context.WithCancel(context.Background())
+	w := &worker{ctx: ctx}
+	exitOn(harness.Input(&w.orders))
 	go func() { // ended by the end of the standard input, at the latest with its parent
 		_, _ = io.Copy(io.Discard, os.Stdin)
-		close(w.end)
+		end()
 	}()
-	bye := farewell{Holds: make([]hold, len(w.Trials))}
-	if err := inScope(func(t testing.TB) error { w.run(t, bye.Holds); return nil }); err != nil {
-		bye.Left = err.Error()
+	resource, err := rpc.Dial("unix", w.Resource)
+	exitOn(err)
+	var events bytes.Buffer
+	w.resource, w.log = resource, history.NewLog(&events, w.Role)
+	fmt.Println("running")
+	if err := harness.Run(ctx, w.run); err != nil {
+		w.report.Left = err.Error()
 	}
-	bye.Gaps = w.looks.gaps
-	if err := errors.Join(w.log.Err(), lines.Flush(), out.Close()); err != nil {
-		return err
-	}
-	return json.NewEncoder(os.Stdout).Encode(bye)
+	exitOn(w.log.Err())
+	w.report.History = events.Bytes()
+	exitOn(harness.Report(w.report))
 }
 
 // run takes part in all trials. It fails t if anything is left after them.
-func (w *worker) run(t testing.TB, holds []hold) {
-	<-time.After(time.Millisecond) // so that the goroutine that reads the standard input is there
-	before := sockets()
+func (w *worker) run(t testing.TB) {
+	w.report.Holds = make([]hold, len(w.Trials))
 	leaktest.Check(t)
-	t.Cleanup(func() {
-		if n := awaitSockets(before); n > 0 {
-			t.Error(fmt.Sprint(n, " connections left"))
-		}
-	})
-	lockers, closeAll, err := w.lockers()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(closeAll)
-	var all, looking sync.WaitGroup
-	stop := make(chan struct{})
-	looking.Go(func() { w.looks.run(stop) }) // ended by stop
+	checkSockets(t)
+	lockers := w.lockers(t)
+	t.Cleanup(w.poll())
+	var all sync.WaitGroup
 	for i, trial := range w.Trials {
-		all.Go(func() { // ended by w.end
-			w.take(i, trial, lockers[i%len(lockers)], &holds[i])
+		all.Go(func() { // ended by w.ctx
+			w.take(i, trial, lockers[i%len(lockers)], &w.report.Holds[i])
 		})
 	}
 	all.Wait()
-	close(stop)
-	looking.Wait()
 }
 
 // take takes the lock of one trial.
@@ -165,18 +131,10 @@ func (w *worker) take(i int, t trial, locker *holdfast.Locker, h *hold) {
 	w.sleep(context.Background(), share(rnd, 0, w.Pace/3)) // renewals shall not come all at once
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	got := make(chan struct{})
-	go func() { // ended by w.end, or by got
-		select {
-		case <-w.end:
-			cancel() // the wait
-		case <-got:
-		}
-	}()
+	detach := context.AfterFunc(w.ctx, cancel) // which ends the wait, but not the lock
 	taken, err := w.acquire(ctx, locker, t)
-	close(got)
-	if err != nil {
-		h.Why = err.Error()
+	detach()
+	if err != nil { // it is in the history
 		return
 	}
 	if err := w.hold(t, taken, h, rnd); err != nil {
@@ -202,13 +160,11 @@ func (w *worker) acquire(ctx context.Context, locker *holdfast.Locker, t trial) 
 
 // sleep waits for d, and reports whether neither ctx nor the trial has ended by then.
 func (w *worker) sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
-	case <-w.end:
+	case <-w.ctx.Done():
 	}
 	return false
 }

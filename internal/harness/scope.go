@@ -1,10 +1,12 @@
-//go:build unix
-
-package drill
+// Package harness lets the benchmark and the drill, which are programs, use the servers, proxies and child
+// processes that are made for tests.
+package harness
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"os"
 	"runtime"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 // and processes end with it. It has the methods that they call, and no more.
 type scope struct {
 	testing.TB
+	ctx context.Context
 
 	mu       sync.Mutex
 	cleanups []func()
@@ -22,25 +25,20 @@ type scope struct {
 	log      strings.Builder
 }
 
-// inScope runs fn, and what it has left to Cleanup. Its error is that of fn, or why fn was
-// given up, with what was logged about it.
-func inScope(fn func(t testing.TB) error) error {
-	s := &scope{}
-	done := make(chan struct{})
+// Run runs fn as a test, and then its cleanups. The error is why it failed, with what was logged.
+func Run(ctx context.Context, fn func(t testing.TB)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	s := &scope{ctx: ctx}
+	returned := make(chan bool, 1)
 	go func() { // ended by fn, or by a failure, which may be that of another scope
-		defer close(done)
-		returned := false
-		defer func() {
-			if !returned && !s.Failed() {
-				s.fail(errors.New("given up"))
-			}
-		}()
-		err := fn(s)
-		if returned = true; err != nil {
-			s.fail(err)
-		}
+		defer close(returned)
+		fn(s)
+		returned <- true
 	}()
-	<-done
+	if !<-returned && !s.Failed() {
+		s.Error("given up")
+	}
+	cancel()
 	for f := s.next(); f != nil; f = s.next() {
 		f()
 	}
@@ -51,6 +49,13 @@ func inScope(fn func(t testing.TB) error) error {
 		err = fmt.Errorf("%w\n%s", err, s.log.String())
 	}
 	return err
+}
+
+// Must ends t if err is not nil.
+func Must(t testing.TB, err error) {
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // next takes the cleanup that was added last.
@@ -66,10 +71,15 @@ func (s *scope) next() func() {
 	return f
 }
 
-func (s *scope) fail(err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.failures = append(s.failures, err)
+// Context ends with that of Run, at the latest before the cleanups.
+func (s *scope) Context() context.Context { return s.ctx }
+
+// TempDir returns a new folder, which is removed at the end.
+func (s *scope) TempDir() string {
+	dir, err := os.MkdirTemp("", "hf") // short, as the path of a socket must be
+	Must(s, err)
+	s.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
 }
 
 // Helper does nothing: there are no lines to be named.
@@ -97,7 +107,11 @@ func (s *scope) Logf(format string, args ...any) {
 }
 
 // Error is a failure after which the function goes on.
-func (s *scope) Error(args ...any) { s.fail(errors.New(fmt.Sprint(args...))) }
+func (s *scope) Error(args ...any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failures = append(s.failures, errors.New(fmt.Sprint(args...)))
+}
 
 // Fatal is a failure that ends the calling goroutine.
 func (s *scope) Fatal(args ...any) {
