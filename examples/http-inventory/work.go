@@ -1,5 +1,3 @@
-//go:build unix
-
 package main
 
 import (
@@ -10,7 +8,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"strings"
 
 	"github.com/redis/go-redis/v9"
 
@@ -91,12 +88,9 @@ func call(ctx context.Context, web *http.Client, method, path string) (string, e
 	if err := httpfence.ErrorOf(response); err != nil { // fencing.ErrStale, for a 409 of the middleware
 		return "", fmt.Errorf("%s: %w", response.Status, err)
 	}
-	var body strings.Builder
-	if _, err := io.Copy(&body, response.Body); err != nil {
-		return "", err
-	}
 	if response.StatusCode >= http.StatusBadRequest {
 		return "", errors.New(response.Status)
 	}
-	return body.String(), nil
+	body, err := io.ReadAll(response.Body)
+	return string(body), err
 }

@@ -1,5 +1,3 @@
-//go:build unix
-
 // Command leader shows an election among three processes. The leader is stopped by the system
 // (SIGSTOP), and another takes over when its lease has ended. The first goes on, finds that it was
 // deposed, and stands again. Then the second shuts down, and hands over at once.
@@ -15,7 +13,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
@@ -43,17 +40,12 @@ func main() {
 
 // run runs a candidate, or the whole story.
 func run(ctx context.Context) error {
-	url := os.Getenv("REDIS_URL")
-	if url == "" {
-		server, err := miniredis.Run()
-		if err != nil {
-			return err
-		}
-		defer server.Close()
-		server.ClockTTL(true) // leases end by themselves, as on a real server
-		url = "redis://" + server.Addr()
+	st, err := stage.New(ctx, workerVariable, os.Getenv("REDIS_URL"))
+	if err != nil {
+		return err
 	}
-	options, err := redis.ParseURL(url)
+	defer st.Close()
+	options, err := redis.ParseURL(st.RedisURL)
 	if err != nil {
 		return err
 	}
@@ -68,12 +60,11 @@ func run(ctx context.Context) error {
 		return stand(ctx, locker, name)
 	}
 
-	e := election{stage.New(ctx, os.Stdout, workerVariable), locker, map[string]*stage.Worker{}}
+	e := election{st, locker, map[string]*stage.Worker{}}
 	for _, name := range []string{"pod-a", "pod-b", "pod-c"} {
-		if e.pods[name], err = e.Start(name, name, "REDIS_URL="+url); err != nil {
+		if e.pods[name], err = e.Start(name); err != nil {
 			return err
 		}
-		defer e.pods[name].End()
 	}
 	return e.play(ctx)
 }

@@ -14,7 +14,9 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -50,7 +52,7 @@ func run(ctx context.Context) error {
 	defer stop()
 
 	// Each worker stands for a process: a client and a Locker of its own.
-	network := &cable{}
+	network := &cable{mended: make(chan struct{})}
 	first, err := newWorker("first", options, network)
 	if err != nil {
 		return err
@@ -74,38 +76,35 @@ func run(ctx context.Context) error {
 	}
 	say("first:  wrote the report")
 
+	var next *holdfast.Lock
 	takeover := make(chan error, 1)
-	release := make(chan struct{})
-	go func() { takeover <- second.takeOver(ctx, r, lock, release) }() // ends with ctx at the latest
+	go func() { // ends with ctx at the latest
+		var err error
+		next, err = second.takeOver(ctx, r, lock)
+		takeover <- err
+	}()
 
-	if err := lose(ctx, lock, network); err != nil {
+	if err := lose(lock, network); err != nil {
 		return err
 	}
-	select {
-	case err := <-takeover:
-		if err != nil {
-			return err
-		}
-	case <-ctx.Done():
-		return context.Cause(ctx)
+	if err := <-takeover; err != nil {
+		return err
 	}
-	network.mend()
+	close(network.mended)
 	say("first:  is back, and does not know what happened meanwhile")
-	return first.comeBack(lock, r, second, release)
+	return comeBack(lock, next, r)
 }
 
 // lose lets the watchdog renew the lock for a while, cuts the network, and waits
 // for the end of the lock's context.
-func lose(ctx context.Context, lock *holdfast.Lock, network *cable) error {
-	if err := sleep(ctx, 3*ttl/2); err != nil {
-		return err
-	}
+func lose(lock *holdfast.Lock, network *cable) error {
+	time.Sleep(3 * ttl / 2)
 	if err := lock.Err(); err != nil {
 		return fmt.Errorf("the lock was not renewed: %w", err)
 	}
 	say("first:  still has it after one and a half leases: the watchdog renews")
 
-	network.cut()
+	network.cut.Store(true)
 	say("first:  is cut off from Redis, renewals hang")
 	cut := time.Now()
 	<-lock.Context().Done()
@@ -119,37 +118,27 @@ func lose(ctx context.Context, lock *holdfast.Lock, network *cable) error {
 	return nil
 }
 
-// takeOver waits for the lock and writes. It keeps the lock until release is
-// closed.
-func (w *worker) takeOver(ctx context.Context, r *report, other *holdfast.Lock, release <-chan struct{}) error {
+// takeOver waits for the lock and writes. After an error the lock is released when the worker is closed.
+func (w *worker) takeOver(ctx context.Context, r *report, other *holdfast.Lock) (*holdfast.Lock, error) {
 	say("second: waits for the lock")
 	lock, err := w.locker.Acquire(ctx, "report", holdfast.WithWait(8*time.Second))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if other.Context().Err() == nil {
-		return errors.New("two workers hold the lock")
+		return nil, errors.New("two workers hold the lock")
 	}
 	say("second: has the lock; the first one's context had ended before")
 	if err := r.write(lock, "second"); err != nil {
-		return err
+		return nil, err
 	}
 	say("second: wrote the report")
-	w.done.Add(1)
-	go func() { // ended by release, or with ctx
-		defer w.done.Done()
-		select {
-		case <-release:
-		case <-ctx.Done():
-		}
-		w.released = lock.Release()
-	}()
-	return nil
+	return lock, nil
 }
 
 // comeBack is what the first worker does when it goes on: it checks, it does not
 // write, and it learns at Release that somebody else has the lock.
-func (w *worker) comeBack(lock *holdfast.Lock, r *report, second *worker, release chan<- struct{}) error {
+func comeBack(lock, next *holdfast.Lock, r *report) error {
 	err := r.write(lock, "first")
 	if !errors.Is(err, holdfast.ErrLost) {
 		return fmt.Errorf("want the late write refused, got: %w", err)
@@ -161,10 +150,8 @@ func (w *worker) comeBack(lock *holdfast.Lock, r *report, second *worker, releas
 	}
 	say("first:  Release tells it too: %v", err)
 
-	close(release)
-	second.done.Wait()
-	if second.released != nil {
-		return fmt.Errorf("release of the second worker: %w", second.released)
+	if err := next.Release(); err != nil {
+		return fmt.Errorf("release of the second worker: %w", err)
 	}
 	say("second: released the lock, which was its own until then")
 	if got := r.text(); got != "first, second" {
@@ -177,7 +164,7 @@ func (w *worker) comeBack(lock *holdfast.Lock, r *report, second *worker, releas
 // report is what the lock protects.
 type report struct {
 	mu sync.Mutex
-	by string
+	by []string
 }
 
 // write asks lock.Err before it writes. It takes no network, and is right even in
@@ -189,26 +176,20 @@ func (r *report) write(lock *holdfast.Lock, by string) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.by != "" {
-		r.by += ", "
-	}
-	r.by += by
+	r.by = append(r.by, by)
 	return nil
 }
 
 func (r *report) text() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.by
+	return strings.Join(r.by, ", ")
 }
 
 // worker has a client and a Locker.
 type worker struct {
 	client *redis.Client
 	locker *holdfast.Locker
-
-	done     sync.WaitGroup
-	released error // read after done.Wait
 }
 
 func newWorker(name string, o redis.Options, network *cable) (*worker, error) {
@@ -251,37 +232,17 @@ func server() (o redis.Options, stop func(), err error) {
 // cable is the network of one client, as a hook: while it is cut, commands wait
 // for an answer that does not come.
 type cable struct {
-	mu     sync.Mutex
-	mended chan struct{} // nil: it is not cut
-}
-
-func (c *cable) cut() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mended == nil {
-		c.mended = make(chan struct{})
-	}
-}
-
-func (c *cable) mend() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mended != nil {
-		close(c.mended)
-		c.mended = nil
-	}
+	cut    atomic.Bool
+	mended chan struct{} // closed when the cut is over
 }
 
 // pass waits while the cable is cut.
 func (c *cable) pass(ctx context.Context) error {
-	c.mu.Lock()
-	mended := c.mended
-	c.mu.Unlock()
-	if mended == nil {
+	if !c.cut.Load() {
 		return nil
 	}
 	select {
-	case <-mended:
+	case <-c.mended:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -309,15 +270,5 @@ func (c *cable) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proces
 			return err
 		}
 		return next(ctx, cmds)
-	}
-}
-
-// sleep waits for d, or for the end of ctx.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
 	}
 }

@@ -1,10 +1,12 @@
 package main
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"net/url"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -26,113 +28,96 @@ const ttl = 3 * time.Second
 
 // foundation is what locks stand on.
 type foundation struct {
-	locker func(...holdfast.Option) (*holdfast.Locker, error) // for one instance of the service
-	stop   func()
+	on    string
+	addrs []string
+	own   bool // the Redis servers run in this process
+
+	memory holdfasttest.Server
+	stops  []func() // of servers and clients
 }
 
-// open returns a foundation: at those addresses, or one of this process's own.
-func open(on string, addrs []string) (*foundation, error) {
-	switch on {
+// locker returns a Locker, with clients of its own, for one instance of the service.
+func (f *foundation) locker(opts ...holdfast.Option) (*holdfast.Locker, error) {
+	switch f.on {
 	case "memory":
-		server := new(holdfasttest.Server)
-		return &foundation{func(opts ...holdfast.Option) (*holdfast.Locker, error) {
-			return server.Locker(opts...), nil
-		}, func() {}}, nil
+		return f.memory.Locker(opts...), nil
 	case "redis":
-		return onRedis(addrs, 1, func(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Locker, error) {
-			return holdfast.New(clients[0], opts...)
-		})
+		return holdfast.New(f.redisClients()[0], opts...)
 	case "redlock":
-		own := len(addrs) == 0
-		return onRedis(addrs, 3, func(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Locker, error) {
-			if own { // they are not started again, and so forget nothing
-				opts = append(opts, redlock.WithDurableInstances())
-			}
-			return redlock.New(clients, opts...)
-		})
-	case "etcd":
-		return onEtcd(addrs)
-	case "zookeeper":
-		if len(addrs) == 0 {
-			addrs = []string{"localhost:2181"}
+		if f.own { // they are not started again, and so forget nothing
+			opts = append(opts, redlock.WithDurableInstances())
 		}
-		return &foundation{func(opts ...holdfast.Option) (*holdfast.Locker, error) {
-			return zookeeper.New(addrs, opts...)
-		}, func() {}}, nil
+		return redlock.New(f.redisClients(), opts...)
+	case "etcd":
+		client, err := clientv3.New(clientv3.Config{Endpoints: f.addrs, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
+		if err != nil {
+			return nil, err
+		}
+		f.stops = append(f.stops, func() { _ = client.Close() })
+		return etcd.New(client, opts...)
+	case "zookeeper":
+		return zookeeper.New(f.addrs, opts...)
 	}
-	return nil, fmt.Errorf("--on %q: there are memory, redis, redlock, etcd and zookeeper", on)
+	return nil, fmt.Errorf("--on %q: there are memory, redis, redlock, etcd and zookeeper", f.on)
 }
 
-type fromClients func(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Locker, error)
+func (f *foundation) redisClients() (clients []redis.UniversalClient) {
+	for _, addr := range f.addrs {
+		c := redis.NewClient(&redis.Options{Addr: addr, ContextTimeoutEnabled: true})
+		clients, f.stops = append(clients, c), append(f.stops, func() { _ = c.Close() })
+	}
+	return clients
+}
 
-// onRedis starts n servers if there are none. Each instance has clients of its own.
-func onRedis(addrs []string, n int, locker fromClients) (*foundation, error) {
-	var stops []func()
-	stop := func() {
-		for _, f := range stops {
-			f()
-		}
+// open takes the servers at some addresses, or starts them in this process.
+func (f *foundation) open(on, at string) error {
+	f.on = on
+	switch {
+	case at != "" || on == "zookeeper":
+		f.addrs = strings.Split(cmp.Or(at, "localhost:2181"), ",")
+	case on == "redis":
+		return f.serveRedis(1)
+	case on == "redlock":
+		return f.serveRedis(3)
+	case on == "etcd":
+		return f.serveEtcd()
 	}
-	if len(addrs) > 0 {
-		n = 0
+	return nil
+}
+
+func (f *foundation) stop() {
+	for _, stop := range slices.Backward(f.stops) {
+		stop()
 	}
+}
+
+func (f *foundation) serveRedis(n int) error {
+	f.own = true
 	for range n {
 		m, err := miniredis.Run()
 		if err != nil {
-			stop()
-			return nil, err
+			return err
 		}
-		addrs, stops = append(addrs, m.Addr()), append(stops, m.Close)
+		f.addrs, f.stops = append(f.addrs, m.Addr()), append(f.stops, m.Close)
 	}
-	return &foundation{func(opts ...holdfast.Option) (*holdfast.Locker, error) {
-		var clients []redis.UniversalClient
-		for _, addr := range addrs {
-			c := redis.NewClient(&redis.Options{Addr: addr, ContextTimeoutEnabled: true})
-			clients, stops = append(clients, c), append(stops, func() { _ = c.Close() })
-		}
-		return locker(clients, opts...)
-	}, stop}, nil
+	return nil
 }
 
-func onEtcd(addrs []string) (*foundation, error) {
-	stop := func() {}
-	if len(addrs) == 0 {
-		addr, end, err := serveEtcd()
-		if err != nil {
-			return nil, err
-		}
-		addrs, stop = []string{addr}, end
-	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: addrs, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
-	if err != nil {
-		stop()
-		return nil, err
-	}
-	return &foundation{func(opts ...holdfast.Option) (*holdfast.Locker, error) {
-		return etcd.New(client, opts...)
-	}, func() {
-		_ = client.Close()
-		stop()
-	}}, nil
-}
-
-// serveEtcd starts an etcd inside this process.
-func serveEtcd() (addr string, stop func(), err error) {
+func (f *foundation) serveEtcd() error {
 	dir, err := os.MkdirTemp("", "same-service-")
 	if err != nil {
-		return "", nil, err
+		return err
 	}
+	f.stops = append(f.stops, func() { _ = os.RemoveAll(dir) })
 	cfg := embed.NewConfig()
 	cfg.Dir, cfg.LogLevel = dir, "fatal"
 	local := []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	cfg.ListenPeerUrls, cfg.ListenClientUrls = local, local
 	e, err := embed.StartEtcd(cfg)
 	if err != nil {
-		return "", nil, errors.Join(err, os.RemoveAll(dir))
+		return err
 	}
 	<-e.Server.ReadyNotify()
-	return e.Clients[0].Addr().String(), func() {
-		e.Close()
-		_ = os.RemoveAll(dir)
-	}, nil
+	f.addrs, f.stops = []string{e.Clients[0].Addr().String()}, append(f.stops, e.Close)
+	return nil
 }

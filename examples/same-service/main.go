@@ -1,6 +1,6 @@
 // Command same-service runs one service on any foundation: three instances that must not work at
 // the same time, with contexts, errors and fencing tokens that are the same everywhere. Only the
-// line that makes the Locker differs, see open in foundations.go.
+// line that makes the Locker differs, see locker in foundations.go.
 //
 //	go run ./examples/same-service --on memory|redis|redlock|etcd|zookeeper [--at host:port,...] [--measure]
 //
@@ -15,12 +15,12 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
 )
 
 const (
@@ -47,15 +47,11 @@ func main() {
 
 // run opens the foundation for each instance, and lets do work with them.
 func run(ctx context.Context, on, at string, do func(ctx context.Context, on string, lockers []*holdfast.Locker) error) (err error) {
-	var addrs []string
-	if at != "" {
-		addrs = strings.Split(at, ",")
-	}
-	f, err := open(on, addrs)
-	if err != nil {
+	var f foundation
+	defer f.stop()
+	if err := f.open(on, at); err != nil {
 		return err
 	}
-	defer f.stop()
 	var lockers []*holdfast.Locker
 	for i := range instances {
 		l, err := f.locker(holdfast.WithHolder(fmt.Sprint("instance-", i+1)), holdfast.WithFencing(), holdfast.WithTTL(ttl))
@@ -84,9 +80,9 @@ func serve(ctx context.Context, on string, lockers []*holdfast.Locker) error {
 				if !errors.Is(err, holdfast.ErrDeadlock) {
 					return errors.Join(errors.New("a flow has taken its own lock"), err, lock.Release())
 				}
-				token, err := tokenOf(ctx)
-				if err != nil || token <= newest.Swap(token) {
-					return fmt.Errorf("token %d: %w", token, errors.Join(err, errStale))
+				token, _ := fencing.FromContext(ctx) // which carries it to whoever writes; 0 if there is none
+				if int64(token) <= newest.Swap(int64(token)) {
+					return fmt.Errorf("token %d: it is not newer", token)
 				}
 				fmt.Printf("  instance %d builds the report, with token %d\n", i+1, token)
 				return ctx.Err()

@@ -2,30 +2,17 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/fencing"
 )
 
 const (
 	cycles    = 500
 	handOvers = 100
 )
-
-var errStale = errors.New("it is not newer")
-
-// tokenOf returns the fencing token that the context of a lock carries to whoever writes.
-func tokenOf(ctx context.Context) (int64, error) {
-	token, ok := fencing.FromContext(ctx)
-	if !ok {
-		return 0, errors.New("there is no token")
-	}
-	return int64(token), nil
-}
 
 // measure prints, as a row of a Markdown table, what it takes to acquire and release a free lock, and
 // how long a waiter waits after the Release of the holder.

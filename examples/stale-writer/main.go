@@ -1,5 +1,3 @@
-//go:build unix
-
 // Command stale-writer shows what a lock alone cannot stop, and what fencing tokens do about
 // it. Two processes sell from an inventory in SQLite that holds one item. The first takes the
 // lock, reads the stock, asks once more whether it still has the lock, and is stopped by the
@@ -14,14 +12,10 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
-
-	"github.com/alicebob/miniredis/v2"
 
 	"github.com/holdfast-go/holdfast/internal/stage"
 )
@@ -29,14 +23,10 @@ import (
 // ttl is the lease. It is short, so that the program is; services use 10 to 60 s.
 const ttl = time.Second
 
-// workerVariable tells a child process what to do: its name, and whether it shows its token.
+// workerVariable has the name of a worker, in its process.
 const workerVariable = "STALE_WRITER"
 
 func main() {
-	if role := os.Getenv(workerVariable); role != "" {
-		work(role)
-		return
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	if err := run(ctx); err != nil {
@@ -45,17 +35,20 @@ func main() {
 	}
 }
 
+// run runs a worker, or the whole story.
 func run(ctx context.Context) error {
-	redisURL := os.Getenv("REDIS_URL")
-	if redisURL == "" {
-		server, err := miniredis.Run()
-		if err != nil {
-			return err
+	if name := os.Getenv(workerVariable); name != "" {
+		if err := sell(ctx, name, os.Getenv("TOKENS") == "with"); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
 		}
-		defer server.Close()
-		server.ClockTTL(true) // leases end by themselves, as on a real server
-		redisURL = "redis://" + server.Addr()
+		fmt.Println("done")
+		return nil
 	}
+	st, err := stage.New(ctx, workerVariable, os.Getenv("REDIS_URL"))
+	if err != nil {
+		return err
+	}
+	defer st.Close()
 	dir, err := os.MkdirTemp("", "stale-writer")
 	if err != nil {
 		return err
@@ -66,12 +59,11 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = shop.db.Close() }()
-	st := stage.New(ctx, os.Stdout, workerVariable)
 	for _, fenced := range []bool{true, false} {
 		if err := shop.reset(ctx); err != nil {
 			return err
 		}
-		if err := scene(ctx, st, shop, fenced, "REDIS_URL="+redisURL, "SHOP_FILE="+shop.file); err != nil {
+		if err := scene(ctx, st, shop, fenced); err != nil {
 			return err
 		}
 	}
@@ -79,59 +71,15 @@ func run(ctx context.Context) error {
 }
 
 // scene is the whole story, with tokens or without.
-func scene(ctx context.Context, st *stage.Stage, shop *shop, fenced bool, env ...string) error {
+func scene(ctx context.Context, st *stage.Stage, shop *shop, fenced bool) error {
 	how := map[bool]string{true: "with", false: "without"}[fenced]
 	st.Say("--- %s fencing tokens, one item in stock", how)
-	first, err := st.Start("first", "first "+how, env...)
-	if err != nil {
-		return err
-	}
-	defer first.End()
-	if err := first.Until("ready"); err != nil {
-		return err
-	}
-	if err := first.Pause(); err != nil {
-		return err
-	}
-	st.Say("first:  stopped by SIGSTOP, between its last check and its write")
-
-	second, err := st.Start("second", "second "+how, env...)
-	if err != nil {
-		return err
-	}
-	defer second.End()
-	if err := second.Until("ready"); err != nil {
-		return err
-	}
-	if err := second.Finish(); err != nil {
-		return err
-	}
-	st.Say("first:  goes on (SIGCONT)")
-	if err := errors.Join(first.Continue(), first.Finish()); err != nil {
+	if err := st.Overtake("write", "TOKENS="+how, "SHOP_FILE="+shop.file); err != nil {
 		return err
 	}
 	stock, err := shop.stock(ctx)
 	if err != nil {
 		return err
 	}
-	st.Say("stock is %d", stock)
-	switch {
-	case fenced && stock != 0:
-		return fmt.Errorf("the stock is %d with tokens", stock)
-	case !fenced && stock != -1:
-		return fmt.Errorf("the stock is %d without tokens: nothing was oversold", stock)
-	case !fenced:
-		st.Say("one item was sold twice")
-	}
-	return nil
-}
-
-// work is a worker's process.
-func work(role string) {
-	name, how, _ := strings.Cut(role, " ")
-	if err := sell(context.Background(), name, how == "with"); err != nil {
-		fmt.Fprintln(os.Stderr, "stale-writer:", name+":", err)
-		os.Exit(1)
-	}
-	fmt.Println("done")
+	return st.CheckStock(stock, fenced)
 }

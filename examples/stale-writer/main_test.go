@@ -14,8 +14,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if role := os.Getenv(workerVariable); role != "" {
-		work(role)
+	if os.Getenv(workerVariable) != "" {
+		main()
 		return
 	}
 	leaktest.Main(m)
