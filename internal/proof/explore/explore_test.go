@@ -31,17 +31,9 @@ func explore[S comparable](t *testing.T, m Model[S], want string) {
 // tally counts what has happened in an exploration.
 type tally map[string]int
 
-func (a tally) counts() tally { return a }
-
-// counting is a model with a tally.
-type counting[S comparable] interface {
-	Model[S]
-	counts() tally
-}
-
 // exploreAll explores the cases side by side. None may break a promise, and each of events must happen in
 // some: what never does proves nothing.
-func exploreAll[S comparable, M counting[S]](t *testing.T, cases map[string]M, events ...string) {
+func exploreAll[S comparable, M Model[S]](t *testing.T, cases map[string]M, tallyOf func(M) tally, events ...string) {
 	if testing.Short() {
 		t.Skip("it takes seconds")
 	}
@@ -50,12 +42,12 @@ func exploreAll[S comparable, M counting[S]](t *testing.T, cases map[string]M, e
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				explore(t, c, "")
-				t.Log(c.counts())
+				t.Log(tallyOf(c))
 			})
 		}
 	})
 	for _, what := range events {
-		happened := func(c M) bool { return c.counts()[what] > 0 }
+		happened := func(c M) bool { return tallyOf(c)[what] > 0 }
 		require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(cases)), happened), what)
 	}
 }
@@ -99,7 +91,7 @@ func TestMajority(t *testing.T) {
 			"tokens of two tries each over time":    {clients: 2, tries: 2, lease: 1, fenced: true, ticks: 2},
 		})
 	}
-	exploreAll(t, cases,
+	exploreAll(t, cases, func(x *majority) tally { return x.tally },
 		"a majority grants", "a majority renews", "a majority has lost it", "an instance is healed", "an instance is vetted",
 		"a token is low", "a token is ahead", "an instance grants what nobody waits for",
 	)
@@ -157,7 +149,7 @@ func TestQueue(t *testing.T) {
 			"three waiters, for long":            {stays: 3, calls: 2, ttl: claim, tick: claim, ends: 2},
 		})
 	}
-	exploreAll(t, cases,
+	exploreAll(t, cases, func(x *queue) tally { return x.tally },
 		"a message is believed", "an answer is believed", "a lease is confirmed",
 		"a heartbeat keeps a place", "a waiter joins", "a known waiter is served",
 	)

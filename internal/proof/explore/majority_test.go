@@ -59,7 +59,7 @@ type majority struct {
 	m     *server.Machine
 	calls map[request]server.Call
 	facts []fact
-	tally
+	tally tally
 }
 
 // request names the calls that are made.

@@ -46,7 +46,7 @@ type queue struct {
 	keys  []string
 	asks  map[ask]server.Call
 	facts map[server.State]string
-	tally
+	tally tally
 }
 
 // ask names the calls that are made.
