@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261225085030-ffa776f3277d
+	github.com/holdfast-go/holdfast v0.0.0-20261225122944-d5781cd24ae3
 	github.com/stretchr/testify v1.12.1
 )
 
