@@ -119,6 +119,8 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 		}
 	case wait:
 		err = a.waitForLock()
+	case a.end != 0:
+		err = a.waitForAnswer()
 	default:
 		err = a.makeAttempt(call{})
 	}

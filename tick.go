@@ -41,6 +41,9 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	one.tick, one.tickEvery, one.reentrant = time.Time{}, 0, false
 	one.floored = one.floored || one.fencing && l.redis != nil // each tick has a counter, which must not stay
 	a := acquisition{l: l, ctx: ctx}
+	if cfg.wait > 0 {
+		a.end = max(capAt(j.start, cfg.wait), clock.Now().Add(briefAttempt))
+	}
 	k, err := a.acquireKey("acquire", key+":tick:"+j.tick.UTC().Format(time.RFC3339Nano), &one, false)
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -82,4 +83,34 @@ func TestWaitBoundsATickOnASilentServer(t *testing.T) {
 			require.InDelta(t, want, time.Since(start), float64(50*time.Millisecond), wait)
 		}
 	})
+}
+
+// The server may fail between the read of the record and the acquisition.
+func TestTickWaitsForItsAcquisition(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault faultproxy.Action
+		wait  time.Duration
+		want  error
+	}{
+		"refused":     {faultproxy.Refuse("LOADING the data set"), time.Minute, nil},
+		"reply lost":  {faultproxy.DropReply(), time.Minute, nil},
+		"out of time": {faultproxy.Hang(), time.Second, ErrUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				n, start := newNetwork(t, m), time.Now()
+				l := newTestLocker(t, n.client(t), ForTick(start), WithWait(c.wait))
+				n.Inject(faultproxy.Rule{Do: c.fault, Match: func(cmd []string) bool {
+					return strings.Contains(strings.Join(cmd, " "), "job:tick:") && time.Since(start) < 8*time.Second
+				}})
+				require.ErrorIs(t, l.Do(t.Context(), "job", func(context.Context) error {
+					asked := time.Now()
+					require.ErrorIs(t, l.Do(t.Context(), "job", func(context.Context) error { return nil }), ErrNotAcquired)
+					require.Zero(t, time.Since(asked), "nobody waits for another replica")
+					return nil
+				}), c.want)
+				require.Less(t, time.Since(start), c.wait+50*time.Millisecond)
+			})
+		})
+	}
 }

@@ -66,6 +66,18 @@ func (a *acquisition) waitForLock() (err error) {
 	return err
 }
 
+// waitForAnswer makes attempts until one is answered: a tick waits for its server, but not for a holder.
+func (a *acquisition) waitForAnswer() error {
+	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	defer done()
+	for n := 1; ; n++ {
+		err := a.makeAttempt(call{})
+		if errors.Is(err, ErrNotAcquired) || !a.keepsWaiting(err) || !bound.Sleep(ctx, schedule.Pause(n)) {
+			return err
+		}
+	}
+}
+
 // joinQueue takes a place, or returns nil if the queue of this process is full.
 func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
 	l, cfg := a.l, a.k.config
