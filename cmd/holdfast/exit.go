@@ -93,17 +93,17 @@ func message(err error) string {
 		return ""
 	}
 	text := strings.ReplaceAll(strings.TrimPrefix(err.Error(), "holdfast: "), "\nholdfast: ", "; ") // as errors.Join has them
-	if m := refusedOption.FindStringSubmatch(text); m != nil && flagOf[m[1]] != "" {
-		return strings.TrimSpace(flagOf[m[1]]+" "+m[2]) + ": " + text[len(m[0]):]
+	if m := refusedOption.FindStringSubmatch(text); m != nil && flagOf[m[1]] != "" && errors.Is(err, holdfast.ErrInvalid) {
+		return strings.TrimSpace(flagOf[m[1]]+" "+m[2]) + text[len(m[0]):]
 	}
 	return text
 }
 
 // The library begins a refusal with the option and its value, where the user has typed a flag.
 var (
-	refusedOption = regexp.MustCompile(`^(\w+)(?:\((.*?)\))?: `)
+	refusedOption = regexp.MustCompile(`^(\w+)(?:\((.*?)\))?`)
 	flagOf        = map[string]string{
-		"WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold", "WithHolder": "--holder",
+		"WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold",
 		"WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
 	}
 )

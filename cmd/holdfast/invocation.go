@@ -205,7 +205,8 @@ func (i *invocation) parse(args []string) error {
 	return i.check(n >= 0)
 }
 
-// isBoolValue reports whether an operand looks like the value of the boolean flag before it.
+// isBoolValue reports whether an operand looks like the value of the boolean flag before it. 0 and 1 do not:
+// keys are often numbers.
 func isBoolValue(f *flag.FlagSet, before, operand string) bool {
 	known := f.Lookup(strings.TrimLeft(before, "-"))
 	if known == nil || !strings.HasPrefix(before, "-") {
