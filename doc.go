@@ -69,4 +69,10 @@
 // ErrNotAcquired means that somebody has the lock, and ErrUnavailable never means
 // that. ErrLost means that the lock ended without the caller's doing. All errors
 // work with errors.Is and errors.As through any wrapping.
+//
+// # Where is what
+//
+// The files of this package follow the life of a lock: acquire.go, waiting.go, watchdog.go and renewal.go,
+// then release.go or loss.go, and settle.go for what a lost reply leaves behind. Redis itself is in
+// internal/redisstore and lua. docs/how-it-works.md has the whole map.
 package holdfast

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// The pauses before a leader whose function has failed stands again.
+	// The pauses before a leader whose function has failed campaigns again.
 	firstLeadPause = 200 * time.Millisecond
 	maxLeadPause   = 30 * time.Second
 
 	stepDownPause = 500 * time.Millisecond // in which another can win
 )
 
-// ErrStepDown, returned by the function of Lead, gives up the lead and stands for election again.
+// ErrStepDown, returned by the function of Lead, gives up the lead and campaigns again.
 var ErrStepDown = errors.New("holdfast: step down")
 
 // Lead stands for election as the leader of key, and runs fn whenever it has won, under the lock's
@@ -30,8 +30,8 @@ var ErrStepDown = errors.New("holdfast: step down")
 // context before each write: it is right even in a process that was stopped and goes on.
 //
 // When fn returns the lead is handed over at once, and then:
-//   - if the lock was lost, or fn returned ErrStepDown, Lead stands again;
-//   - if fn returned another error, that is logged, and Lead stands again after a pause that grows to 30 s;
+//   - if the lock was lost, or fn returned ErrStepDown, Lead campaigns again;
+//   - if fn returned another error, that is logged, and Lead campaigns again after a pause that grows to 30 s;
 //   - if fn returned nil, so does Lead.
 //
 // Otherwise it returns when ctx ends, with its error and cause; with ErrClosed; with ErrInvalid; with ErrDeadlock
@@ -102,7 +102,7 @@ type candidate struct {
 	failures int                  // of the function, in a row
 }
 
-// term wins one election and runs fn. It reports whether to stand again, and after what pause.
+// term wins one election and runs fn. It reports whether to campaign again, and after what pause.
 func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, again bool, err error) {
 	l, full := c.l, c.cfg.prefix+c.key
 	turn := l.candidates.Join(full, 0)

@@ -141,8 +141,8 @@ not reach it.
 const helpLead = `holdfast lead KEY [flags] -- COMMAND ...
 
 Stands for election, and runs the command whenever it has won. If the lead is lost, the command is
-ended as by run, and holdfast stands again. If the command fails, another host takes over, and this one
-stands again after a pause that grows to 30s. What the command leaves running is ended before that.
+ended as by run, and holdfast campaigns again. If the command fails, another host takes over, and this one
+campaigns again after a pause that grows to 30s. What the command leaves running is ended before that.
 
 holdfast ends, with the command's exit status, when that ends with 0, by SIGHUP, or after holdfast has
 passed SIGTERM, SIGINT or SIGQUIT on to it. While it does not lead, all four signals end it.

@@ -89,7 +89,7 @@ func TestHooks(t *testing.T) {
 		require.Equal(t, []string{"first ping in span", "first dial", "first hello"}, seen.take())
 
 		r.Slow(time.Millisecond)
-		crowd(20, 0, func(int) { assert.NoError(t, send(ctx, &l.Ordinary, "ping")) })()
+		concurrently(20, 0, func(int) { assert.NoError(t, send(ctx, &l.Ordinary, "ping")) })()
 		require.Len(t, slices.DeleteFunc(seen.take(), func(s string) bool { return s != "first ping in span" }), 20, "in batches")
 
 		client.AddHook(tracer{seen, "later"})
@@ -121,7 +121,7 @@ func TestPoolOfTheClientDoesNotMatter(t *testing.T) {
 		l, client := r.connect()
 		require.NoError(t, client.Do(t.Context(), "select", 5).Err())
 		require.NoError(t, send(t.Context(), &l.Ordinary, "incr", "n"))
-		defer crowd(1, 0, func(int) { client.BLPop(t.Context(), time.Minute, "jobs") })()
+		defer concurrently(1, 0, func(int) { client.BLPop(t.Context(), time.Minute, "jobs") })()
 		synctest.Wait()
 		require.NoError(t, send(t.Context(), &l.Renewals, "incr", "n"))
 		n, _ := r.server.DB(3).Get("n")

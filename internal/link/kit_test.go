@@ -89,8 +89,8 @@ func send(ctx context.Context, s *link.Sender, args ...any) error {
 	return s.Process(ctx, redis.NewCmd(ctx, args...))
 }
 
-// crowd runs fn n times, each on a goroutine that starts a pause after the one before.
-func crowd(n int, pause time.Duration, fn func(i int)) (wait func()) {
+// concurrently runs fn n times, each on a goroutine that starts a pause after the one before.
+func concurrently(n int, pause time.Duration, fn func(i int)) (wait func()) {
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() { fn(i) })

@@ -22,12 +22,12 @@ func TestConnectionsComeAndGo(t *testing.T) {
 		ping := func(int) { assert.NoError(t, send(t.Context(), &l.Ordinary, "ping")) }
 		require.Zero(t, r.open.Load())
 		r.Slow(150 * time.Millisecond)
-		crowd(100, 2*time.Millisecond, ping)()
+		concurrently(100, 2*time.Millisecond, ping)()
 		require.EqualValues(t, 12, r.open.Load(), "a slow server")
 		r.Slow(0)
 		time.Sleep(3 * time.Second)
 		require.EqualValues(t, 3, r.open.Load(), "at rest")
-		crowd(20, time.Second, ping)()
+		concurrently(20, time.Second, ping)()
 		require.EqualValues(t, 1, r.open.Load(), "with little to do")
 		time.Sleep(17 * time.Second)
 		require.Zero(t, r.open.Load())
@@ -43,7 +43,7 @@ func TestCallersShareWrites(t *testing.T) {
 	bubble(t, func(t *testing.T, r *rig) {
 		l, _ := r.connect()
 		r.Slow(time.Millisecond)
-		crowd(200, 0, func(i int) {
+		concurrently(200, 0, func(i int) {
 			cmd := redis.NewCmd(t.Context(), "echo", i)
 			assert.NoError(t, l.Ordinary.Process(t.Context(), cmd))
 			assert.Equal(t, strconv.Itoa(i), cmd.Val())
@@ -83,7 +83,7 @@ func TestCancelWhileItHangs(t *testing.T) {
 				fault(r)
 				l, _ := r.connect()
 				ctx, cancel := context.WithCancel(t.Context())
-				wait := crowd(50, 3*time.Millisecond, func(int) { assert.ErrorIs(t, send(ctx, &l.Ordinary, "incr", "n"), context.Canceled) })
+				wait := concurrently(50, 3*time.Millisecond, func(int) { assert.ErrorIs(t, send(ctx, &l.Ordinary, "incr", "n"), context.Canceled) })
 				start := time.Now()
 				cancel()
 				wait()
@@ -100,8 +100,8 @@ func TestRenewalsAndReleasesComeFirst(t *testing.T) {
 		l, _ := r.connect()
 		r.Inject(faultproxy.Rule{Match: faultproxy.AnyOf("incr", "wait"), Do: faultproxy.Hang()})
 		ctx, cancel := context.WithCancel(t.Context())
-		defer crowd(100, 2*time.Millisecond, func(int) { _ = send(ctx, &l.Ordinary, "incr", "n") })()
-		defer crowd(60, 0, func(int) { _ = l.Pin(ctx, func(c *redis.Conn) error { return c.Wait(ctx, 1, time.Minute).Err() }) })()
+		defer concurrently(100, 2*time.Millisecond, func(int) { _ = send(ctx, &l.Ordinary, "incr", "n") })()
+		defer concurrently(60, 0, func(int) { _ = l.Pin(ctx, func(c *redis.Conn) error { return c.Wait(ctx, 1, time.Minute).Err() }) })()
 		defer cancel()
 		synctest.Wait()
 		start := time.Now()
@@ -119,7 +119,7 @@ func TestDeadConnectionOrSlowServer(t *testing.T) {
 		r.options.ReadTimeout, r.options.MaxRetries = -2, -1
 		l, _ := r.connect()
 		r.Slow(50 * time.Millisecond)
-		crowd(3, 20*time.Millisecond, func(int) { assert.NoError(t, send(t.Context(), &l.Ordinary, "ping")) })()
+		concurrently(3, 20*time.Millisecond, func(int) { assert.NoError(t, send(t.Context(), &l.Ordinary, "ping")) })()
 		r.Slow(0)
 		r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Times: 1, Do: faultproxy.Hang()})
 		start := time.Now()

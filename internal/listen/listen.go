@@ -22,11 +22,11 @@ const (
 	sweepEvery = 100 * time.Millisecond
 
 	// After maxMisses messages in a row were missed, at most missesLast apart, all connections are made
-	// anew if nothing comes for doubtLasts. Not sooner: in a crowd some are always missed while a new
+	// anew if nothing comes for resubscribeAfter. Not sooner: in a crowd some are always missed while a new
 	// connection is made, and if that ended it there would never be one.
-	maxMisses  = 2
-	missesLast = 10 * time.Second
-	doubtLasts = time.Second
+	maxMisses        = 2
+	missesLast       = 10 * time.Second
+	resubscribeAfter = time.Second
 )
 
 // Server is a client that can subscribe. Its values must be comparable.
@@ -185,7 +185,7 @@ func (l *Listener) sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := clock.Now()
-	deaf := l.misses >= maxMisses && now >= l.doubted.Add(doubtLasts)
+	deaf := l.misses >= maxMisses && now >= l.doubted.Add(resubscribeAfter)
 	for _, c := range l.conns {
 		if deaf || c.probe != "" && now >= c.probedAt.Add(probeLimit) {
 			l.misses = 0

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
@@ -158,48 +157,4 @@ func (q *Queue) Next(key string) (c Call, ok bool) {
 		return kq.places.Front().Value.(*Place).latestCall(), true
 	}
 	return c, false
-}
-
-// Handed wakes a waiter: the lock was given to owner after its call n had run. Package lease decides
-// whether that can still be believed; if not, the waiter asks. So does one that was given the exclusive
-// lock and wants another kind.
-func (q *Queue) Handed(owner string, n int, g contract.Grant) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	p := q.places[owner]
-	if p == nil {
-		return
-	}
-	sent, believed := p.Terms.Told(&p.calls, n, p.Claim, clock.Early())
-	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
-		g.Left = p.Claim
-		p.handed, p.grant = sent, g
-		p.keyQueue.news = contract.News{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
-	}
-	p.wakeUp()
-}
-
-// Recheck sends a heartbeat for key now, because the news of a hand-over may have been lost.
-func (q *Queue) Recheck(key string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if kq := q.keyQueues[key]; kq != nil {
-		q.recheck(kq)
-	}
-}
-
-// Subscribed is Recheck for the keys of a channel whose messages have just begun to come.
-func (q *Queue) Subscribed(channel string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for _, kq := range q.keyQueues {
-		if kq.channel == channel {
-			q.recheck(kq)
-		}
-	}
-}
-
-func (q *Queue) recheck(kq *keyQueue) {
-	kq.recheck = kq.queued < kq.places.Len()
-	q.beatBy(kq, clock.Now(), true)
 }
