@@ -32,7 +32,7 @@ const (
 // ownHelpers are for tests: library code must not import them.
 var ownHelpers = []string{
 	module + "/internal/redistest", module + "/internal/leaktest", module + "/internal/faultproxy",
-	module + "/internal/zktest", module + "/internal/memredis",
+	module + "/internal/zktest", module + "/internal/memredis", module + "/internal/harness",
 }
 
 // source is one Go file.
@@ -198,7 +198,7 @@ func exportedNames(f *ast.File) (names []exportedName) {
 
 func TestSizes(t *testing.T) {
 	exported := 0
-	for _, s := range sources(t, ".", isCode) {
+	for _, s := range slices.Concat(sources(t, ".", isCode), sources(t, ".", isTest)) {
 		if n := strings.Count(s.text, "\n"); n > maxFileLines {
 			t.Errorf("%s has %d lines: at most %d", s.path, n, maxFileLines)
 		}
@@ -212,7 +212,7 @@ func TestSizes(t *testing.T) {
 			}
 		}
 		for _, e := range exportedNames(s.file) {
-			if inRoot(s.path) && !e.method {
+			if inRoot(s.path) && isCode(s.path) && !e.method {
 				exported++
 			}
 		}

@@ -240,7 +240,7 @@ func TestSchedules(t *testing.T) {
 		t.Run(fmt.Sprintf("%+v", set), func(t *testing.T) {
 			t.Parallel()
 			grants, schedules := 0, atRandom(schedules)
-			if set.limits { // whose scripts are interpreted
+			if set.limits { // whose scripts are long
 				schedules = max(schedules/5, 2)
 			}
 			for seed := range uint64(schedules) {

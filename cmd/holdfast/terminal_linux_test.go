@@ -133,7 +133,7 @@ func (s *session) match(pattern string) {
 // stopped waits until the two processes in the file pids are suspended.
 const stopped = `until test "$(ps -o stat= -p $(tr ' ' , <pids) | grep -c '^T')" = 2; do sleep 0.1; done; echo both stopped`
 
-func TestTerminal(t *testing.T) {
+func TestTerminalSuspends(t *testing.T) {
 	t.Parallel()
 	redistest.Need(t)
 
@@ -191,6 +191,11 @@ func TestTerminal(t *testing.T) {
 		s.enter("fg; echo status $?")
 		s.see("status 70")
 	})
+}
+
+func TestTerminalSignals(t *testing.T) {
+	t.Parallel()
+	redistest.Need(t)
 
 	inSession(t, "A signal also reaches who is being started", func(t *testing.T, s *session) {
 		s.enter(`cat >many.sh`)
@@ -239,6 +244,11 @@ func TestTerminal(t *testing.T) {
 		s.enter("word")
 		s.see("got word")
 	})
+}
+
+func TestTerminalInterrupts(t *testing.T) {
+	t.Parallel()
+	redistest.Need(t)
 
 	inSession(t, "Ctrl-C reaches the command once and ends a script", func(t *testing.T, s *session) {
 		s.enter(`cat >loop.sh; sh loop.sh`)
@@ -272,6 +282,11 @@ func TestTerminal(t *testing.T) {
 			t.Errorf("the script went on: %q", before)
 		}
 	})
+}
+
+func TestTerminalOutput(t *testing.T) {
+	t.Parallel()
+	redistest.Need(t)
 
 	inSession(t, "Watch draws a table", func(t *testing.T, s *session) {
 		var first *holdfast.Lock

@@ -74,55 +74,20 @@ func TestNoFalseAlarm(t *testing.T) {
 	const keys, flows = 8, 6
 	for range runs {
 		g := &model{owners: map[string]string{}, waits: map[string][]Record{}}
-		n := 0
-		name := func(i int) string { return string(rune('a' + i)) }
-		highest := make([]int, flows) // key of each flow, -1: none
-		for i := range highest {
-			highest[i] = -1
-		}
-		change := func() {
-			n++
-			i := random.IntN(flows)
-			if highest[i] >= 0 && random.IntN(3) == 0 { // it releases all, and its records stay at times
-				for key, owner := range g.owners {
-					if owner == fmt.Sprint("f/", i) || len(owner) > 3 && owner[2:3] == fmt.Sprint(i) {
-						delete(g.owners, key)
-						if random.IntN(2) == 0 {
-							delete(g.waits, key)
-						}
-					}
-				}
-				highest[i] = -1
-				return
-			}
-			next := highest[i] + 1 + random.IntN(3)
-			if next >= keys {
-				return
-			}
-			if g.owners[name(next)] == "" {
-				g.owners[name(next)] = fmt.Sprintf("f/%d-%d", i, n) // never used again
-				highest[i] = next
-				return
-			}
-			for key, owner := range g.owners { // it waits, with all that it holds
-				if owner[2:3] == fmt.Sprint(i) {
-					g.waits[key] = append(g.waits[key], Record{ID: fmt.Sprint(n), Owner: owner, Key: key, For: name(next)})
-				}
-			}
-		}
+		change := orderedFlows(g, random, keys, flows)
 		for range random.IntN(20) {
 			change()
 		}
 		// The flow that looks holds a key that no other can come after.
-		me := Lock{Key: name(0), Owner: "f/me", Context: t.Context()}
-		g.owners[name(0)] = "f/me"
+		me := Lock{Key: keyName(0), Owner: "f/me", Context: t.Context()}
+		g.owners[keyName(0)] = "f/me"
 		p := &Prober{
-			wait: Wait{Lock: Lock{Key: name(1 + random.IntN(keys-1))}, Held: []Lock{me}},
+			wait: Wait{Lock: Lock{Key: keyName(1 + random.IntN(keys-1))}, Held: []Lock{me}},
 			graph: changing{g, func() {
 				if random.IntN(2) == 0 {
 					change()
 				}
-				g.owners[name(0)] = "f/me"
+				g.owners[keyName(0)] = "f/me"
 			}},
 		}
 		first, err := p.walk(t.Context())
@@ -131,6 +96,44 @@ func TestNoFalseAlarm(t *testing.T) {
 		require.NoError(t, err)
 		if same(first, second) {
 			t.Fatalf("a false alarm: %v", first)
+		}
+	}
+}
+
+func keyName(i int) string { return string(rune('a' + i)) }
+
+// orderedFlows returns a function that lets one of the flows take a step in g.
+func orderedFlows(g *model, random *rand.Rand, keys, flows int) func() {
+	n := 0
+	highest := slices.Repeat([]int{-1}, flows) // key of each flow, -1: none
+	return func() {
+		n++
+		i := random.IntN(flows)
+		if highest[i] >= 0 && random.IntN(3) == 0 { // it releases all, and its records stay at times
+			for key, owner := range g.owners {
+				if owner == fmt.Sprint("f/", i) || len(owner) > 3 && owner[2:3] == fmt.Sprint(i) {
+					delete(g.owners, key)
+					if random.IntN(2) == 0 {
+						delete(g.waits, key)
+					}
+				}
+			}
+			highest[i] = -1
+			return
+		}
+		next := highest[i] + 1 + random.IntN(3)
+		if next >= keys {
+			return
+		}
+		if g.owners[keyName(next)] == "" {
+			g.owners[keyName(next)] = fmt.Sprintf("f/%d-%d", i, n) // never used again
+			highest[i] = next
+			return
+		}
+		for key, owner := range g.owners { // it waits, with all that it holds
+			if owner[2:3] == fmt.Sprint(i) {
+				g.waits[key] = append(g.waits[key], Record{ID: fmt.Sprint(n), Owner: owner, Key: key, For: keyName(next)})
+			}
 		}
 	}
 }

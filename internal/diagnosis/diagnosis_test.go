@@ -87,9 +87,7 @@ func TestDiagnoseSettings(t *testing.T) {
 	}
 }
 
-// What is needed always is bad where it is refused, and what only waiting or fencing
-// needs is a warning.
-func TestDiagnoseRights(t *testing.T) {
+func TestDiagnoseDocumentedRights(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	rights := append([]string{"+incr"}, documentedRights...)
@@ -105,6 +103,20 @@ func TestDiagnoseRights(t *testing.T) {
 		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: CONFIG GET "+name+" is refused (NOPERM")
 	}
 	requireNothingLeft(t, s)
+	d := diagnosed(t, aclUser(t, s, rights...), holdfast.WithPrefix("others:"))
+	requireFinding(t, d, "rights", holdfast.DiagnosisBad, "SET is refused (NOPERM")
+	d = diagnosed(t, s.Client(), holdfast.WithPrefix("x}"))
+	requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "no room for companion keys")
+	require.NoError(t, d.Err())
+	requireNothingLeft(t, s)
+}
+
+// What is needed always is bad where it is refused, and what only waiting or fencing
+// needs is a warning.
+func TestDiagnoseRights(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	rights := append([]string{"+incr"}, documentedRights...)
 	for _, c := range []struct {
 		change string
 		level  holdfast.Level
@@ -148,12 +160,6 @@ func TestDiagnoseRights(t *testing.T) {
 			require.NoError(t, s.Admin().FlushAll(t.Context()).Err())
 		})
 	}
-	d := diagnosed(t, aclUser(t, s, rights...), holdfast.WithPrefix("others:"))
-	requireFinding(t, d, "rights", holdfast.DiagnosisBad, "SET is refused (NOPERM")
-	d = diagnosed(t, s.Client(), holdfast.WithPrefix("x}"))
-	requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "no room for companion keys")
-	require.NoError(t, d.Err())
-	requireNothingLeft(t, s)
 }
 
 func TestDiagnoseWithoutAnAnswer(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/require"
 )
 
 const (
@@ -106,10 +105,13 @@ func (c *ClusterSet) Client(opts ...func(*redis.ClusterOptions)) *redis.ClusterC
 // node that runs. While a slot is being moved that is the node that it leaves.
 func (c *ClusterSet) SlotOwner(slot int) int {
 	c.t.Helper()
-	first := slices.IndexFunc(c.Nodes, (*Server).answering)
-	require.NotEqual(c.t, -1, first, "no node runs")
-	owner := c.slotOwnerBy(c.Nodes[first], slot)
-	require.NotEqual(c.t, -1, owner, "node %d names no owner of slot %d", first, slot)
+	owner := -1
+	if first := slices.IndexFunc(c.Nodes, (*Server).answering); first >= 0 {
+		owner = c.slotOwnerBy(c.Nodes[first], slot)
+	}
+	if owner < 0 {
+		c.t.Fatalf("redistest: no running node names the owner of slot %d", slot)
+	}
 	return owner
 }
 

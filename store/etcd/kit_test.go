@@ -228,9 +228,9 @@ func keyOf(k *holdfast.Lock) string {
 // take takes a lock that must be free. It is released at the end of the test.
 func take(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
 	t.Helper()
-	for {
+	for start := time.Now(); ; {
 		k, err := l.TryAcquire(t.Context(), key, opts...)
-		if !errors.Is(err, holdfast.ErrUnavailable) { // else a busy machine has not answered in time
+		if !errors.Is(err, holdfast.ErrUnavailable) || time.Since(start) > patience { // else a busy machine has not answered in time
 			require.NoError(t, err)
 			context.AfterFunc(t.Context(), func() { _ = k.Release() })
 			return k

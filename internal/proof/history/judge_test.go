@@ -77,55 +77,56 @@ func (s *script) read(from, to int, value string) *script {
 	return s.call(from, to, ok, Event{What: read, Key: "r", Process: "reader", Value: value})
 }
 
+var histories = map[string]struct {
+	s    *script
+	rule Rule   // that is broken; "": none
+	text string // of the finding
+}{
+	"one after the other": {s: new(script).acquire(0, 5, "a", 1).release(10, 12, "a", ok).
+		acquire(1, 14, "b", 2).check(20, 21, "b", ok)},
+	"handed over while the release is under way": {s: new(script).acquire(0, 5, "a", 1).release(10, 20, "a", ok).
+		acquire(1, 14, "b", 2).check(15, 16, "b", ok)},
+	"two at once": {s: new(script).acquire(0, 5, "a", 1).check(30, 31, "a", ok).
+		acquire(10, 15, "b", 2).check(20, 21, "b", ok),
+		rule: Exclusion, text: "a and b held it at the same time, for 5ms at least"},
+	"granted while another has it for sure": {s: new(script).acquire(0, 5, "a", 1).release(30, 31, "a", ok).
+		acquire(10, 15, "b", 2),
+		rule: Exclusion, text: "a and b held it at the same time"},
+	"a paused holder hears of its loss at its first question": {s: new(script).acquire(0, 5, "a", 1).check(6, 7, "a", ok).
+		acquire(10, 15, "b", 2).check(20, 21, "b", ok).check(30, 31, "a", fail).release(32, 33, "a", fail)},
+	"a paused holder hears of it by Release": {s: new(script).acquire(0, 5, "a", 1).
+		acquire(10, 15, "b", 2).check(20, 21, "b", ok).release(30, 31, "a", fail)},
+	"a killed holder": {s: new(script).acquire(0, 5, "a", 1).check(6, 0, "a", "").
+		acquire(10, 15, "b", 2).check(20, 21, "b", ok)},
+	"a release without an answer, then one with": {s: new(script).acquire(0, 5, "a", 1).release(10, 11, "a", info).
+		acquire(12, 15, "b", 2).release(20, 21, "b", ok).release(30, 31, "a", ok)},
+	"held again after a loss": {s: new(script).acquire(0, 5, "a", 1).check(10, 11, "a", fail).check(12, 13, "a", ok),
+		rule: Exclusion, text: "held again"},
+	"an equal token": {s: new(script).acquire(0, 5, "a", 3).release(6, 7, "a", ok).acquire(8, 9, "b", 3),
+		rule: Order, text: "a was granted token 3, and then b token 3"},
+	"a lower token": {s: new(script).acquire(0, 5, "a", 3).acquire(8, 9, "b", 2),
+		rule: Order, text: "a was granted token 3, and then b token 2"},
+	"a lower token for one who has long waited": {s: new(script).acquire(0, 5, "a", 3).release(10, 11, "a", ok).
+		acquire(1, 14, "b", 2).release(15, 16, "b", ok),
+		rule: Order, text: "a was granted token 3, and then b token 2"},
+	"a stale write is refused": {s: new(script).enter(0, 1, "a", ok, 1).enter(2, 3, "b", ok, 2).
+		write(4, 5, "a", fail, 1, "x").write(6, 7, "b", ok, 2, "y").read(8, 9, "y")},
+	"a stale write is taken": {s: new(script).enter(0, 1, "a", ok, 1).enter(2, 3, "b", ok, 2).
+		write(4, 5, "a", ok, 1, "x").write(6, 7, "b", ok, 2, "y"),
+		rule: Fencing, text: "it took token 1 of a after it had seen token 2 of b"},
+	"refused without reason": {s: new(script).enter(0, 1, "a", ok, 1).write(2, 3, "b", fail, 2, "x"),
+		rule: Fencing, text: "refused token 2 of b"},
+	"a write of unknown fate is found": {s: new(script).write(0, 1, "a", info, 1, "x").write(2, 0, "a", "", 1, "y").
+		read(3, 4, "").read(5, 6, "y").read(7, 8, "x").write(9, 10, "b", ok, 2, "z").read(11, 12, "z")},
+	"and comes too late": {s: new(script).write(0, 1, "a", info, 1, "x").write(9, 10, "b", ok, 2, "z").read(11, 12, "x"),
+		rule: Fencing, text: "no order of the changes explains what reader found"},
+	"an update of unknown effect": {s: new(script).update(0, 1, "a", ok, 1, "5", "4").update(2, 0, "a", "", 1, "", "").read(5, 6, "3")},
+	"a lost update": {s: new(script).read(0, 1, "5").update(2, 9, "a", ok, 1, "5", "4").update(3, 8, "b", ok, 1, "5", "4"),
+		rule: Fencing, text: "no order"},
+}
+
 func TestJudge(t *testing.T) {
-	tests := map[string]struct {
-		s    *script
-		rule Rule   // that is broken; "": none
-		text string // of the finding
-	}{
-		"one after the other": {s: new(script).acquire(0, 5, "a", 1).release(10, 12, "a", ok).
-			acquire(1, 14, "b", 2).check(20, 21, "b", ok)},
-		"handed over while the release is under way": {s: new(script).acquire(0, 5, "a", 1).release(10, 20, "a", ok).
-			acquire(1, 14, "b", 2).check(15, 16, "b", ok)},
-		"two at once": {s: new(script).acquire(0, 5, "a", 1).check(30, 31, "a", ok).
-			acquire(10, 15, "b", 2).check(20, 21, "b", ok),
-			rule: Exclusion, text: "a and b held it at the same time, for 5ms at least"},
-		"granted while another has it for sure": {s: new(script).acquire(0, 5, "a", 1).release(30, 31, "a", ok).
-			acquire(10, 15, "b", 2),
-			rule: Exclusion, text: "a and b held it at the same time"},
-		"a paused holder hears of its loss at its first question": {s: new(script).acquire(0, 5, "a", 1).check(6, 7, "a", ok).
-			acquire(10, 15, "b", 2).check(20, 21, "b", ok).check(30, 31, "a", fail).release(32, 33, "a", fail)},
-		"a paused holder hears of it by Release": {s: new(script).acquire(0, 5, "a", 1).
-			acquire(10, 15, "b", 2).check(20, 21, "b", ok).release(30, 31, "a", fail)},
-		"a killed holder": {s: new(script).acquire(0, 5, "a", 1).check(6, 0, "a", "").
-			acquire(10, 15, "b", 2).check(20, 21, "b", ok)},
-		"a release without an answer, then one with": {s: new(script).acquire(0, 5, "a", 1).release(10, 11, "a", info).
-			acquire(12, 15, "b", 2).release(20, 21, "b", ok).release(30, 31, "a", ok)},
-		"held again after a loss": {s: new(script).acquire(0, 5, "a", 1).check(10, 11, "a", fail).check(12, 13, "a", ok),
-			rule: Exclusion, text: "held again"},
-		"an equal token": {s: new(script).acquire(0, 5, "a", 3).release(6, 7, "a", ok).acquire(8, 9, "b", 3),
-			rule: Order, text: "a was granted token 3, and then b token 3"},
-		"a lower token": {s: new(script).acquire(0, 5, "a", 3).acquire(8, 9, "b", 2),
-			rule: Order, text: "a was granted token 3, and then b token 2"},
-		"a lower token for one who has long waited": {s: new(script).acquire(0, 5, "a", 3).release(10, 11, "a", ok).
-			acquire(1, 14, "b", 2).release(15, 16, "b", ok),
-			rule: Order, text: "a was granted token 3, and then b token 2"},
-		"a stale write is refused": {s: new(script).enter(0, 1, "a", ok, 1).enter(2, 3, "b", ok, 2).
-			write(4, 5, "a", fail, 1, "x").write(6, 7, "b", ok, 2, "y").read(8, 9, "y")},
-		"a stale write is taken": {s: new(script).enter(0, 1, "a", ok, 1).enter(2, 3, "b", ok, 2).
-			write(4, 5, "a", ok, 1, "x").write(6, 7, "b", ok, 2, "y"),
-			rule: Fencing, text: "it took token 1 of a after it had seen token 2 of b"},
-		"refused without reason": {s: new(script).enter(0, 1, "a", ok, 1).write(2, 3, "b", fail, 2, "x"),
-			rule: Fencing, text: "refused token 2 of b"},
-		"a write of unknown fate is found": {s: new(script).write(0, 1, "a", info, 1, "x").write(2, 0, "a", "", 1, "y").
-			read(3, 4, "").read(5, 6, "y").read(7, 8, "x").write(9, 10, "b", ok, 2, "z").read(11, 12, "z")},
-		"and comes too late": {s: new(script).write(0, 1, "a", info, 1, "x").write(9, 10, "b", ok, 2, "z").read(11, 12, "x"),
-			rule: Fencing, text: "no order of the changes explains what reader found"},
-		"an update of unknown effect": {s: new(script).update(0, 1, "a", ok, 1, "5", "4").update(2, 0, "a", "", 1, "", "").read(5, 6, "3")},
-		"a lost update": {s: new(script).read(0, 1, "5").update(2, 9, "a", ok, 1, "5", "4").update(3, 8, "b", ok, 1, "5", "4"),
-			rule: Fencing, text: "no order"},
-	}
-	for name, test := range tests {
+	for name, test := range histories {
 		t.Run(name, func(t *testing.T) {
 			v := Judge(test.s.sorted(), limit)
 			if test.rule == "" {
