@@ -93,17 +93,26 @@ func message(err error) string {
 		return ""
 	}
 	text := strings.ReplaceAll(strings.TrimPrefix(err.Error(), "holdfast: "), "\nholdfast: ", "; ") // as errors.Join has them
-	if m := refusedOption.FindStringSubmatch(text); m != nil && flagOf[m[1]] != "" && errors.Is(err, holdfast.ErrInvalid) {
-		return strings.TrimSpace(flagOf[m[1]]+" "+m[2]) + text[len(m[0]):]
+	if errors.Is(err, holdfast.ErrInvalid) {
+		return optionOrQuote.ReplaceAllStringFunc(text, asFlag)
 	}
 	return text
 }
 
-// The library begins a refusal with the option and its value, where the user has typed a flag.
+// The library names its options, where the user has typed flags. What it quotes is the user's text.
 var (
-	refusedOption = regexp.MustCompile(`^(\w+)(?:\((.*?)\))?`)
+	optionOrQuote = regexp.MustCompile(`"(\\.|[^"])*"|(WithInspect, )?\w+(\([^)]*\))?`)
 	flagOf        = map[string]string{
-		"WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold",
-		"WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
+		"WithTTL": "--ttl", "WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold",
+		"WithLabels": "--label", "WithInspect, WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
 	}
 )
+
+// asFlag turns "WithLimit(0)" into "--limit 0", and returns other words as they are.
+func asFlag(word string) string {
+	option, value, _ := strings.Cut(strings.TrimSuffix(word, ")"), "(")
+	if flag, ok := flagOf[option]; ok {
+		return strings.TrimSpace(flag + " " + value)
+	}
+	return word
+}
