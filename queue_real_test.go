@@ -153,7 +153,8 @@ func TestQueueCancelledAtRelease(t *testing.T) {
 			require.NoError(t, o.k.Release())
 		}
 	})
-	require.Positive(t, won.Load())
+	t.Logf("the waiter won %d of %d times", won.Load(), 4*rounds(500))
+	require.GreaterOrEqual(t, won.Load(), int32(4))
 	require.Less(t, won.Load(), int32(4*rounds(500)))
 	nothingLeft(t, s)
 }

@@ -101,7 +101,7 @@ func TestTickWaitsForItsAcquisition(t *testing.T) {
 				n, start := newNetwork(t, m), time.Now()
 				l := newTestLocker(t, n.client(t), ForTick(start), WithWait(c.wait))
 				n.Inject(faultproxy.Rule{Do: c.fault, Match: func(cmd []string) bool {
-					return strings.Contains(strings.Join(cmd, " "), "job:tick:") && time.Since(start) < 8*time.Second
+					return strings.Contains(strings.Join(cmd, " "), start.UTC().Format(time.RFC3339)) && time.Since(start) < 8*time.Second
 				}})
 				require.ErrorIs(t, l.Do(t.Context(), "job", func(context.Context) error {
 					asked := time.Now()
