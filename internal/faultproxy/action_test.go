@@ -115,7 +115,7 @@ func TestDelayRequest(t *testing.T) {
 		require.NoError(t, dialRaw(t, p).send("SET b v").Close())
 		time.Sleep(time.Second - 1)
 		require.False(t, m.Exists("b"))
-		time.Sleep(2)
+		time.Sleep(time.Millisecond)
 		require.True(t, m.Exists("b"))
 	})
 }
