@@ -35,8 +35,8 @@ type SentinelSet struct {
 }
 
 // StartSentinel starts a set in which everybody knows everybody, so that a failover
-// would work. The Sentinels see a primary as down after 500 ms. The options are for the first
-// Primary.
+// would work. There is none before AllowFailover or WaitFailover: the Sentinels would take a busy
+// machine for a dead primary. The options are for the first Primary.
 func StartSentinel(t testing.TB, opts ...Option) *SentinelSet {
 	t.Helper()
 	Long(t)
@@ -62,7 +62,7 @@ func (s *SentinelSet) startSentinel() *Server {
 	server := start(s.t, func(c *config) {
 		c.sentinel = true
 		c.set("sentinel", fmt.Sprintf("monitor %s 127.0.0.1 %d %d", masterName, s.Primary.port, sentinelQuorum))
-		c.set("sentinel", "down-after-milliseconds "+masterName+" 500")
+		c.set("sentinel", "down-after-milliseconds "+masterName+" 600000")
 		c.set("sentinel", "failover-timeout "+masterName+" 3000")
 	})
 	// Sentinels find each other and the replica by messages with periods of 2 s and
@@ -118,10 +118,24 @@ func (s *SentinelSet) Client(opts ...func(*redis.FailoverOptions)) *redis.Client
 	return c
 }
 
-// WaitFailover waits until all Sentinels that run name another master than the first
+// AllowFailover makes the Sentinels that run see a primary as down after 500 ms.
+func (s *SentinelSet) AllowFailover() {
+	s.t.Helper()
+	for _, sentinel := range s.Sentinels {
+		if !sentinel.answering() {
+			continue
+		}
+		if err := s.ask(sentinel).Set(context.Background(), s.MasterName, "down-after-milliseconds", "500").Err(); err != nil {
+			s.t.Fatalf("redistest: the Sentinel on port %d: %v", sentinel.port, err)
+		}
+	}
+}
+
+// WaitFailover allows one, and waits until all Sentinels that run name another master than the first
 // Primary, and that one takes the role. It fails the test after within.
 func (s *SentinelSet) WaitFailover(within time.Duration) {
 	s.t.Helper()
+	s.AllowFailover()
 	clients := map[*Server]*redis.SentinelClient{}
 	for _, sentinel := range s.Sentinels {
 		clients[sentinel] = s.ask(sentinel)

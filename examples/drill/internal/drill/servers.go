@@ -93,17 +93,10 @@ func startServers(t testing.TB, k Kind, ttl time.Duration, f fault) *servers {
 	switch {
 	case k == majority:
 		s.mature(t, ttl)
-	case k == sentinel && !f.failover:
-		s.forbidFailover(t)
+	case k == sentinel && f.failover:
+		s.set.AllowFailover()
 	}
 	return s
-}
-
-// forbidFailover makes the Sentinels patient, which else take a busy machine for a dead primary.
-func (s *servers) forbidFailover(t testing.TB) {
-	for _, server := range s.set.Sentinels {
-		harness.Must(t, server.Admin().Do(t.Context(), "SENTINEL", "SET", s.Master, "down-after-milliseconds", "600000").Err())
-	}
 }
 
 // mature waits until all have a vote for leases of ttl, with tokens and without.
