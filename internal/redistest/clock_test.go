@@ -38,8 +38,8 @@ func TestClock(t *testing.T) {
 	require.EqualValues(t, 0, value(t, s.Admin().Exists(t.Context(), "k")))
 
 	require.NoError(t, errors.Join(c.Step(-time.Hour), c.Rate(1000)))
-	value(t, s.Admin().Set(t.Context(), "k", 1, time.Minute))
 	start := time.Now()
+	value(t, s.Admin().Set(t.Context(), "k", 1, time.Minute))
 	Eventually(t, patience, "the key has ended", func() bool {
 		return value(t, s.Admin().Exists(t.Context(), "k")) == 0
 	})
