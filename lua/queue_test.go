@@ -86,7 +86,7 @@ func TestHandOverWithABrokenCounter(t *testing.T) {
 }
 
 func TestMessages(t *testing.T) {
-	s := newServer(t)
+	s := queued(t)
 	sub := s.NewSubscriber()
 	defer sub.Close()
 	sub.Subscribe("chan-" + mine)
@@ -96,7 +96,6 @@ func TestMessages(t *testing.T) {
 			got <- m
 		}
 	}()
-	s.put("k", "holder/0", 10*time.Second)
 	s.wait(mine, 3)
 	s.eval(lua.Release, queueKeys, "holder/0", "")
 	require.Equal(t, miniredis.PubsubMessage{Channel: "chan-" + mine, Message: "3 0 " + mine}, <-got)
