@@ -19,7 +19,7 @@ func step(text string) func(context.Context) error {
 }
 
 func callAPI(ctx context.Context, call func(context.Context) error) error {
-	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20), holdfast.WithWait(2*time.Second))
+	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20), holdfast.WithWait(5*time.Second))
 }
 
 func ExampleWithLimit() {
@@ -107,7 +107,7 @@ func ExampleLock_Share() {
 func pay(ctx context.Context, from, to string) error {
 	return locker.DoAll(ctx, []string{"account:" + from, "account:" + to}, func(ctx context.Context) error {
 		return move(ctx, from, to) // ctx is cancelled if either lock is lost
-	}, holdfast.WithWait(2*time.Second))
+	}, holdfast.WithWait(5*time.Second))
 }
 
 func ExampleLocker_DoAll() {

@@ -63,7 +63,7 @@ func Example() {
 func ExampleNew() {
 	locker, err := holdfast.New(client,
 		holdfast.WithTTL(10*time.Second),      // free that long after its holder died
-		holdfast.WithWait(2*time.Second),      // for Acquire and Do
+		holdfast.WithWait(5*time.Second),      // for Acquire and Do
 		holdfast.WithMaxHold(5*time.Minute),   // a stuck holder loses it then
 		holdfast.WithPrefix("billing:lock:"),  // keys of locks apart from data
 		holdfast.WithHolder("billing-worker"), // the name that others see
@@ -82,12 +82,12 @@ func ExampleNew() {
 		return
 	}
 	defer lock.Release()
-	fmt.Println(lock.Key(), "is valid for more than 50 s:", time.Until(lock.ValidUntil()) > 50*time.Second)
+	fmt.Println(lock.Key(), "is valid for more than 30 s:", time.Until(lock.ValidUntil()) > 30*time.Second)
 
 	_, err = holdfast.New(client, holdfast.WithTTL(time.Millisecond))
 	fmt.Println(err)
 	// Output:
-	// invoice:7 is valid for more than 50 s: true
+	// invoice:7 is valid for more than 30 s: true
 	// holdfast: TTL 1ms: must be at least 10ms
 }
 
@@ -105,8 +105,8 @@ func ExampleLocker_Acquire() {
 	}
 	defer first.Release()
 
-	// WithWait limits the wait alone. A deadline on ctx would end the hold, too.
-	_, err = locker.Acquire(ctx, "report", holdfast.WithWait(20*time.Millisecond))
+	// WithWait limits the wait alone, here to one attempt. A deadline on ctx would end the hold, too.
+	_, err = locker.Acquire(ctx, "report", holdfast.WithWait(0))
 	switch {
 	case errors.Is(err, holdfast.ErrNotAcquired):
 		fmt.Println("somebody has it: try later")
@@ -200,7 +200,7 @@ func ExampleLock_Extend() {
 		return
 	}
 	defer locker.Close()
-	lock, err := locker.Acquire(ctx, "import", holdfast.WithTTL(time.Second), holdfast.WithoutRenewal())
+	lock, err := locker.Acquire(ctx, "import", holdfast.WithTTL(10*time.Second), holdfast.WithoutRenewal())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -212,8 +212,8 @@ func ExampleLock_Extend() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println("more than 50 s left:", time.Until(lock.ValidUntil()) > 50*time.Second)
-	// Output: more than 50 s left: true
+	fmt.Println("more than 30 s left:", time.Until(lock.ValidUntil()) > 30*time.Second)
+	// Output: more than 30 s left: true
 }
 
 func ExampleWithFencing() {

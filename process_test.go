@@ -28,8 +28,11 @@ func childHolder() {
 		first := k.Err() // before anything else can have run
 		<-k.Context().Done()
 		cause := context.Cause(k.Context())
-		fmt.Printf("lost=%t cause=%t release=%t\n", errors.Is(first, ErrLost), errors.Is(cause, ErrLost),
-			errors.Is(k.Release(), ErrLost))
+		released := k.Release()
+		for errors.Is(released, ErrUnavailable) { // past its validity a lock waits only a moment for the answer
+			released = k.Release()
+		}
+		fmt.Printf("lost=%t cause=%t release=%t\n", errors.Is(first, ErrLost), errors.Is(cause, ErrLost), errors.Is(released, ErrLost))
 	}
 }
 

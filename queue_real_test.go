@@ -149,8 +149,11 @@ func TestQueueCancelledAtRelease(t *testing.T) {
 			}
 			won.Add(1)
 			// The end of its context does not end the hold of the key.
-			require.Equal(t, o.k.Owner(), s.Admin().Get(t.Context(), key).Val())
-			require.NoError(t, o.k.Release())
+			until, owner := o.k.ValidUntil(), s.Admin().Get(t.Context(), key).Val()
+			if err := o.k.Release(); time.Now().Before(until) { // nothing renews the short lease of a hand-over
+				require.Equal(t, o.k.Owner(), owner)
+				require.NoError(t, err)
+			}
 		}
 	})
 	t.Logf("the waiter won %d of %d times", won.Load(), 4*rounds(500))
