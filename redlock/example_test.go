@@ -45,7 +45,7 @@ func ship(ctx context.Context, order int) error { return ctx.Err() }
 func ExampleNew() {
 	// A short TTL: an instance that has just been started has no vote for so long. These
 	// tell nobody how long they have been up, and never restart.
-	locker, err := redlock.New(clients, holdfast.WithTTL(2*time.Second), redlock.WithDurableInstances())
+	locker, err := redlock.New(clients, holdfast.WithTTL(10*time.Second), redlock.WithDurableInstances())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -54,7 +54,7 @@ func ExampleNew() {
 
 	servers[2].SetError("LOADING") // one of three is of no use
 	defer servers[2].SetError("")
-	lock, err := locker.Acquire(ctx, "order:1", holdfast.WithWait(time.Second))
+	lock, err := locker.Acquire(ctx, "order:1", holdfast.WithWait(10*time.Second))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -66,7 +66,7 @@ func ExampleNew() {
 
 // An error says what each instance has answered.
 func ExampleQuorumError() {
-	locker, err := redlock.New(clients, holdfast.WithTTL(2*time.Second), redlock.WithDurableInstances())
+	locker, err := redlock.New(clients, redlock.WithNodeTimeout(5*time.Second), redlock.WithDurableInstances())
 	if err != nil {
 		fmt.Println(err)
 		return

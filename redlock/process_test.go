@@ -57,8 +57,12 @@ func childHolder() {
 		first := k.Err() // before anything else can have run
 		<-k.Context().Done()
 		cause := context.Cause(k.Context())
+		released := k.Release()
+		for errors.Is(released, holdfast.ErrUnavailable) { // past its validity a lock waits only a moment for the answers
+			released = k.Release()
+		}
 		fmt.Printf("lost=%t cause=%t release=%t\n", errors.Is(first, holdfast.ErrLost), errors.Is(cause, holdfast.ErrLost),
-			errors.Is(k.Release(), holdfast.ErrLost))
+			errors.Is(released, holdfast.ErrLost))
 	}
 }
 

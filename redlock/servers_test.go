@@ -31,7 +31,7 @@ func TestSameServer(t *testing.T) {
 		"other name":       {s.Client(), named(local), local},
 		"other way":        {s.Client(), named(proxy.Addr()), proxy.Addr()},
 		"other database":   {s.Client(), s.Client(func(o *redis.Options) { o.DB = 1 }), s.Addr()},
-		"the same pool":    {one, one.WithTimeout(time.Second), s.Addr()},
+		"the same pool":    {one, one.WithTimeout(patience), s.Addr()},
 		"the same inside":  {one, &wrapper{Client: one}, s.Addr()},
 	} {
 		for _, rest := range [][]redis.UniversalClient{
@@ -42,7 +42,7 @@ func TestSameServer(t *testing.T) {
 				l := lockerOn(t, clients, lasting(WithNodeTimeout(5*time.Second))...)
 				x.servers.resetStats()
 				for i := range 3 {
-					k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Duration(i)*time.Second))
+					k, err := l.Acquire(t.Context(), "k", holdfast.WithWait(time.Duration(i)*patience))
 					require.Nil(t, k)
 					require.ErrorIs(t, err, holdfast.ErrInvalid)
 					require.NotErrorIs(t, err, holdfast.ErrUnavailable)
@@ -112,7 +112,7 @@ func TestClusterMembers(t *testing.T) {
 	for _, s := range set.Nodes {
 		clients = append(clients, s.Client())
 	}
-	for _, opts := range [][]holdfast.Option{{holdfast.WithTTL(time.Second)}, lasting()} {
+	for _, opts := range [][]holdfast.Option{steady(), lasting()} {
 		l := lockerOn(t, clients, opts...)
 		err := acquireErr(t, l, "k", holdfast.WithWait(time.Minute))
 		require.ErrorIs(t, err, holdfast.ErrInvalid)
