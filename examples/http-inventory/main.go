@@ -19,13 +19,11 @@ import (
 	"github.com/holdfast-go/holdfast/internal/stage"
 )
 
-const (
-	// ttl is the lease. It is short, so that the program is; services use 10 to 60 s.
-	ttl = time.Second
+// ttl is the lease. It is short, so that the program is; services use 10 to 60 s.
+var ttl = time.Second
 
-	// workerVariable has the name of a worker, in its process.
-	workerVariable = "HTTP_INVENTORY"
-)
+// workerVariable has the name of a worker, in its process.
+const workerVariable = "HTTP_INVENTORY"
 
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

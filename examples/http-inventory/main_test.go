@@ -5,9 +5,11 @@ package main
 import (
 	"context"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/alicebob/miniredis/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
@@ -15,6 +17,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(workerVariable) != "" {
+		ttl = time.Hour // TestRun ends the lease, and a busy machine does not
 		main()
 		return
 	}
@@ -23,8 +26,17 @@ func TestMain(m *testing.M) {
 
 // Every step goes as told: the refusal behind the middleware, and the oversold stock without.
 func TestRun(t *testing.T) {
-	t.Setenv("REDIS_URL", "")
+	m := miniredis.RunT(t)
+	t.Setenv("REDIS_URL", "redis://"+m.Addr())
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+	go func() { // ends with ctx
+		for ; ctx.Err() == nil; <-time.After(10 * time.Millisecond) {
+			waits := m.Exists("{stock:shoe}:queue") // the second, so the first has been stopped
+			if owner, _ := m.Get("stock:shoe"); waits && strings.HasPrefix(owner, "first/") {
+				m.Del("stock:shoe")
+			}
+		}
+	}()
 	require.NoError(t, run(ctx))
 }
