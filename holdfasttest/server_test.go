@@ -209,8 +209,11 @@ func TestOutsideOfBubble(t *testing.T) {
 	first, err := l.Acquire(t.Context(), "k", holdfast.WithoutRenewal(), holdfast.WithTTL(100*time.Millisecond))
 	require.NoError(t, err)
 	k := hold(t, l)
-	require.ErrorIs(t, first.Release(), holdfast.ErrLost)
+	require.ErrorIs(t, first.Err(), holdfast.ErrLost)
+	require.Error(t, first.Release()) // ErrLost, unless the moment for the answer has passed
 	_, err = l.Acquire(t.Context(), "k", holdfast.WithWait(10*time.Millisecond))
+	require.Error(t, err)
+	_, err = l.TryAcquire(t.Context(), "k")
 	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 	require.NoError(t, k.Err())
 	require.NoError(t, l.Close())

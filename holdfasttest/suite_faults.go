@@ -24,7 +24,7 @@ func (s *suite) loses(what string, k *holdfast.Lock) {
 // cut: without the service nobody gets a lock, or is told that somebody has it. A holder
 // stops. When the service is back nothing is left of that.
 func cut(s *suite) {
-	l, other := s.locker(), s.locker()
+	l, other := s.locker(), s.locker(s.lasting())
 	k := s.hold(l)
 	heal := s.Cut(s.t)
 	got, err := l.TryAcquire(s.t.Context(), s.key+"-other")
@@ -72,7 +72,7 @@ func failover(s *suite) {
 	if l.Guarantees().Failover < holdfast.KeptInFailover {
 		k := s.hold(l)
 		s.Failover(s.t)
-		n := s.hold(other)
+		n := s.hold(other, s.lasting())
 		if k.Err() == nil {
 			s.loses("after a failover in which another got the lock", k)
 		}
@@ -98,7 +98,7 @@ func failover(s *suite) {
 	default:
 		s.t.Errorf("after a failover: %v", err)
 	}
-	n := s.hold(other)
+	n := s.hold(other, s.lasting())
 	if order >= holdfast.TokensClockFloor && n.Token() <= k.Token() {
 		s.t.Errorf("after a failover: token %d after %d", n.Token(), k.Token())
 	}
@@ -107,7 +107,7 @@ func failover(s *suite) {
 
 // forget: a holder whose lock is gone hears of it by its next renewal, and its Release says so.
 func forget(s *suite) {
-	l, other := s.locker(s.lasting()), s.locker()
+	l, other := s.locker(s.lasting()), s.locker(s.lasting())
 	k := s.hold(l)
 	s.Forget(s.t, s.key)
 	s.loses("after the service has lost the lock", k)

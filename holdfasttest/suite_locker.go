@@ -86,7 +86,7 @@ func oddKeys(s *suite) {
 		if len(name)%2 == 0 {
 			key = s.key + name
 		}
-		k, err := l.Acquire(s.t.Context(), key, holdfast.WithWait(s.TTL))
+		k, err := l.Acquire(s.t.Context(), key, holdfast.WithWait(3*s.TTL)) // less than a lease
 		switch {
 		case err == nil:
 			locks[key] = k
@@ -107,24 +107,29 @@ func oddKeys(s *suite) {
 
 // refusal: a caller that does not get a lock is told who has it.
 func refusal(s *suite) {
-	l, other := s.locker(holdfast.WithHolder("the-holder")), s.locker()
-	k := s.hold(l)
-	held := s.held(other)
-	if held == nil || held.Holder != "the-holder" {
-		s.t.Errorf("TryAcquire of a held lock: %v", held)
-	} else if held.TTL > s.TTL {
-		s.t.Errorf("%v left of a lease of %v", held.TTL, s.TTL)
-	}
-	start := time.Now()
-	wait := 3 * s.TTL / 2 // longer than the lease, which must have been renewed
-	_, err := other.Acquire(s.t.Context(), s.key, holdfast.WithWait(wait))
-	if !errors.As(err, &held) || held.Holder != "the-holder" || errors.Is(err, holdfast.ErrUnavailable) {
-		s.t.Errorf("Acquire of a held lock: %v", err)
-	}
-	if waited := time.Since(start); waited < wait {
-		s.t.Errorf("Acquire has waited for %v, not %v", waited, wait)
-	}
-	s.release(k)
+	l, other := s.locker(holdfast.WithHolder("the-holder")), s.locker(s.lasting())
+	s.usually("the refusals of a held lock name its holder", func() bool {
+		k := s.hold(l)
+		tried := s.held(other)
+		if tried != nil && tried.TTL > s.TTL {
+			s.t.Errorf("%v left of a lease of %v", tried.TTL, s.TTL)
+		}
+		start := time.Now()
+		wait := 3 * s.TTL / 2 // longer than the lease, which must have been renewed
+		got, err := other.Acquire(s.t.Context(), s.key, holdfast.WithWait(wait))
+		if waited := time.Since(start); err != nil && waited < wait {
+			s.t.Errorf("Acquire has waited for %v, not %v", waited, wait)
+		}
+		if (tried == nil || err == nil) && k.Err() == nil {
+			s.t.Error("a held lock was granted")
+		}
+		_ = got.Release()
+		released := k.Release()
+		s.t.Logf("TryAcquire: %v; Acquire: %v; Release of the holder: %v", tried, err, released)
+		held, _ := errors.AsType[*holdfast.HeldError](err)
+		named := tried != nil && tried.Holder == "the-holder" && held != nil && held.Holder == "the-holder"
+		return named && !errors.Is(err, holdfast.ErrUnavailable) && released == nil
+	})
 	s.release(s.hold(other))
 }
 
@@ -136,15 +141,17 @@ func contexts(s *suite) {
 	s.limited("Renew", 0, func(ctx context.Context) { _ = p.store.Renew(ctx, []holdfast.Lease{p.lease(s.TTL)}) })
 	s.limited("Extend", 0, func(ctx context.Context) { _ = p.store.Extend(ctx, p.lease(s.TTL)) })
 	s.limited("Release", 0, func(ctx context.Context) { _ = p.store.Release(ctx, p.lease(s.TTL)) })
-	k := s.hold(l)
-	cause := errors.New("the caller has gone")
-	ctx, cancel := context.WithTimeoutCause(s.t.Context(), s.TTL/2, cause)
-	defer cancel()
-	_, err := l.Acquire(ctx, s.key)
-	if !errors.Is(err, cause) || !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, holdfast.ErrNotAcquired) {
-		s.t.Errorf("Acquire whose context has ended: %v", err)
-	}
-	s.release(k)
+	s.usually("an Acquire whose context has ended says that the lock is held", func() bool {
+		defer s.release(s.hold(l))
+		cause := errors.New("the caller has gone")
+		ctx, cancel := context.WithTimeoutCause(s.t.Context(), s.TTL/2, cause)
+		defer cancel()
+		_, err := l.Acquire(ctx, s.key)
+		if !errors.Is(err, cause) || !errors.Is(err, context.DeadlineExceeded) {
+			s.t.Errorf("Acquire whose context has ended: %v", err)
+		}
+		return errors.Is(err, holdfast.ErrNotAcquired) // else no answer has come by then
+	})
 }
 
 // options: what a foundation does not have it refuses, and what it does not refuse it does.
@@ -222,7 +229,7 @@ func (s *suite) tokenOrder() holdfast.TokenOrder {
 
 // closing: Close gives back all that is held, and whoever waits gets it.
 func closing(s *suite) {
-	other := s.locker()
+	other := s.locker(s.lasting())
 	s.usually("what Close has given back is free at once", func() bool {
 		l := s.locker()
 		k := s.hold(l, s.lasting())

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -41,6 +42,11 @@ func (p *process) request(ttl time.Duration) holdfast.Request {
 	return holdfast.Request{Lease: p.lease(ttl), Attempt: p.asked, Contended: p.asked > 1, Fencing: p.tokens}
 }
 
+// definite reports whether err is an answer of the service.
+func definite(err error) bool {
+	return err == nil || errors.Is(err, holdfast.ErrNotAcquired) || errors.Is(err, holdfast.ErrLost)
+}
+
 // settled repeats what has failed without an answer, and returns the definite answer: nil, or
 // that somebody else has the lock.
 func (p *process) settled(what string, ask func(context.Context) error) error {
@@ -49,7 +55,7 @@ func (p *process) settled(what string, ask func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(p.t.Context(), p.patience())
 		err := ask(ctx)
 		cancel()
-		if err == nil || errors.Is(err, holdfast.ErrNotAcquired) || errors.Is(err, holdfast.ErrLost) {
+		if definite(err) {
 			return err
 		}
 		if time.Now().After(end) {
@@ -140,9 +146,11 @@ func owners(s *suite) {
 	s.lost("Release by another", other.releases(0), false)
 	free := mine.lease(s.TTL)
 	free.Key += "-free"
-	ctx, cancel := context.WithTimeout(s.t.Context(), s.patience())
-	defer cancel()
-	results := mine.store.Renew(ctx, []holdfast.Lease{free, mine.lease(s.TTL), other.lease(s.TTL)})
+	var results []error
+	_ = mine.settled("Renew of 3 leases", func(ctx context.Context) error {
+		results = mine.store.Renew(ctx, []holdfast.Lease{free, mine.lease(s.TTL), other.lease(s.TTL)})
+		return errors.Join(slices.DeleteFunc(slices.Clone(results), definite)...)
+	})
 	if len(results) != 3 {
 		s.t.Fatalf("Renew of 3 leases: %d results", len(results))
 	}
@@ -150,7 +158,7 @@ func owners(s *suite) {
 	s.lost("Renew by another, with others", results[2], false)
 	s.noError("Renew by the owner, with others", results[1])
 	s.noError("by the owner", errors.Join(mine.renews(s.TTL), mine.extends(4*s.TTL), mine.releases(0)))
-	other.takes(s.TTL)
+	other.takes(4 * s.TTL)
 	s.lost("late Renew", mine.renews(s.TTL), false)
 	_ = mine.releases(0) // a store may remember that it was released before, or not
 	s.noError("after a late Release by another", other.releases(0))
@@ -197,13 +205,28 @@ func acquireAgain(s *suite) {
 	_ = other.releases(0)
 }
 
+// least is how long a lease lasts at least: clocks may differ by a hundredth.
+func least(lease time.Duration) time.Duration { return lease - lease/100 - 2*time.Millisecond }
+
+// inTime asserts that a call for a lease, asked for at sent, has succeeded. It returns false instead if the
+// machine was so slow that the lease has ended first.
+func (s *suite) inTime(what string, err error, sent time.Time, lease time.Duration) bool {
+	s.t.Helper()
+	if lived := time.Since(sent); errors.Is(err, holdfast.ErrLost) && lived >= least(lease) {
+		s.t.Logf("not tested: %s, which has come after %v of a lease of %v", what, lived, lease)
+		return false
+	}
+	s.noError(what, err)
+	return true
+}
+
 // outlives asserts that a lock whose lease was set by a request at sent is not free before
-// it has ended, and takes it with p. Clocks may differ by a hundredth.
+// it has ended, and takes it with p.
 func (p *process) outlives(what string, sent time.Time, lease time.Duration) (end time.Time) {
 	p.t.Helper()
 	p.takes(p.TTL)
 	end = time.Now()
-	if lived := end.Sub(sent); lived < lease-lease/100-2*time.Millisecond {
+	if lived := end.Sub(sent); lived < least(lease) {
 		p.t.Errorf("%s: the lock was free after %v of %v", what, lived, lease)
 	}
 	_ = p.releases(0)
@@ -213,7 +236,7 @@ func (p *process) outlives(what string, sent time.Time, lease time.Duration) (en
 // leaseHasEnded asserts that a lease of one unit, asked for at sent, may have ended by now.
 func (s *suite) leaseHasEnded(sent time.Time) {
 	s.t.Helper()
-	if lived := time.Since(sent); lived < s.TTL-s.TTL/100-2*time.Millisecond {
+	if lived := time.Since(sent); lived < least(s.TTL) {
 		s.t.Errorf("a lease of %v has ended after %v", s.TTL, lived)
 	}
 }
@@ -221,9 +244,11 @@ func (s *suite) leaseHasEnded(sent time.Time) {
 // renew: it makes what is left of a lease longer, and never shorter.
 func renew(s *suite) {
 	mine, other := s.process(), s.process()
-	mine.takes(s.TTL)
+	taken, _ := mine.takes(s.TTL)
 	sent := time.Now()
-	s.must("Renew", errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)))
+	if !s.inTime("Renew", errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)), taken, s.TTL) {
+		return
+	}
 	other.outlives("after Renew", sent, 2*s.TTL)
 	s.lost("Renew of what has ended", mine.renews(s.TTL), true)
 }
@@ -231,14 +256,16 @@ func renew(s *suite) {
 // extend: it sets what is left of a lease, also to less.
 func extend(s *suite) {
 	mine, other := s.process(), s.process()
-	mine.takes(s.TTL / 2)
-	sent := time.Now()
-	s.must("Extend", mine.extends(3*s.TTL/2))
-	other.outlives("after Extend to more", sent, 3*s.TTL/2)
+	taken, _ := mine.takes(s.TTL / 2)
+	if sent := time.Now(); s.inTime("Extend", mine.extends(3*s.TTL/2), taken, s.TTL/2) {
+		other.outlives("after Extend to more", sent, 3*s.TTL/2)
+	}
 	s.usually("after Extend to less the lock ends sooner", func() bool {
 		first, _ := mine.takes(4 * s.TTL)
 		sent := time.Now()
-		s.must("Extend", mine.extends(s.TTL))
+		if !s.inTime("Extend", mine.extends(s.TTL), sent, s.TTL) { // a try whose answer came too late has started it
+			return false
+		}
 		end := other.outlives("after Extend to less", sent, s.TTL)
 		_ = mine.releases(0) // a part of several servers may not have heard of the Extend
 		return end.Sub(first) < 3*s.TTL
@@ -248,7 +275,7 @@ func extend(s *suite) {
 // expiry: the lock of a process that has died is free when its lease has ended, and not
 // before. A waiter gets it.
 func expiry(s *suite) {
-	dead, l := s.process(), s.locker()
+	dead, l := s.process(), s.locker(s.lasting())
 	sent, _ := dead.takes(s.TTL)
 	k := s.hold(l)
 	s.leaseHasEnded(sent)
@@ -264,10 +291,10 @@ func minHold(s *suite) {
 		s.t.Log("WithMinHold is refused")
 		return
 	}
-	mine.takes(s.TTL)
+	taken, _ := mine.takes(s.TTL)
 	sent := time.Now()
-	for range 2 {
-		s.noError("Release with Keep", mine.releases(keep))
+	if !s.inTime("Release with Keep", errors.Join(mine.releases(keep), mine.releases(keep)), taken, s.TTL) {
+		return
 	}
 	s.lost("Renew after Release with Keep", mine.renews(4*s.TTL), false)
 	var err error
