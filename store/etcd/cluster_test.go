@@ -118,14 +118,14 @@ func TestLeaderDiesWhileAsked(t *testing.T) {
 	require.Empty(t, x.keys())
 }
 
-// A member that accepts requests and answers none costs no lock, and little time.
+// A member that accepts requests and answers none costs no lock, and keeps nobody from one.
 func TestMemberHangs(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	x := start(t, 3)
 	f := x.faults()
-	const ttl = 6 * time.Second
-	l := x.locker(f.client(), holdfast.WithTTL(ttl))
+	const ttl = 20 * time.Second
+	l := x.locker(f.client(), holdfast.WithTTL(ttl), holdfast.WithRenewEvery(time.Second))
 	held := take(t, l, "held")
 	leader := x.leader()
 	follower := (leader + 1) % len(x.members)
@@ -138,8 +138,7 @@ func TestMemberHangs(t *testing.T) {
 			key := fmt.Sprint("k", i, j)
 			require.NoError(t, storetest.Acquire(t, l, key).Release())
 		}
-		time.Sleep(ttl) // longer than it was valid at first
-		require.NoError(t, held.Err())
+		storetest.AwaitRenewal(t, time.Now().Add(ttl), held)
 		heal()
 	}
 	require.NoError(t, held.Release())
@@ -169,7 +168,7 @@ func TestRenewalSparesExtend(t *testing.T) {
 	x := start(t, 1)
 	s := newStore(x.client())
 	defer s.Drain(time.Second)
-	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: 3 * time.Second}
+	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: 30 * time.Second}
 	_, err := s.Acquire(t.Context(), holdfast.Request{Lease: l})
 	require.NoError(t, err)
 	seen, err := x.admin.Get(t.Context(), namesOf(l).own)
@@ -179,7 +178,7 @@ func TestRenewalSparesExtend(t *testing.T) {
 	require.NoError(t, s.Extend(t.Context(), long))
 	r := &renewal{store: s, term: new(atomic.Uint64)}
 	require.ErrorIs(t, r.replaceOne(t.Context(), l, seen.Kvs[0], false), errMoved)
-	require.Greater(t, x.leaseOf(namesOf(l).own).TTL, int64(50))
+	require.EqualValues(t, seconds(long.TTL), x.leaseOf(namesOf(l).own).GrantedTTL)
 }
 
 // Both a renewal and an Extend may give a lock another lease at the same time. It keeps one of them.

@@ -51,7 +51,7 @@ func TestLateRequests(t *testing.T) {
 		return r.hits.Load() > 0
 	})
 	f.clear()
-	x.awaitNoLeases()
+	x.awaitLeases(func() int { return 0 })
 	close(gate)
 	sent.Wait()
 	require.Empty(t, x.keys())
@@ -65,26 +65,23 @@ func TestLateExtend(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
 	f := x.faults()
-	l := x.locker(f.client(), holdfast.WithTTL(6*time.Second), holdfast.WithRenewEvery(1500*time.Millisecond))
-	k := take(t, l, "k")
+	s := newStore(f.client())
+	defer s.Drain(time.Second)
+	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: time.Minute}
+	_, err := s.Acquire(t.Context(), holdfast.Request{Lease: l})
+	require.NoError(t, err)
 	gate := make(chan struct{})
 	var sent sync.WaitGroup
 	f.inject(1000, puts, late(gate, &sent))
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	require.Error(t, k.Extend(ctx, 2*time.Second))
+	l.TTL = 30 * time.Second
+	require.Error(t, s.Extend(t.Context(), l)) // whose tries pause for over 2 s, in which its lease grows old
 	f.clear()
-	start := time.Now()
-	for opened := false; time.Since(start) < 5*time.Second; time.Sleep(20 * time.Millisecond) {
-		if !opened && time.Since(start) > 1700*time.Millisecond { // the lease would soon end
-			close(gate)
-			sent.Wait()
-			opened = true
-		}
-		if gone := len(x.keys()) == 0; gone && k.Err() == nil {
-			t.Fatal("the key has gone, and its holder believes to have it")
-		}
-	}
-	require.NoError(t, k.Release())
+	renewed := time.Now()
+	require.NoError(t, s.Renew(t.Context(), []holdfast.Lease{l})[0])
+	close(gate)
+	sent.Wait()
+	left := x.leaseOf(namesOf(l).own)
+	require.GreaterOrEqual(t, time.Since(renewed)+time.Duration(left.TTL+1)*time.Second, l.TTL)
+	require.NoError(t, s.Release(t.Context(), l))
 	require.Empty(t, x.keys())
 }

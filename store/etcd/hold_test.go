@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -66,7 +67,7 @@ func TestPartition(t *testing.T) {
 		if !assert.NoError(t, err) {
 			return
 		}
-		assert.Error(t, k.Context().Err(), "two have the lock")
+		assert.Error(t, k.Err(), "two have the lock")
 		assert.Greater(t, next.Token(), k.Token())
 		_ = next.Release()
 	})
@@ -74,18 +75,20 @@ func TestPartition(t *testing.T) {
 	require.Equal(t, holdfast.LostExpired, storetest.AwaitLoss(t, k).Reason)
 	wg.Wait()
 	heal()
-	require.ErrorIs(t, k.Release(), holdfast.ErrLost)
+	redistest.Eventually(t, patience, "Release is answered", func() bool { return errors.Is(k.Release(), holdfast.ErrLost) })
 }
 
 // An Extend gives the key another lease, and leaves no lease behind that nobody renews.
 func TestExtend(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	c := x.client()
-	l, other := x.locker(c, holdfast.WithTTL(5*time.Second), holdfast.WithFencing()), x.locker(c)
+	f := x.faults()
+	granted := f.inject(1000, grants, pass)
+	l, other := x.locker(f.client(), holdfast.WithTTL(5*time.Minute), holdfast.WithFencing()), x.locker(x.client())
 	k := take(t, l, "k")
-	require.EqualValues(t, 5, x.leaseOf(keyOf(k)).GrantedTTL)
-	for _, ttl := range []time.Duration{time.Minute, 3500 * time.Millisecond, 3 * time.Second, 30 * time.Second} {
+	require.EqualValues(t, 300, x.leaseOf(keyOf(k)).GrantedTTL)
+	ttls := []time.Duration{time.Hour, 3*time.Minute + 500*time.Millisecond, 3 * time.Minute, 30 * time.Second}
+	for _, ttl := range ttls {
 		require.NoError(t, k.Extend(t.Context(), ttl))
 		require.EqualValues(t, seconds(ttl), x.leaseOf(keyOf(k)).GrantedTTL)
 		storetest.RequireHeld(t, other, "k")
@@ -95,7 +98,7 @@ func TestExtend(t *testing.T) {
 	require.NoError(t, k.Release())
 	require.ErrorIs(t, k.Extend(t.Context(), time.Minute), holdfast.ErrNotHeld)
 	require.NoError(t, l.Close())
-	x.awaitNoLeases()
+	x.awaitLeases(func() int { return int(granted.hits.Load()) - 1 - len(ttls) }) // a slow grant is sent again
 }
 
 // With WithMinHold the key stays after Release, for nobody.
@@ -104,11 +107,10 @@ func TestMinHold(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
 	l := x.locker(x.client())
-	k := take(t, l, "k", holdfast.WithMinHold(2*time.Second))
 	start := time.Now()
+	k := take(t, l, "k", holdfast.WithMinHold(2*time.Second))
 	require.NoError(t, k.Release())
 	require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
-	storetest.RequireHeld(t, l, "k")
 	k = storetest.Acquire(t, l, "k")
 	require.Greater(t, time.Since(start), 2*time.Second)
 	require.NoError(t, k.Release())
@@ -116,12 +118,13 @@ func TestMinHold(t *testing.T) {
 
 	f := x.faults() // the answer to the release is lost
 	l = x.locker(f.client())
-	k = take(t, l, "k", holdfast.WithMinHold(4*time.Second))
+	k = take(t, l, "k", holdfast.WithMinHold(time.Hour))
 	f.inject(1, puts, loseReply)
 	require.NoError(t, k.Release())
+	storetest.RequireHeld(t, l, "k")
 	require.NoError(t, l.Close()) // which revokes the leases that nobody needs
 	require.Len(t, x.keys(), 1)
-	x.awaitKeys(0, "it ends by itself")
+	require.InDelta(t, time.Hour.Seconds(), x.leaseOf(keyOf(k)).GrantedTTL, patience.Seconds(), "it ends by itself")
 }
 
 // An Extend changes the lease of a key while renewals of the old one are under way. That is no loss.

@@ -43,10 +43,7 @@ func TestTickRecord(t *testing.T) {
 		f.inject(1, puts, loseReply)
 		require.NoError(t, s.RecordTick(t.Context(), "job", time.UnixMilli(tick), time.Hour))
 	}
-	redistest.Eventually(t, patience, "the other leases are revoked", func() bool {
-		resp, err := s.client.Leases(t.Context())
-		return err == nil && len(resp.Leases) <= 1+int(spare.hits.Load())-len(ticks) // a slow grant is sent again
-	})
+	x.awaitLeases(func() int { return 1 + int(spare.hits.Load()) - len(ticks) }) // a slow grant is sent again
 	last, _, err := s.LastTick(t.Context(), "job")
 	require.NoError(t, err)
 	require.EqualValues(t, 3, last.UnixMilli())

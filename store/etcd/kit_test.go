@@ -202,11 +202,12 @@ func (x *cluster) awaitKeys(n int, what string) {
 	redistest.Eventually(x.t, patience, what, func() bool { return len(x.keys()) == n })
 }
 
-func (x *cluster) awaitNoLeases() {
+// awaitLeases waits until no more leases are left than most says.
+func (x *cluster) awaitLeases(most func() int) {
 	x.t.Helper()
-	redistest.Eventually(x.t, patience, "no lease is left", func() bool {
+	redistest.Eventually(x.t, patience, "the leases have ended", func() bool {
 		leases, err := x.admin.Leases(x.t.Context())
-		return err == nil && len(leases.Leases) == 0
+		return err == nil && len(leases.Leases) <= most()
 	})
 }
 
@@ -228,12 +229,11 @@ func keyOf(k *holdfast.Lock) string {
 // take takes a lock that must be free. It is released at the end of the test.
 func take(t testing.TB, l *holdfast.Locker, key string, opts ...holdfast.Option) *holdfast.Lock {
 	t.Helper()
-	for start := time.Now(); ; {
-		k, err := l.TryAcquire(t.Context(), key, opts...)
-		if !errors.Is(err, holdfast.ErrUnavailable) || time.Since(start) > patience { // else a busy machine has not answered in time
-			require.NoError(t, err)
-			context.AfterFunc(t.Context(), func() { _ = k.Release() })
-			return k
-		}
+	k, err := l.TryAcquire(t.Context(), key, opts...)
+	if errors.Is(err, holdfast.ErrUnavailable) { // a busy machine has not answered in time, and the attempt may have left a key
+		return storetest.Acquire(t, l, key, opts...)
 	}
+	require.NoError(t, err)
+	context.AfterFunc(t.Context(), func() { _ = k.Release() })
+	return k
 }
