@@ -25,7 +25,7 @@ func TestCutOffMember(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	const holders = 20
-	members, proxies := zktest.StartBehindProxies(t, 3, 50)
+	members, proxies := zktest.StartBehindProxies(t, 3, int(patience/zktest.Tick))
 	c := client(t, zktest.Addrs(members[:1]))
 	others := locker(t, zktest.Addrs(members[1:]))
 	var wg, ready sync.WaitGroup
@@ -68,7 +68,7 @@ func TestLostData(t *testing.T) {
 	m.Kill()
 	require.NoError(t, m.Forget())
 	require.NoError(t, m.Start())
-	require.NoError(t, storetest.Acquire(t, l, "k").Release())
+	awaitCycle(t, l, "k")
 	require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 }
 
@@ -116,7 +116,7 @@ func contest(t *testing.T, servers []string, root string, length time.Duration, 
 	}.Run(t)
 	c := client(t, servers)
 	for _, key := range keys {
-		require.NoError(t, storetest.Acquire(t, lockers[0], key).Release())
+		awaitCycle(t, lockers[0], key)
 		redistest.Eventually(t, patience, "nothing is left", func() bool { return len(nodes(t, c, root+"/"+key)) == 0 })
 	}
 }

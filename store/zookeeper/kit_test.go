@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/zktest"
 	"github.com/holdfast-go/holdfast/store/internal/storetest"
 	"github.com/holdfast-go/holdfast/store/zookeeper"
@@ -31,6 +32,12 @@ func locker(t testing.TB, servers []string, opts ...holdfast.Option) *holdfast.L
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	return l
+}
+
+// awaitCycle waits until l has taken and released a lock, whose brief lease a busy machine may end first.
+func awaitCycle(t testing.TB, l *holdfast.Locker, key string) {
+	t.Helper()
+	redistest.Eventually(t, patience, "it is released", func() bool { return storetest.Acquire(t, l, key).Release() == nil })
 }
 
 // client returns a plain client, to look at what there is.

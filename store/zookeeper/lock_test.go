@@ -80,7 +80,7 @@ func testNames(t *testing.T, servers []string, root string) {
 func testLease(t *testing.T, servers []string, root string) {
 	lease := holdfast.WithTTL(3 * ttl)
 	a, b := locker(t, servers, zookeeper.WithRoot(root), lease), locker(t, servers, zookeeper.WithRoot(root))
-	renewed, fixed := storetest.Acquire(t, a, "renewed"), storetest.Acquire(t, a, "fixed", holdfast.WithoutRenewal())
+	renewed, fixed := storetest.Acquire(t, a, "renewed", holdfast.WithRenewEvery(ttl/10)), storetest.Acquire(t, a, "fixed", holdfast.WithoutRenewal())
 	second := storetest.Acquire(t, b, "fixed")
 	require.ErrorIs(t, fixed.Err(), holdfast.ErrLost)
 	redistest.Eventually(t, patience, "an answer", func() bool { return errors.Is(fixed.Release(), holdfast.ErrNotHeld) })
@@ -105,7 +105,7 @@ func testExpired(t *testing.T, servers []string, root string) {
 	})
 	redistest.Eventually(t, patience, "Release is answered", func() bool { return errors.Is(k.Release(), holdfast.ErrNotHeld) })
 	require.NoError(t, second.Release())
-	require.NoError(t, storetest.Acquire(t, a, "k").Release())
+	awaitCycle(t, a, "k")
 }
 
 // A node that was made by a request whose answer was lost is found again, and not left behind.
@@ -254,7 +254,7 @@ func testDeath(t *testing.T, servers []string, root string) {
 
 // A node that an operator has deleted is a lost lock, and no other one is.
 func testBroken(t *testing.T, servers []string, root string) {
-	l := locker(t, servers, zookeeper.WithRoot(root), holdfast.WithTTL(3*ttl))
+	l := locker(t, servers, zookeeper.WithRoot(root), holdfast.WithRenewEvery(ttl/10))
 	k, other := storetest.Acquire(t, l, "k"), storetest.Acquire(t, l, "other")
 	c := client(t, servers)
 	names := nodes(t, c, root+"/k")

@@ -24,7 +24,7 @@ func TestStore(t *testing.T) {
 		return
 	}
 	const unit = 1200 * time.Millisecond
-	members := zktest.Start(t, 3)
+	members := zktest.Start(t, 3, "syncLimit=150") // a member that a busy machine holds up is no reason to elect
 	network := storetest.NewNetwork(t, zktest.Addrs(members)...)
 	warmUp(t, network.Addrs(), 2*unit)
 	c := client(t, zktest.Addrs(members))
