@@ -22,7 +22,7 @@ func killed(t *testing.T, command ...string) (stderr string) {
 	must(t, os.Chmod(dir, 0o777)) // for other users
 	messages, err := os.Create(dir + "/stderr")
 	must(t, err)
-	cmd := exec.Command(self, append([]string{"run", "k", "--url", server.Addr(), "--ttl", "3s", "--grace", "500ms", "--"}, command...)...)
+	cmd := exec.Command(self, append([]string{"run", "k", "--url", server.Addr(), "--grace", "500ms", "--"}, command...)...)
 	cmd.Env = append(os.Environ(), "HOLDFAST_CHILD=holdfast")
 	cmd.Dir, cmd.Stderr = dir, messages
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // no terminal

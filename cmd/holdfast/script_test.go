@@ -222,17 +222,21 @@ func lives(pid string) bool {
 	return err == nil && !strings.HasPrefix(strings.TrimSpace(string(stat)), "Z")
 }
 
-// code N PROGRAM ARGS...: runs a program, which must end with exit code N.
+// code N[/M] PROGRAM ARGS...: runs a program, which must end with exit code N. After M, which says that a busy
+// machine has not answered in time, it runs again.
 func cmdCode(ts *testscript.TestScript, _ bool, args []string) {
-	err := ts.Exec(args[1], args[2:]...)
-	code := 0
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
-		code = exit.ExitCode()
-	} else {
-		ts.Check(err)
+	want, again, _ := strings.Cut(args[0], "/")
+	code := again
+	for start := time.Now(); code == again && time.Since(start) < patience; {
+		err := ts.Exec(args[1], args[2:]...)
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+			code = strconv.Itoa(exit.ExitCode())
+		} else {
+			ts.Check(err)
+			code = "0"
+		}
 	}
-	if strconv.Itoa(code) != args[0] {
-		ts.Fatalf("exit code %d", code)
+	if code != want {
+		ts.Fatalf("exit code %s", code)
 	}
 }

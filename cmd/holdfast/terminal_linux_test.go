@@ -252,7 +252,7 @@ func TestTerminalInterrupts(t *testing.T) {
 
 	inSession(t, "Ctrl-C reaches the command once and ends a script", func(t *testing.T, s *session) {
 		s.enter(`cat >loop.sh; sh loop.sh`)
-		s.enter(`for i in 1 2; do echo item $i; holdfast run k -- sh -c 'trap "echo caught; trap - INT" INT; echo begun; while :; do sleep 0.1; done'; done`)
+		s.enter(`for i in 1 2; do echo item $i; holdfast run k -- sh -c 'trap "trap - INT; echo caught" INT; echo begun; while :; do sleep 0.1; done'; done`)
 		s.keys("\x04")
 		s.see("begun")
 		s.keys(ctrlC)
