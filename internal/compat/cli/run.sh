@@ -102,7 +102,7 @@ code 0 holdfast --url "$REDIS_URL" --timeout 5s run --prefix lock: job --ttl 10s
 says job
 code 0 holdfast run tick --wait 0 --min-hold 1m -- true
 code 75 holdfast run tick --wait 0 --min-hold 1m -- true
-code 75 holdfast run tick --wait 100ms --quiet -- true
+code 75 holdfast run tick --wait 3s --quiet -- true
 tell "$(cat "$tmp/err")" '' 'what is said with --quiet'
 
 # ls, inspect and break, with a holder and one who waits.
