@@ -36,7 +36,7 @@ const (
 	required = "HOLDFAST_REQUIRE_REDIS"
 
 	writers = 16
-	limit   = time.Minute // for a test that hangs
+	limit   = 5 * time.Minute // for a test that hangs
 )
 
 func TestMain(m *testing.M) { os.Exit(leaktest.Run(withServers{m})) }

@@ -63,7 +63,7 @@ func TestOnceStore(t *testing.T) {
 // its result.
 func TestOnceRun(t *testing.T) {
 	each(t, func(e *env) {
-		r, err := once.New(e.onceStore())
+		r, err := once.New(e.onceStore(), once.WithGrace(limit))
 		require.NoError(e, err)
 		ctx := e.bounded()
 		for round := range 10 {
@@ -261,7 +261,7 @@ func TestOnceContextEnds(t *testing.T) {
 func TestOnceEndedRuns(t *testing.T) {
 	each(t, func(e *env) {
 		s := e.onceStore()
-		r, err := once.New(s)
+		r, err := once.New(s, once.WithGrace(limit))
 		require.NoError(e, err)
 		const runs = 300
 		called := make([]bool, runs)
