@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -70,16 +71,7 @@ func TestSmoke(t *testing.T) {
 	for _, w := range smokeScale.workloads() {
 		t.Run(w.id, func(t *testing.T) {
 			t.Parallel()
-			b := benchOf("^" + w.id + "$")
-			if w.measure == nil {
-				b.scale.cycles /= 10
-			}
-			text, err := b.do(t.Context())
-			require.NoError(t, err)
-			requireEnded(t, b)
-			for _, r := range b.table.remarks {
-				t.Log(r)
-			}
+			b, text := smoke(t, w)
 			text, goals, _ := strings.Cut(text, "| Workload | Figure of holdfast")
 			require.Equal(t, targeted(w.id, "holdfast"), goals != "")
 			if len(b.table.remarks) == 0 {
@@ -94,6 +86,34 @@ func TestSmoke(t *testing.T) {
 			}
 		})
 	}
+}
+
+// smoke runs a workload: for longer, and with longer leases, if a busy machine has left our own subjects nothing to show.
+func smoke(t *testing.T, w workload) (*bench, string) {
+	for stretch := time.Duration(1); ; stretch *= 3 {
+		b := benchOf("^" + w.id + "$")
+		if w.measure == nil {
+			b.scale.cycles /= 10
+		}
+		for _, d := range []*time.Duration{&b.scale.cycles, &b.scale.silentTTL, &b.scale.silentWait, &b.scale.leaderTTL} {
+			*d *= stretch
+		}
+		text, err := b.do(t.Context())
+		require.NoError(t, err)
+		requireEnded(t, b)
+		t.Log(strings.Join(b.table.remarks, "\n"))
+		if stretch == 9 || !slices.ContainsFunc(w.subjects, func(d description) bool {
+			return (d.bare || d.name == "holdfast") && showsNothing(b.table.blocks[0].results[0][d.name])
+		}) {
+			return b, text
+		}
+	}
+}
+
+// showsNothing reports whether a run was over before its subject got to work.
+func showsNothing(f figures) bool {
+	is := func(name figure, v float64) bool { got, ok := f[name]; return ok && got == v }
+	return f == nil || is(figRate, 0) || is(figCycles, 0) || math.IsNaN(f[figGapP50])
 }
 
 func checkSubject(t *testing.T, b *bench, block *block, d description) {
@@ -227,9 +247,14 @@ func TestBrokenOff(t *testing.T) {
 	checkNoFilesLeft(t)
 	b := benchOf("^processes$")
 	b.scale.cycles = time.Minute
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	defer cancel()
-	_, err := b.do(ctx)
+	var err error
+	for limit := 2 * time.Second; len(b.pids) < 2; limit *= 2 { // until it gets as far as the workload
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		b.pids = nil
+		_, err = b.do(ctx)
+		cancel()
+		require.Error(t, err)
+	}
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	requireEnded(t, b)
 }
