@@ -24,7 +24,7 @@ import (
 
 // ttl is the lease. It is short, because servers of a majority that have just been started have no
 // vote for so long. Services use 10 to 60 s.
-const ttl = 3 * time.Second
+var ttl = 3 * time.Second
 
 // foundation is what locks stand on.
 type foundation struct {

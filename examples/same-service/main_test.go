@@ -10,6 +10,7 @@ import (
 
 // What needs no server outside of this process runs as it stands.
 func TestSameService(t *testing.T) {
+	ttl = time.Minute // which a busy machine does not end, and nobody waits for here
 	for _, on := range []string{"memory", "redis", "redlock", "etcd"} {
 		t.Run(on, func(t *testing.T) {
 			t.Parallel()

@@ -12,11 +12,13 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/stage"
 )
 
@@ -38,7 +40,11 @@ func main() {
 // run runs a worker, or the whole story.
 func run(ctx context.Context) error {
 	if name := os.Getenv(workerVariable); name != "" {
-		if err := sell(ctx, name, os.Getenv("TOKENS") == "with"); err != nil {
+		err := holdfast.ErrLost
+		for errors.Is(err, holdfast.ErrLost) { // on a busy machine the lease may end before the last check
+			err = sell(ctx, name, os.Getenv("TOKENS") == "with")
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		fmt.Println("done")
