@@ -113,8 +113,8 @@ type Lock struct {
 	// but for an Extend to a shorter lease; a moment that has passed stays.
 	until atomic.Int64
 
-	// loss is how it was lost: it, and not a lock that it is nested in, whose loss is the
-	// cause of its context too.
+	// loss is set, under l.mu, only if this very lock was lost. The cause of its context may also be
+	// the loss of an outer lock.
 	loss atomic.Pointer[LostError]
 
 	member atomic.Pointer[membership] // nil: an exclusive lock, or none yet

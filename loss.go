@@ -42,6 +42,16 @@ func (l *Locker) drop(k *Lock, next stage) bool {
 	return true
 }
 
+// dropLost drops a lock that is held, notes why it was lost, and reports whether it was held. Then
+// tellLoss must follow. l.mu is held.
+func (l *Locker) dropLost(k *Lock, why *LostError) bool {
+	if !k.held() {
+		return false
+	}
+	k.loss.Store(why)
+	return l.drop(k, gone)
+}
+
 // stopRenewing ends the renewals of a lock, also those under way; l.mu is held.
 func (l *Locker) stopRenewing(k *Lock) {
 	l.watch.renewals.Remove(k)
@@ -64,11 +74,11 @@ func (l *Locker) expire(k *Lock) error {
 		l.mu.Unlock()
 		return nil
 	}
-	ended := k.held() && l.drop(k, gone)
 	err := k.expiredError()
+	ended := l.dropLost(k, err)
 	l.mu.Unlock()
 	if ended {
-		l.lose(k, err)
+		l.tellLoss(k)
 	}
 	return err
 }
@@ -102,13 +112,13 @@ func (k *Lock) notOurs(lost *LostError) *LostError {
 // it had ended before.
 func (l *Locker) loseIfHeld(k *Lock, lost *LostError) *LostError {
 	l.mu.Lock()
-	held := k.held() && l.drop(k, gone)
 	lost = k.notOurs(lost)
+	held := l.dropLost(k, lost)
 	l.mu.Unlock()
 	if !held {
 		return nil
 	}
-	l.lose(k, lost)
+	l.tellLoss(k)
 	return lost
 }
 
@@ -120,9 +130,9 @@ func (l *Locker) loseIfTold(k *Lock, lease Lease, answer error) {
 	}
 }
 
-// lose ends the context of a lock that has been dropped, and tells of it.
-func (l *Locker) lose(k *Lock, err *LostError) {
-	k.loss.Store(err) // first: whoever sees the end may ask how it came
+// tellLoss ends the context of a lock after dropLost, and tells the log and the observer.
+func (l *Locker) tellLoss(k *Lock) {
+	err := k.loss.Load()
 	k.cancel(err)
 	l.notify.tell(&l.group, false, func() {
 		l.warnings.warn(k, "lock lost", err)
@@ -142,7 +152,8 @@ func (k *Lock) knownLost() *LostError {
 // ownLoss returns why the grant of k, which is not nested, was lost; nil: it was not, or
 // nobody knows yet.
 func (k *Lock) ownLoss() error {
-	if lost, ok := errors.AsType[*LostError](k.Err()); ok && lost.Key == k.Key() {
+	_ = k.Err() // ends it, if its validity has ended
+	if lost := k.loss.Load(); lost != nil {
 		return lost
 	}
 	return nil

@@ -72,6 +72,22 @@ func TestReentrantLoss(t *testing.T) {
 	})
 }
 
+// The loss of an outer lock is not that of an inner one which only has the same name.
+func TestReentrantUnderALostLockOfTheSameName(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, WithPrefix("inner:"), Reentrant())
+		outer := hold(t, memLocker(t, m, WithPrefix("outer:")), "k")
+		first := holdIn(t, outer.Context(), l, "k")
+		second, third := holdIn(t, first.Context(), l, "k"), holdIn(t, first.Context(), l, "k")
+		m.Del("outer:k")
+		<-first.Context().Done()
+		for _, k := range []*Lock{second, first, third} {
+			require.NoError(t, k.Release())
+		}
+		require.Empty(t, m.Keys())
+	})
+}
+
 // The context that a nested Acquire is given bounds only that Lock; Close ends all.
 func TestReentrantContexts(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {

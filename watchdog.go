@@ -62,7 +62,7 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	l.mu.Lock()
 	now := clock.Now()
 	d.checkWallClock(now)
-	lost, why := l.takeExpired(now)
+	lost := l.takeExpired(now)
 	batches := l.takeDue(now)
 	l.listenForBreaks(now)
 	if d.next = d.expiries.Next(now.Add(maxSleep)); d.calls < l.callLimit() { // else an answer wakes it
@@ -74,8 +74,8 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	l.redis.Holding(!none)
 	sleep, more = d.next.Sub(now), d.running
 	l.mu.Unlock()
-	for i, k := range lost {
-		l.lose(k, why[i])
+	for _, k := range lost {
+		l.tellLoss(k)
 	}
 	for _, batch := range batches {
 		l.group.Start(func() { l.renewAll(batch) }) // ends with the store's answer
@@ -84,16 +84,15 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 }
 
 // takeExpired drops the locks whose validity has ended, and returns those that are lost; l.mu is held.
-func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock, why []*LostError) {
+func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock) {
 	for k, due := l.watch.expiries.Due(now); due; k, due = l.watch.expiries.Due(now) {
-		if !k.held() {
+		if l.dropLost(k, k.expiredError()) {
+			lost = append(lost, k)
+		} else {
 			l.drop(k, over) // its parent has ended, and with it the hold: nothing is lost
-			continue
 		}
-		lost, why = append(lost, k), append(why, k.expiredError())
-		l.drop(k, gone)
 	}
-	return lost, why
+	return lost
 }
 
 // checkWallClock makes everything due when the wall clock has moved by itself: the
