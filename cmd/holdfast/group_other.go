@@ -31,7 +31,7 @@ type group struct{ cmd *exec.Cmd }
 
 func newGroup(cmd *exec.Cmd, _ *guard) *group { return &group{cmd} }
 
-func (g *group) started() {}
+func (g *group) launch() error { return g.cmd.Start() }
 
 func (g *group) close() {}
 

@@ -95,22 +95,31 @@ func newGroup(cmd *exec.Cmd, guard *guard) *group {
 	return g
 }
 
-// started is called when the command has been.
-func (g *group) started() {
+// launch starts the command.
+func (g *group) launch() error {
+	// We ignore SIGTTOU, so that what we write from the background comes through. The command would
+	// inherit that, but it does not inherit a handler.
+	if signal.Ignored(syscall.SIGTTOU) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGTTOU)
+	}
+	err := g.cmd.Start()
+	if signal.Ignore(syscall.SIGTTOU); err != nil {
+		g.close()
+		return err
+	}
 	if g.id = unix.Getpgrp(); g.cmd.SysProcAttr.Setpgid {
 		g.id = g.cmd.Process.Pid
 	}
 	g.recordStart()
 	// We stop when the command has stopped, see suspend. It may not do so at these signals, and would
-	// work on while nobody renews the lock. What we write from the background comes through, which
-	// the command would inherit before its start.
+	// work on while nobody renews the lock.
 	signal.Notify(g.stops, stopping...)
-	signal.Ignore(syscall.SIGTTOU)
 	go func() { // ends with close
 		for range g.stops {
 			g.noteAsked()
 		}
 	}()
+	return nil
 }
 
 // close is called when the command has ended, or could not be started.

@@ -112,12 +112,9 @@ func (s *supervisor) start(path string, argv []string) error {
 		// one must stay.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		err := cmd.Start()
+		err := s.group.launch()
 		if err == nil {
-			s.group.started()
 			s.guard.protect(s.group)
-		} else {
-			s.group.close()
 		}
 		started <- err
 		if err == nil {
