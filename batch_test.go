@@ -39,7 +39,9 @@ func TestBatchOrder(t *testing.T) {
 		l := newTestLocker(t, n.client(t))
 		warm(t, l)
 		n.ResetLog()
+		start := time.Now()
 		cycles(t, l, 64, 20)
+		require.Zero(t, time.Since(start), "no command waits for a timer")
 		taken := map[string]bool{} // by owner
 		for _, cmd := range n.Commands() {
 			switch cmd.Name() {
@@ -55,8 +57,8 @@ func TestBatchOrder(t *testing.T) {
 	})
 }
 
-// A connection that breaks in the middle of a batch fails what was not answered, and
-// go-redis repeats none of it, though it may repeat 3 times.
+// A connection that breaks in the middle of a batch fails its commands: go-redis gives the error also to
+// those that were answered. It repeats none of them, though it may repeat 3 times.
 func TestBatchBroken(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t, retries(3)))

@@ -68,3 +68,9 @@ func ExampleClaimFrom() {
 	}
 	// Output: 1 true
 }
+
+// FromContext returns the token alone.
+func ExampleFromContext() {
+	fmt.Println(fencing.FromContext(fencing.NewContext(context.Background(), 7)))
+	// Output: 7 true
+}

@@ -59,14 +59,14 @@ func TestSweepDuringReleases(t *testing.T) {
 func TestSubscriptionToHangingInstance(t *testing.T) {
 	t.Parallel()
 	x := startFleet(t, 1, 0) // go-redis holds a mutex while it connects, which a bubble would not see
-	s := storeOf(lockerOn(t, x.clients(withTimeouts(3*patience)), lasting()...))
+	l := lockerOn(t, x.clients(withTimeouts(3*patience)), lasting()...)
 	x.proxies[0].Hang()
-	link := s.nodes[0].transport
+	link := storeOf(l).nodes[0].transport
 	stop := link.watch("k", func() {})
 	redistest.Eventually(t, patience, "it connects", func() bool { return x.proxies[0].Count("HELLO") > 0 })
 	within(t, patience, "a second subscription", func() { link.watch("other", func() {})() })
 	within(t, patience, "unsubscribing", stop)
-	within(t, patience, "the end", s.cancel)
+	within(t, patience, "Close", func() { _ = l.Close() })
 	x.proxies[0].CutAll() // else the client would wait for its own limit
 }
 

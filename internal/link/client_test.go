@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"net/http/httptest"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/link"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
@@ -126,5 +128,23 @@ func TestPoolOfTheClientDoesNotMatter(t *testing.T) {
 		require.NoError(t, send(t.Context(), &l.Renewals, "incr", "n"))
 		n, _ := r.server.DB(3).Get("n")
 		require.Equal(t, "2", n)
+	})
+}
+
+// A hook that ends the goroutine of a batch fails its commands, and the Link works on.
+func TestHookEndsItsGoroutine(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		r.options.MaxRetries = -1
+		l, client := r.connect()
+		var exits atomic.Int32
+		client.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+			if cmd.Name() == "hello" && exits.Add(1) <= 3 { // more than may send at a time
+				runtime.Goexit()
+			}
+		}))
+		for range 3 {
+			require.ErrorContains(t, send(t.Context(), &l.Ordinary, "ping"), "ended its goroutine")
+		}
+		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
 	})
 }

@@ -53,6 +53,25 @@ func TestCallersShareWrites(t *testing.T) {
 	})
 }
 
+// A command whose caller gives up while it waits for a connection is never sent.
+func TestAbandonedCommandIsNotSent(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, _ := r.connect()
+		ping := func(int) { assert.NoError(t, send(t.Context(), &l.Ordinary, "ping")) }
+		held := r.Inject(faultproxy.Rule{Match: faultproxy.Command("ping"), Do: faultproxy.HoldReply()})
+		wait := concurrently(12, 20*time.Millisecond, ping) // all connections of the lane
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		require.ErrorIs(t, send(ctx, &l.Ordinary, "incr", "n"), context.DeadlineExceeded)
+		held.Remove()
+		held.Release()
+		wait()
+		ping(0)
+		synctest.Wait()
+		require.Zero(t, r.Count("incr"))
+	})
+}
+
 // Whatever hangs, callers are back when they cancel: those who read, those in a batch and those who wait for one.
 func TestCancelWhileItHangs(t *testing.T) {
 	hang := func(name string) func(*rig) {
