@@ -14,6 +14,8 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
+// This file makes a Locker. The type is in lock.go, on which all other files stand.
+
 // New returns a Locker on one Redis: a server, a Sentinel set, a Cluster or a
 // Ring. It asks the server nothing; the first acquisition does. The client stays the
 // caller's: Close does not close it, and it must outlive the Locker. The options are the

@@ -230,6 +230,7 @@ func (c *config) callSettings(ttl time.Duration) CallSettings {
 type (
 	configurer interface{ Configure(StoreSettings) error }
 	checker    interface{ CheckCall(CallSettings) error }
+	guarantor  interface{ Guarantees(CallSettings) Guarantees }
 	watcher    interface {
 		Watch(key string, wake func()) (stop func())
 	}

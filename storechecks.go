@@ -56,11 +56,6 @@ func (l *Locker) settlesAcquires() bool {
 	return ok
 }
 
-// guarantor is a Store that tells what it promises.
-type guarantor interface {
-	Guarantees(CallSettings) Guarantees
-}
-
 // Guarantees tells what the foundation promises with the options of this Locker. It asks no
 // server: whether the replicas or the majority are there is not its concern.
 func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }

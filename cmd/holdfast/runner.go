@@ -3,7 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -14,11 +16,16 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/redlock"
 )
 
 const (
 	// silence is how often it is looked at in a wait whether the servers answer.
 	silence = 2 * time.Second
+
+	// killSpare is what a SIGKILL may take.
+	killSpare = 100 * time.Millisecond
 
 	signalBuffer = 16
 )
@@ -112,4 +119,91 @@ func (r *runner) unreachable(ctx context.Context) string {
 		}
 	}
 	return strings.Join(all, "; ")
+}
+
+// lockerForRun makes the Locker. The clients are to be closed, also with an error.
+func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.UniversalClient, err error) {
+	// The margin is the time between the end of validity and the earliest end of the lease:
+	// with room for the grace the command has ended before the lock can be somebody else's.
+	margin := max(i.ttl/10, min(i.graceOf()+killSpare, i.ttl/2))
+	opts := []holdfast.Option{
+		holdfast.WithPrefix(i.prefix), holdfast.WithTTL(i.ttl), holdfast.WithMargin(margin),
+		holdfast.WithMaxHold(holdfast.Unlimited),
+		holdfast.WithLogger(slog.New(slog.DiscardHandler)), // all it would say is said here
+	}
+	if i.wait >= 0 {
+		opts = append(opts, holdfast.WithWait(i.wait))
+	}
+	if i.holder != "" {
+		opts = append(opts, holdfast.WithHolder(i.holder))
+	}
+	if i.minHold != 0 {
+		opts = append(opts, holdfast.WithMinHold(i.minHold))
+	}
+	if i.limit != nil {
+		opts = append(opts, holdfast.WithLimit(*i.limit))
+	}
+	if i.shared {
+		opts = append(opts, holdfast.Shared())
+	}
+	for _, t := range i.targets {
+		clients = append(clients, t.open(i.timeout))
+	}
+	if len(clients) == 1 {
+		if i.fence {
+			opts = append(opts, holdfast.WithFencing(fencing.ClockFloor)) // one server may lose its counters
+		}
+		l, err = holdfast.New(clients[0], append(opts, holdfast.WithLabels(i.labels))...)
+		return l, clients, err
+	}
+	if i.fence {
+		opts = append(opts, holdfast.WithFencing())
+	}
+	if len(i.labels) > 0 {
+		opts = append(opts, holdfast.WithLabels(i.labels)) // which is refused, with the reason
+	}
+	if len(clients)%2 == 0 {
+		i.warnf("%d servers outlive the loss of no more of them than %d would", len(clients), len(clients)-1)
+	}
+	if i.durable {
+		opts = append(opts, redlock.WithDurableInstances())
+	}
+	if i.longest != 0 {
+		opts = append(opts, redlock.WithLongestTTL(i.longest))
+	}
+	l, err = redlock.New(clients, opts...)
+	return l, clients, err
+}
+
+func closeAll(clients []redis.UniversalClient) {
+	for _, c := range clients {
+		_ = c.Close() // there is nothing left to do with it
+	}
+}
+
+// graceOf is how long the command may take to end when the lock is lost.
+func (i *invocation) graceOf() time.Duration {
+	if i.grace >= 0 {
+		return i.grace
+	}
+	return min(defaultGrace, i.ttl/3)
+}
+
+// cannotRun is the error for a command that cannot be started.
+func (i *invocation) cannotRun(err error) error {
+	code := exitCannotRun
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
+		code = exitNoCommand
+	}
+	return &exitError{code: code, err: fmt.Errorf("%s: %w", i.command.name, err)}
+}
+
+// notifyUnlessIgnored has signals sent to a channel, but not those that are ignored, as nohup has it: the command
+// will ignore them, too.
+func notifyUnlessIgnored(to chan<- os.Signal, signals []os.Signal) {
+	for _, sig := range signals {
+		if !signal.Ignored(sig) {
+			signal.Notify(to, sig)
+		}
+	}
 }

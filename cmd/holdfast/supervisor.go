@@ -5,8 +5,10 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -152,4 +154,27 @@ func (s *supervisor) end() {
 		s.refused = true
 		s.i.warnf("this user may not end process %v: it works on without the lock", refused)
 	}
+}
+
+// lockVariable matches what environment sets. If it is inherited, it is another lock's.
+var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT)(_[0-9]+)?=`)
+
+// environment is that of the command.
+func environment(locks []*holdfast.Lock) []string {
+	env := slices.DeleteFunc(os.Environ(), lockVariable.MatchString)
+	add := func(suffix string, lock *holdfast.Lock) {
+		env = append(env, "HOLDFAST_KEY"+suffix+"="+lock.Key(), "HOLDFAST_OWNER"+suffix+"="+lock.Owner())
+		if lock.Token() != 0 {
+			env = append(env, "HOLDFAST_TOKEN"+suffix+"="+strconv.FormatInt(int64(lock.Token()), 10))
+		}
+		if len(lock.Slots()) > 0 {
+			env = append(env, "HOLDFAST_SLOT"+suffix+"="+strconv.Itoa(lock.Slot()))
+		}
+	}
+	if add("", locks[0]); len(locks) > 1 {
+		for n, lock := range locks {
+			add("_"+strconv.Itoa(n+1), lock)
+		}
+	}
+	return env
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // Err returns nil while ctx lasts. Then it returns an error that matches ctx.Err and the cause.
@@ -45,5 +46,17 @@ func Call[T any](ctx context.Context, fn func() (T, error)) (T, error) {
 	case <-ctx.Done():
 		var none T
 		return none, Err(ctx)
+	}
+}
+
+// Sleep pauses for d, and reports whether ctx has lasted that long.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }

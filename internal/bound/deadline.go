@@ -102,15 +102,3 @@ func (c *Context) timer() context.Context {
 	}
 	return c.timed
 }
-
-// Sleep pauses for d, and reports whether ctx has lasted that long.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,12 +21,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
-const (
-	maxHolds       = 1 << 10 // bytes of the names that a waiter tells of
-	holdsSeparator = ","
-
-	gone = time.Duration(-2) // the PTTL of a key that does not exist
-)
+const gone = time.Duration(-2) // the PTTL of a key that does not exist
 
 // Info is what the server has of a lock.
 type Info struct {
@@ -190,29 +184,4 @@ func readWaiter(owner string, ticket float64, text string, now time.Time) (w dea
 		longest = queue.MaxClaim
 	}
 	return w, err == nil && left >= 0 && left <= longest
-}
-
-// Holds is what a waiter tells of the locks that its flow holds: ":" and their names,
-// escaped.
-func Holds(keys []string) string {
-	var b strings.Builder
-	for i, key := range keys {
-		name := url.QueryEscape(key)
-		if b.Len()+len(name) > maxHolds {
-			break
-		}
-		b.WriteString([]string{":", holdsSeparator}[min(i, 1)])
-		b.WriteString(name)
-	}
-	return b.String()
-}
-
-// parseHolds reads that.
-func parseHolds(text string) (names []string) {
-	for name := range strings.SplitSeq(strings.TrimPrefix(text, ":"), holdsSeparator) {
-		if plain, err := url.QueryUnescape(name); err == nil && plain != "" {
-			names = append(names, plain)
-		}
-	}
-	return names
 }

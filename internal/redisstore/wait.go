@@ -2,7 +2,9 @@ package redisstore
 
 import (
 	"context"
+	"net/url"
 	"strconv"
+	"strings"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
@@ -137,4 +139,34 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 		}
 	}
 	return k
+}
+
+const (
+	maxHolds       = 1 << 10 // bytes of the names that a waiter tells of
+	holdsSeparator = ","
+)
+
+// Holds is what a waiter tells of the locks that its flow holds: ":" and their names,
+// escaped.
+func Holds(keys []string) string {
+	var b strings.Builder
+	for i, key := range keys {
+		name := url.QueryEscape(key)
+		if b.Len()+len(name) > maxHolds {
+			break
+		}
+		b.WriteString([]string{":", holdsSeparator}[min(i, 1)])
+		b.WriteString(name)
+	}
+	return b.String()
+}
+
+// parseHolds reads that.
+func parseHolds(text string) (names []string) {
+	for name := range strings.SplitSeq(strings.TrimPrefix(text, ":"), holdsSeparator) {
+		if plain, err := url.QueryUnescape(name); err == nil && plain != "" {
+			names = append(names, plain)
+		}
+	}
+	return names
 }

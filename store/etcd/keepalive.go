@@ -145,3 +145,30 @@ func (r *renewer) stream() *stream {
 	r.store.group.Start(func() { st.run(r.store) }) // ends with the stream
 	return st
 }
+
+// renewedLease is a lease that was renewed.
+type renewedLease struct {
+	lease               // until as if the renewal counted
+	sent  clock.Instant // before it was asked for
+	took  time.Duration // the answer, at its last try
+	err   error
+}
+
+// startRenewal renews a lease, unless it is none, while the caller asks something else.
+func (s *store) startRenewal(ctx context.Context, l lease) <-chan renewedLease {
+	done := make(chan renewedLease, 1)
+	if l.id == clientv3.NoLease {
+		done <- renewedLease{}
+		return done
+	}
+	sent := clock.Now()
+	l.until = expiry(sent, l.secs)
+	s.group.Start(func() { // ends with ctx, at the latest
+		got := s.renewers.renew(ctx, []clientv3.LeaseID{l.id})[0]
+		if got.err == nil && got.ttl == 0 {
+			got.err = rpctypes.ErrLeaseNotFound
+		}
+		done <- renewedLease{l, sent, got.took, got.err}
+	})
+	return done
+}

@@ -97,14 +97,3 @@ func (s *store) Share(ctx context.Context, r holdfast.Request) (holdfast.Grant, 
 	}
 	return holdfast.Grant{}, s.classify(err, true)
 }
-
-// Leader tells of the first key of a lock, if that is an exclusive holder's.
-func (s *store) Leader(ctx context.Context, key string) (holdfast.Leader, error) {
-	n := namesOf(holdfast.Lease{Key: key})
-	v, err := viewOf(s.read(ctx, 0, clientv3.OpGet(n.lock, clientv3.WithFirstCreate()...)))
-	if len(v.Queue) == 0 || !v.Queue[0].Exclusive() || !inUse(v.kvs[0]) {
-		return holdfast.Leader{}, s.classify(err, false)
-	}
-	e := v.Queue[0]
-	return holdfast.Leader{Owner: e.Name[len(n.lock):], Term: e.Token, Announcement: e.Announcement}, nil
-}

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -14,33 +13,6 @@ import (
 // minElection is less than it takes until another leads whose predecessor stands still: the others wait for a second first, by
 // default, and etcd's guide to tuning has more than this even for the fastest networks.
 const minElection = 250 * time.Millisecond
-
-// renewedLease is a lease that was renewed.
-type renewedLease struct {
-	lease               // until as if the renewal counted
-	sent  clock.Instant // before it was asked for
-	took  time.Duration // the answer, at its last try
-	err   error
-}
-
-// startRenewal renews a lease, unless it is none, while the caller asks something else.
-func (s *store) startRenewal(ctx context.Context, l lease) <-chan renewedLease {
-	done := make(chan renewedLease, 1)
-	if l.id == clientv3.NoLease {
-		done <- renewedLease{}
-		return done
-	}
-	sent := clock.Now()
-	l.until = expiry(sent, l.secs)
-	s.group.Start(func() { // ends with ctx, at the latest
-		got := s.renewers.renew(ctx, []clientv3.LeaseID{l.id})[0]
-		if got.err == nil && got.ttl == 0 {
-			got.err = rpctypes.ErrLeaseNotFound
-		}
-		done <- renewedLease{l, sent, got.took, got.err}
-	})
-	return done
-}
 
 // termOf finds out in which term renewals were answered that were sent at sent; 0: it is not known yet. Since then the
 // caller has asked something else to which a majority has agreed, and so s.term was the latest at some moment since sent.

@@ -1,12 +1,14 @@
 package holdfast
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
@@ -142,5 +144,21 @@ func TestBreakLeavesWaiters(t *testing.T) {
 		own := hold(t, operator, "own")
 		require.NoError(t, operator.Break(t.Context(), "own", own.Owner()))
 		<-own.Context().Done()
+	})
+}
+
+// After a failover the client's pool leads to the old primary, which knows nothing of the place.
+func TestBreakAPlaceThatInspectDoesNotSee(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		k, old := hold(t, memLocker(t, m), "k", WithLimit(2)), servers(t, 1)[0].client(t)
+		operator := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			if cmd.Name() == "getrange" {
+				return old.Process(ctx, cmd)
+			}
+			return next(ctx, cmd)
+		})
+		require.ErrorIs(t, operator.Break(t.Context(), "k", "other/1"), ErrNotHeld)
+		require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
+		require.Empty(t, m.Keys())
 	})
 }

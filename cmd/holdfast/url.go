@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -51,6 +52,57 @@ type parts struct {
 	hosts          []string // with ports
 	path           []string
 	query          url.Values
+}
+
+// schemes are those of other tools, and what they are here.
+var schemes = map[string]string{
+	"valkey": "redis", "valkeys": "rediss", "valkey+sentinel": "redis+sentinel", "valkey+cluster": "redis+cluster",
+	"redis+socket": "unix",
+}
+
+var (
+	schemeLike = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*$`)
+	noSlashes  = regexp.MustCompile(`(?i)^(redis|valkey)s?(\+[a-z]+)?(:[^0-9]|//)`) // "redis:6379" is a host
+	unixPath   = regexp.MustCompile(`(?i)^(unix:)?/[^/]`)
+)
+
+// splitScheme returns the scheme of a URL in lower case, and what is behind it. A host, or the path of a socket,
+// will do, as in other tools.
+func splitScheme(raw string) (scheme, rest string, err error) {
+	raw, err = unquote(raw)
+	scheme, rest, found := strings.Cut(raw, "://")
+	switch {
+	case err != nil:
+		return "", "", err
+	case raw == "":
+		return "", "", errEmpty
+	case found && schemeLike.MatchString(scheme):
+		scheme = strings.ToLower(scheme)
+		if known, ok := schemes[scheme]; ok {
+			scheme = known
+		}
+		return scheme, rest, nil
+	case unixPath.MatchString(raw):
+		return "unix", raw[strings.IndexByte(raw, '/'):], nil
+	case noSlashes.MatchString(raw):
+		return "", "", errSlashes
+	}
+	return "redis", strings.TrimPrefix(raw, "//"), nil
+}
+
+// unquote takes the quotes off that env files keep, and blanks.
+func unquote(text string) (string, error) {
+	text = strings.TrimSpace(text)
+	for _, quote := range []string{`"`, `'`} {
+		before, after := strings.HasPrefix(text, quote), strings.HasSuffix(text, quote)
+		switch {
+		case before && after && len(text) > 1:
+			return strings.TrimSpace(text[1 : len(text)-1]), nil
+		case before || after:
+			return "", errQuote
+		}
+	}
+	return text, nil
 }
 
 // parseTarget reads a URL.

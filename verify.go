@@ -8,6 +8,9 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
+// A lock may end between two renewals: somebody breaks it, or the store loses its session. The Locker
+// listens for that, and asks the store before it believes it.
+
 // subscribeAfter is how long a lock is held before its Locker listens for the message that it was
 // broken. Most critical sections are shorter, and cost no subscription; and nobody breaks
 // them. A lock that is renewed as often hears of it that way.
