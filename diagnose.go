@@ -125,7 +125,7 @@ func Diagnose(ctx context.Context, client redis.UniversalClient, opts ...Option)
 	}
 	findings, err := diagnosis.Run(ctx, client, diagnosis.Settings{
 		Prefix: cfg.prefix, TTL: cfg.ttl, Drift: cfg.driftOf(cfg.ttl),
-		Replicas: cfg.replicas, Fencing: cfg.fencing, ClockFloor: cfg.fencing,
+		Replicas: cfg.replicas, Fencing: cfg.fencing,
 	})
 	if err != nil {
 		return nil, withContext(ctx, &chain{texts: "holdfast: diagnose: " + err.Error(), errs: []error{ErrUnavailable, opaqueContext{err}}})

@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"reflect"
 
 	"github.com/redis/go-redis/v9"
 
@@ -35,7 +34,7 @@ func (s redisStore) Guarantees(c CallSettings) Guarantees {
 
 // checkClient refuses a nil client, also one inside an interface.
 func checkClient(client redis.UniversalClient) error {
-	if v := reflect.ValueOf(client); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
+	if clients.IsNil(client) {
 		return invalid("nil client")
 	}
 	return nil

@@ -1,7 +1,6 @@
 package redlock
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -149,7 +148,7 @@ func (t *redisTransport) command(ctx context.Context, r *request) *redis.Cmd {
 
 // appendTo appends to the keys and to the arguments of an EVALSHA.
 func appendTo(command, keys, args []any) []any {
-	n := element[int](command, 2)
+	n := command[2].(int)
 	command[2] = n + len(keys)
 	return slices.Concat(command[:3+n], keys, command[3+n:], args)
 }
@@ -182,16 +181,13 @@ func (t *redisTransport) read(r *request, cmd *redis.Cmd) {
 
 // readGrant reads the list that a granting script returns.
 func (r *request) readGrant(list []any) {
-	r.vacant, r.smallest = element[string](list, 3), int(element[int64](list, 4))
-	var reply [3]any
-	copy(reply[:], list)
-	text, _ := reply[1].(string)
-	switch code, _ := reply[0].(int64); reply[0] {
+	r.vacant, r.smallest = script.Field[string](list, 3), int(script.Field[int64](list, 4))
+	text := script.Field[string](list, 1)
+	switch code := script.Field[int64](list, 0); script.Field[any](list, 0) {
 	case int64(1), int64(2):
 		r.code = code
 	case int64(0):
-		left, _ := reply[2].(int64)
-		r.code, r.holder, r.left = codeTaken, text, time.Duration(cmp.Or(left, 1))*time.Millisecond
+		r.code, r.holder, r.left = codeTaken, text, script.Left(script.Field[int64](list, 2))
 	case int64(-1):
 		r.code = codeLow
 		r.counter, _ = strconv.ParseInt(text, 10, 64)

@@ -34,7 +34,7 @@ func (s *store) Leader(ctx context.Context, key string) (holdfast.Leader, error)
 	first, votes := b.favourite()
 	switch {
 	case votes.Won():
-		return holdfast.Leader{Owner: first.value, Term: fencing.Token(tokenOf(first.value)), Announcement: element[string](first.from.list, 1)}, nil
+		return holdfast.Leader{Owner: first.value, Term: fencing.Token(tokenOf(first.value)), Announcement: script.Field[string](first.from.list, 1)}, nil
 	case votes.Refused():
 		return holdfast.Leader{}, nil
 	}

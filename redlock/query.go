@@ -38,13 +38,5 @@ func (q *query) answered(i int, r *request) {
 		q.ballot.add(i, r.fault())
 		return
 	}
-	q.ballot.add(i, answer{vote: quorum.Yes, value: element[string](r.list, 0), from: r})
-}
-
-// element returns list[i], or the zero value if that is no T.
-func element[T any](list []any, i int) (v T) {
-	if i < len(list) {
-		v, _ = list[i].(T)
-	}
-	return v
+	q.ballot.add(i, answer{vote: quorum.Yes, value: script.Field[string](r.list, 0), from: r})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/clients"
 )
 
 // New returns a Locker on a majority of the instances that the clients lead to. Their
@@ -75,21 +76,20 @@ func singleOf(c redis.UniversalClient) (one single, err error) {
 			one, err = nil, fmt.Errorf("nil: %v", p)
 		}
 	}()
-	if v := reflect.ValueOf(c); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
+	if clients.IsNil(c) {
 		return nil, fmt.Errorf("nil")
 	}
-	switch c.(type) {
-	case *redis.ClusterClient:
+	switch clients.Of(c).Kind {
+	case clients.Cluster:
 		return nil, fmt.Errorf("a Cluster is not one instance: its slots move between servers")
-	case *redis.Ring:
+	case clients.Ring:
 		return nil, fmt.Errorf("a Ring is not one instance: its keys move between servers")
 	}
 	one, ok := c.(single)
 	if !ok {
 		return nil, fmt.Errorf("a %T is not known to lead to one server", c)
 	}
-	// go-redis gives its Sentinel clients this address.
-	if one.Options().Addr == "FailoverClient" {
+	if one.Options().Addr == clients.SentinelAddr { // also inside a wrapper
 		return nil, fmt.Errorf("a Sentinel set is not one instance: a failover may lose the lock, and then votes twice")
 	}
 	return one, nil

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -15,7 +16,7 @@ import (
 var tickScript = script.New(lua.Tick)
 
 func tickQuery(key string, args ...any) query {
-	return query{script: tickScript, keys: []any{key + ":tick:done"}, args: args}
+	return query{script: tickScript, keys: []any{keyspace.Tick(key)}, args: args}
 }
 
 // LastTick returns the latest tick that any instance knows, and the median of their clocks.
@@ -32,7 +33,7 @@ func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 	var latest answer
 	for _, a := range b.answers {
 		if a.vote == quorum.Yes {
-			clocks = append(clocks, element[int64](a.from.list, 1))
+			clocks = append(clocks, script.Field[int64](a.from.list, 1))
 		}
 		if ms, err := strconv.ParseInt(a.value, 10, 64); err == nil && time.UnixMilli(ms).After(last) {
 			last, latest = time.UnixMilli(ms), a
@@ -40,7 +41,7 @@ func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 	}
 	lacks := func(a answer) bool { return a.vote == quorum.Yes && a.value != latest.value }
 	if !last.IsZero() && slices.ContainsFunc(b.answers, lacks) {
-		if left := element[int64](latest.from.list, 2); left > 0 {
+		if left := script.Field[int64](latest.from.list, 2); left > 0 {
 			s.ask(tickQuery(key, latest.value, left), byQuorum)
 		}
 	}

@@ -4,6 +4,7 @@ package clients
 import (
 	"context"
 	"errors"
+	"reflect"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
@@ -25,6 +26,15 @@ const (
 	MultiDB
 )
 
+// SentinelAddr is the address that go-redis gives its Sentinel clients.
+const SentinelAddr = "FailoverClient"
+
+// IsNil reports whether there is no client, also if a nil pointer stands in the interface.
+func IsNil(client redis.UniversalClient) bool {
+	v := reflect.ValueOf(client)
+	return !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil()
+}
+
 // Client is a client and its kind.
 type Client struct {
 	redis.UniversalClient
@@ -36,7 +46,7 @@ func Of(client redis.UniversalClient) Client {
 	kind := Wrapper
 	switch c := client.(type) {
 	case *redis.Client:
-		if kind = Single; c.Options().Addr == "FailoverClient" { // as go-redis calls them
+		if kind = Single; c.Options().Addr == SentinelAddr {
 			kind = Sentinel
 		}
 	case *redis.ClusterClient:

@@ -150,7 +150,7 @@ func (p *Prober) run() {
 	defer p.group.Done()
 	defer close(p.done)
 	for over := false; !over; over = over || !bound.Sleep(p.ctx, p.wait.Every) {
-		_ = refusal.Contain(func() error { over = p.look(p.wait.Every); return nil }) // a client that panics is asked again
+		_ = refusal.Contain(func() error { over = p.look(); return nil }) // a client that panics is asked again
 	}
 	_ = refusal.Contain(p.unnote) // else the records end by themselves
 }
@@ -175,10 +175,10 @@ func (p *Prober) records(all bool) (records []Record) {
 }
 
 // look notes the wait and looks for a cycle. It reports whether the wait is over.
-func (p *Prober) look(after time.Duration) (over bool) {
-	ctx, cancel := context.WithTimeout(p.ctx, max(after, lookLimit))
+func (p *Prober) look() (over bool) {
+	ctx, cancel := context.WithTimeout(p.ctx, max(p.wait.Every, lookLimit))
 	defer cancel()
-	err := p.note(ctx, after)
+	err := p.note(ctx)
 	var first, second *finding
 	if err == nil {
 		first, err = p.walk(ctx)
@@ -208,7 +208,7 @@ func (p *Prober) stand(ctx context.Context, path []Record) bool {
 }
 
 // note writes or refreshes the records.
-func (p *Prober) note(ctx context.Context, after time.Duration) error {
+func (p *Prober) note(ctx context.Context) error {
 	if p.mine.ID == "" {
 		now, err := p.graph.Now(ctx, p.wait.Key)
 		if err != nil {
@@ -221,7 +221,7 @@ func (p *Prober) note(ctx context.Context, after time.Duration) error {
 		}
 	}
 	p.noted = true // it may be there from here on
-	return p.graph.Note(ctx, p.mine.ID, p.records(false), noteProbes*after+noteSpare)
+	return p.graph.Note(ctx, p.mine.ID, p.records(false), noteProbes*p.wait.Every+noteSpare)
 }
 
 func (p *Prober) unnote() error {

@@ -166,7 +166,7 @@ func (s *server) checkUptime(context.Context) {
 // checkClock compares the server's clock with this machine's.
 func (s *server) checkClock(ctx context.Context) {
 	level, means := Warning, "Waiting, fencing tokens and the search for deadlocks need it."
-	if s.x.ClockFloor {
+	if s.x.Fencing {
 		level = Bad
 	}
 	var ahead time.Duration

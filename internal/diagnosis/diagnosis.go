@@ -36,12 +36,11 @@ const (
 
 // Settings are the options of a Locker that decide what it needs of a server.
 type Settings struct {
-	Prefix     string
-	TTL        time.Duration
-	Drift      time.Duration // allowed for over one TTL
-	Replicas   int
-	Fencing    bool
-	ClockFloor bool // tokens need the server's clock
+	Prefix   string
+	TTL      time.Duration
+	Drift    time.Duration // allowed for over one TTL
+	Replicas int
+	Fencing  bool
 }
 
 // Level says how much a Finding matters.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -211,7 +212,7 @@ func (s *server) findAddress(ctx context.Context) {
 	if _, _, ok := strings.Cut(name, ":"); ok || strings.HasPrefix(name, "/") {
 		return
 	}
-	if name == "FailoverClient" { // as go-redis calls its Sentinel clients
+	if name == clients.SentinelAddr {
 		name = "the primary of the Sentinels"
 	}
 	text, _ := s.c.Do(ctx, "client", "info").Text() // since 6.2, for those who may

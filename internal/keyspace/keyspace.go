@@ -54,6 +54,9 @@ func Companion(key, suffix string) (string, bool) {
 	return "{" + key + "}:" + suffix, true
 }
 
+// Tick returns the key of a job's latest tick. It shares no script with a lock, and so needs no slot of one.
+func Tick(key string) string { return key + ":tick:done" }
+
 // Companions are the keys that stand beside a lock, in its slot.
 type Companions struct{ Queue, Waiters, Fence string }
 

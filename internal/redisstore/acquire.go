@@ -134,7 +134,7 @@ func (s *Store) awaitReplicas(ctx context.Context, conn *redis.Conn, r contract.
 	if earlier {
 		sc, keys, args := s.renewArgs([]contract.Lease{r.Lease}, []int{0})
 		reply, err := s.run(ctx, conn, sc, repeatable, keys, args...)
-		_, err = s.renewed(field[any](reply, 0), err)
+		_, err = s.renewed(script.Field[any](reply, 0), err)
 		if lost, ok := errors.AsType[*contract.LostError](err); ok { // nothing was held yet that could be lost
 			err = errors.New("the lock ended before it was acknowledged: " + lost.Reason)
 		}
@@ -160,7 +160,7 @@ func (s *Store) Attach(ctx context.Context, r contract.Request, from string) (g 
 	}
 	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
 	g, err = grant(r.Key, r.Fencing, reply, err)
-	return g, cmp.Or(field[string](reply, 3), from), err
+	return g, cmp.Or(script.Field[string](reply, 3), from), err
 }
 
 // claimKey is where Detach leaves the claim of a fenced lock that has changed hands before.

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -56,7 +57,7 @@ func (s *Store) takeAll(ctx context.Context, r contract.Request, leases []contra
 		return nil, first.repeated(), err
 	}
 	for i := range leases {
-		token, err := strconv.ParseInt(field[string](reply, i), 10, 64)
+		token, err := strconv.ParseInt(script.Field[string](reply, i), 10, 64)
 		if err != nil {
 			return nil, first.repeated(), unexpected(reply)
 		}

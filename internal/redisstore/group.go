@@ -59,7 +59,7 @@ func (s *Store) enter(ctx context.Context, to script.Processor, r contract.Reque
 	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, Wants: r.Kind})
 	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
 	g, err := grant(r.Key, r.Fencing, reply, err)
-	g.Slots, g.Repeated = parseSlots(field[string](reply, 3)), owner.repeated()
+	g.Slots, g.Repeated = parseSlots(script.Field[string](reply, 3)), owner.repeated()
 	return g, err
 }
 
@@ -82,10 +82,10 @@ func (s *Store) leave(ctx context.Context, l contract.Lease) error {
 	if isSplit(err) { // nobody is handed the place: waiters find it free by their calls
 		reply, err = s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
 	}
-	for _, text := range field[[]any](reply, 1) {
+	for _, text := range script.Field[[]any](reply, 1) {
 		s.handOverMessage(fmt.Sprint(text))
 	}
-	return s.ownership(field[any](reply, 0), owner.markUnsent(ctx, err))
+	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
 }
 
 // parseSlots reads a list of slots, or returns nil if it is none.

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 const gone = time.Duration(-2) // the PTTL of a key that does not exist
@@ -137,8 +138,8 @@ func (s *Store) Holder(ctx context.Context, key string) (Holder, error) {
 	about, _ := aboutKey(key)
 	reply, err := s.run(ctx, s.ordinary, holderScript, repeatable, 3, key, c.Fence, about)
 	return Holder{
-		Owner: field[string](reply, 0), TTL: leftOf(field[int64](reply, 1)),
-		Token: parseToken(field[string](reply, 2)), About: field[string](reply, 3),
+		Owner: script.Field[string](reply, 0), TTL: script.Left(script.Field[int64](reply, 1)),
+		Token: parseToken(script.Field[string](reply, 2)), About: script.Field[string](reply, 3),
 	}, err
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -22,13 +23,13 @@ func (s *Store) Release(ctx context.Context, l contract.Lease) error {
 	if isSplit(err) { // nobody is handed the lock: waiters find it free by their calls
 		reply, err = s.run(ctx, s.urgent, releaseScript, once, 1, l.Key, l.Owner, "", keepArg(l))
 	}
-	next := field[string](reply, 1)
+	next := script.Field[string](reply, 1)
 	if err != nil || next == "" {
 		return s.ownership(reply, err)
 	}
-	token, _ := strconv.ParseInt(field[string](reply, 3), 10, 64)
+	token, _ := strconv.ParseInt(script.Field[string](reply, 3), 10, 64)
 	s.Queue.Contend(l.Key)
-	s.Queue.Handed(next, int(field[int64](reply, 2)), contract.Grant{Token: fencing.Token(token)}) // the server tells only other processes
+	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), contract.Grant{Token: fencing.Token(token)}) // the server tells only other processes
 	return nil
 }
 

@@ -72,7 +72,7 @@ func (s *Store) Extend(ctx context.Context, l contract.Lease) error {
 	owner, ttl := &ownerArg{owner: l.Owner}, clock.Millis(l.TTL)
 	if !l.Exclusive() {
 		reply, err := s.run(ctx, s.renewals, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)
-		return s.ownership(field[any](reply, 0), owner.markUnsent(ctx, err))
+		return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
 	}
 	reply, err := s.run(ctx, s.renewals, extendScript, once, 1, l.Key, owner, ttl)
 	return s.ownership(reply, owner.markUnsent(ctx, err))

@@ -1,7 +1,6 @@
 package redisstore
 
 import (
-	"cmp"
 	"fmt"
 	"strconv"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 // ownership reads an answer that says whether the key was the owner's.
@@ -32,7 +32,7 @@ func grant(key string, fenced bool, reply any, err error) (contract.Grant, error
 	if err != nil {
 		return contract.Grant{}, err
 	}
-	code, text, left := field[any](reply, 0), field[string](reply, 1), leftOf(field[int64](reply, 2))
+	code, text, left := script.Field[any](reply, 0), script.Field[string](reply, 1), script.Left(script.Field[int64](reply, 2))
 	switch code {
 	case int64(0), int64(-1):
 		return contract.Grant{}, &contract.HeldError{Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1)}
@@ -50,15 +50,4 @@ func grant(key string, fenced bool, reply any, err error) (contract.Grant, error
 	return contract.Grant{}, unexpected(reply)
 }
 
-// field returns element i of a list, or the zero value if there is none of that type.
-func field[T any](reply any, i int) (value T) {
-	if all, _ := reply.([]any); i < len(all) {
-		value, _ = all[i].(T)
-	}
-	return value
-}
-
 func unexpected(reply any) error { return fmt.Errorf("lock script: unexpected answer %v", reply) }
-
-// leftOf converts a PTTL answer: -1 means no expiry, 0 less than a millisecond.
-func leftOf(pttl int64) time.Duration { return time.Duration(cmp.Or(pttl, 1)) * time.Millisecond }

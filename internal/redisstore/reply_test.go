@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 func TestReplyErrorsInLists(t *testing.T) {
@@ -38,7 +39,7 @@ func TestSplit(t *testing.T) {
 }
 
 func TestLeftOf(t *testing.T) {
-	require.Negative(t, leftOf(-1))
-	require.Positive(t, leftOf(0))
-	require.EqualValues(t, 7e6, leftOf(7))
+	require.Negative(t, script.Left(-1))
+	require.Positive(t, script.Left(0))
+	require.EqualValues(t, 7e6, script.Left(7))
 }

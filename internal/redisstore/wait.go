@@ -31,7 +31,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		owner.refused()
 		reply, err = s.wait(ctx, c, owner)
 	}
-	switch code := field[any](reply, 0); {
+	switch code := script.Field[any](reply, 0); {
 	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
 		a.Grant, a.Err = s.take(ctx, s.ordinary, contract.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, Hints{})
 		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
@@ -39,9 +39,9 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Queued, a.Err = true, &contract.HeldError{Key: c.Key}
 	default:
 		a.Grant, a.Err = grant(c.Key, c.Fencing, reply, err)
-		a.Grant.Slots = parseSlots(field[string](reply, 3))
+		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
 		a.Queued = err == nil && code == int64(0)
-		a.First, a.Grant.Repeated = a.Queued && field[int64](reply, 3) == 0, owner.repeated()
+		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
 	}
 	return a
 }
@@ -128,10 +128,10 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 			k.Missing = append(k.Missing, i)
 		}
 	default:
-		if pttl := field[int64](reply, 1); pttl != -2 {
-			k.Held = &contract.HeldError{Holder: identity.Holder(field[string](reply, 0)), TTL: leftOf(pttl)}
+		if pttl := script.Field[int64](reply, 1); pttl != -2 {
+			k.Held = &contract.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
 		}
-		k.First, k.Group = fields[2] == int64(0), identity.IsGroup(field[string](reply, 0))
+		k.First, k.Group = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
 		for _, j := range fields[3:] {
 			if j, _ := j.(int64); j >= 1 && j <= int64(n) {
 				k.Missing = append(k.Missing, int(j-1))
