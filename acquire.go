@@ -64,7 +64,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 		return nil, invalid("ForTick, EachTick: only Do can tell whether a tick has succeeded")
 	}
 	a.k = &Lock{l: a.l, config: cfg, key: full, owner: identity.NewOwner(cfg.holder), ttl: cfg.ttl}
-	a.nested = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
+	a.finishing = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
 	}
@@ -82,7 +82,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 		return nil, err
 	}
 	if k.root == nil {
-		if cfg.about != "" && !a.described {
+		if cfg.description != "" && !a.described {
 			a.l.writeLabels(k)
 		}
 		cfg.acquired(key, a.start, a.attempts)
@@ -133,7 +133,7 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 	return a.k, nil
 }
 
-// abandon ends an acquisition without its lock, and has given back what it may have taken.
+// abandon ends an acquisition without its lock, and schedules the release of what it may have taken.
 func (a *acquisition) abandon() {
 	l, k := a.l, a.k
 	l.mu.Lock()
@@ -141,7 +141,7 @@ func (a *acquisition) abandon() {
 	l.drop(k, gone)
 	l.acquiring.Remove(k)
 	switch {
-	case a.unknown || k.suspect:
+	case a.unknown || k.attemptMayRun:
 		l.settleUnknown(k, false)
 	case a.queued && !k.awaiting:
 		l.settlePlace(k)

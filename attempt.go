@@ -28,18 +28,18 @@ var errWaitOver = errors.New("wait over")
 
 // acquisition is one call of Acquire, TryAcquire or Attach. It belongs to its goroutine.
 type acquisition struct {
-	l        *Locker
-	ctx      context.Context
-	k        *Lock
-	start    clock.Instant
-	end      clock.Instant        // of WithWait; 0: none
-	nested   bool                 // its flow holds a lock of this Locker, which is shutting down
-	from     *string              // of Attach, see call
-	taken    *takenLock           // of AcquireAll
-	follower *redisstore.Follower // of Lead on one Redis
-	attempts int
+	l         *Locker
+	ctx       context.Context
+	k         *Lock
+	start     clock.Instant
+	end       clock.Instant        // of WithWait; 0: none
+	finishing bool                 // the Locker is shutting down, and this flow holds one of its locks
+	from      *string              // of Attach, see call.from
+	taken     *takenLock           // of AcquireAll
+	follower  *redisstore.Follower // of Lead on one Redis
+	attempts  int
 
-	news      contract.News
+	lastSeen  contract.LastSeen
 	earlier   error // a failure before the latest refusal
 	unknown   bool  // an attempt may have taken the lock without our knowing
 	queued    bool  // it may have a place in the store's queue
@@ -66,11 +66,11 @@ func (a *acquisition) begin(wait bool) {
 	}
 }
 
-// makeAttempt makes one attempt, of which c has only what is special. It returns nil when the lock is held, and
-// in the watchdog's care.
+// makeAttempt makes one attempt. c has only the fields that are special to it; completeCall fills in the
+// rest. It returns nil when the lock is held, and in the watchdog's care.
 func (a *acquisition) makeAttempt(c call) error {
 	sent := clock.Early()
-	if c.hints.About = a.k.config.about; !a.completeCall(&c, sent) {
+	if c.hints.About = a.k.config.description; !a.completeCall(&c, sent) {
 		return errWaitOver
 	}
 	a.attempts++
@@ -88,7 +88,7 @@ func (a *acquisition) makeAttempt(c call) error {
 	}
 	if g.Owner != "" { // the next attempt will have another
 		a.l.settleOwner(c.request.Lease, g.Owner)
-	} else { // the store believes that it is wanted
+	} else { // the store holds it for us, so it must be released
 		a.unknown = true
 	}
 	return a.failed(err)
@@ -127,11 +127,11 @@ func (a *acquisition) isBrief(now clock.Instant) bool {
 func (a *acquisition) newRequest(contended bool) Request {
 	cfg := a.k.config
 	r := Request{
-		Lease: a.k.lease(), Attempt: a.attempts, Contended: contended, Fencing: cfg.fencing, ClockFloor: cfg.floored,
+		Lease: a.k.lease(), Attempt: a.attempts, Contended: contended, Fencing: cfg.fencing, ClockFloor: cfg.counterExpires,
 		MaxWaiters: cfg.maxWaiters, Replicas: cfg.replicas, ReplicaLimit: cfg.replicaLimit,
 	}
 	if cfg.leads {
-		r.Announcement = cfg.announce
+		r.Announcement = cfg.announcement
 	}
 	return r
 }
@@ -141,13 +141,13 @@ func (a *acquisition) failed(err error) error {
 	_, held := errors.AsType[*HeldError](err)
 	switch {
 	case held:
-		a.earlier = cmp.Or(a.news.Failure, a.earlier)
-		a.news.Learn(err)
+		a.earlier = cmp.Or(a.lastSeen.Failure, a.earlier)
+		a.lastSeen.Record(err)
 	case !errors.Is(err, ErrInvalid): // else nothing was sent
 		a.unknown = a.unknown || !a.l.settlesAcquires()
 		// An attempt that the end of the wait has cut short does not outweigh what was known.
-		if !a.timeIsUp() || a.news.Failure == nil && (a.news.Held == nil || a.news.Outdated()) {
-			a.news.Learn(err)
+		if !a.timeIsUp() || a.lastSeen.Failure == nil && (a.lastSeen.Held == nil || a.lastSeen.Outdated()) {
+			a.lastSeen.Record(err)
 		}
 	}
 	return err
@@ -165,7 +165,7 @@ func (a *acquisition) accept(g Grant, sent clock.Instant) error {
 	if cfg.replicas > 0 {
 		return a.makeAttempt(call{request: Request{Contended: true}})
 	}
-	if now := clock.Early(); g.Left > 0 && (cfg.noRenewal || !cfg.terms().Enough(sent, g.Left, min(cfg.ttl, queue.MaxClaim), now)) {
+	if now := clock.Early(); g.Left > 0 && (cfg.noRenewal || !cfg.terms().Enough(sent, g.Left, min(cfg.ttl, queue.MaxHandOverTTL), now)) {
 		c := call{op: opRenew} // not an Extend, which, running late, would undo a longer one
 		if !a.completeCall(&c, now) {
 			return errWaitOver
@@ -181,7 +181,7 @@ func (a *acquisition) accept(g Grant, sent clock.Instant) error {
 		g.Left, sent = 0, now
 	}
 	if err := a.grant(g, sent); err != nil {
-		a.news.Learn(err)
+		a.lastSeen.Record(err)
 		return err
 	}
 	return nil
@@ -211,8 +211,8 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 		renewAt = min(renewAt, now.Add(min(maxSleep, ttl/10)))
 	}
 	l.mu.Lock()
-	k.since, k.limit = now, capAt(now, cfg.maxHoldOf(k.ttl))
-	k.until.Store(int64(cfg.validUntil(sent, ttl, k.limit)))
+	k.since, k.holdEnd = now, capAt(now, cfg.maxHoldOf(k.ttl))
+	k.until.Store(int64(cfg.validUntil(sent, ttl, k.holdEnd)))
 	switch {
 	case a.barred():
 		err = ErrClosed
@@ -221,7 +221,7 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 		err = errTooLate
 	default:
 		l.acquiring.Remove(k)
-		k.owner, k.stage, k.suspect = owner, live, k.suspect || a.unknown
+		k.owner, k.stage, k.attemptMayRun = owner, live, k.attemptMayRun || a.unknown
 		l.arm(k, renewAt)
 	}
 	l.mu.Unlock()
@@ -256,7 +256,7 @@ func (a *acquisition) adopt(g Grant, owner string) (context.Context, error) {
 // barred reports whether the Locker gives this caller no lock any more. During Shutdown a holder may still
 // take the locks that it needs to finish.
 func (a *acquisition) barred() bool {
-	return a.l.serving.Err() != nil && (!a.nested || a.l.open.Err() != nil)
+	return a.l.serving.Err() != nil && (!a.finishing || a.l.open.Err() != nil)
 }
 
 // report makes the caller's error of the last one.
@@ -266,16 +266,16 @@ func (a *acquisition) report(verb string, err error) error {
 		return ErrClosed
 	case errors.Is(err, ErrInvalid) || errors.Is(err, ErrDeadlock):
 		return err
-	case a.news.Held == nil || a.news.Failure != nil:
-		return withContext(a.ctx, unavailable(verb, a.k.Key(), cmp.Or(a.news.Failure, err)))
+	case a.lastSeen.Held == nil || a.lastSeen.Failure != nil:
+		return withContext(a.ctx, unavailable(verb, a.k.Key(), cmp.Or(a.lastSeen.Failure, err)))
 	}
-	held := *a.news.Held // the store may give its own to others, too
+	held := *a.lastSeen.Held // the store may give its own to others, too
 	held.Key, held.Self = a.k.Key(), held.Holder == a.k.config.holder
-	if age := clock.Early().Sub(a.news.Since); held.TTL > 0 && age >= time.Millisecond {
+	if age := clock.Early().Sub(a.lastSeen.Since); held.TTL > 0 && age >= time.Millisecond {
 		held.TTL = max(0, held.TTL-age)
 	}
-	if err = &held; a.news.Detail != nil {
-		err = &chain{fmt.Sprintf("%v: %v", err, plain.Error(a.news.Detail)), []error{err, opaqueContext{a.news.Detail}}}
+	if err = &held; a.lastSeen.Detail != nil {
+		err = &chain{fmt.Sprintf("%v: %v", err, plain.Error(a.lastSeen.Detail)), []error{err, opaqueContext{a.lastSeen.Detail}}}
 	}
 	if a.earlier != nil {
 		err = &chain{fmt.Sprintf("%v (before: %v)", err, plain.Error(a.earlier)), []error{err, opaqueContext{a.earlier}}}

@@ -45,7 +45,7 @@ type call struct {
 	// What only one Redis uses.
 	hints redisstore.Hints
 	place *queue.Place // an acquisition is the call of this waiter
-	from  *string      // an acquisition attaches to the lock of this owner, and is told the claim's there
+	from  *string      // of Attach: the owner to take over from; afterwards, the owner in the lock's claim
 	brief bool         // the lock that is released was held so briefly that a waiter is unlikely
 }
 
@@ -57,7 +57,7 @@ func (l *Locker) run(c *call) (g Grant, err error) {
 	}
 	ctx := bound.New(c.caller, owner, c.stop, c.limit)
 	defer ctx.End()
-	if l.heedsContext {
+	if l.callsInline {
 		g, err = l.ask(ctx, c)
 	} else {
 		g, err = l.askInGoroutine(ctx, *c)
@@ -166,6 +166,6 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 	case k.stage == gone:
 		l.settleUnknown(k, false)
 	default:
-		k.suspect = true
+		k.attemptMayRun = true
 	}
 }

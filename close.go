@@ -84,7 +84,7 @@ func (l *Locker) Close() error {
 	for _, k := range locks {
 		k.cancel(ErrClosed)
 	}
-	l.renewNames(names, locks)
+	l.renewNameLocks(names, locks)
 	var wg sync.WaitGroup
 	for margin, locks := range byMargin {
 		wg.Go(func() { l.releaseAfter(margin, locks, start) }) // ends within closeLimit
@@ -135,7 +135,7 @@ func (l *Locker) renewForMargin(ctx context.Context, locks []*Lock, end clock.In
 	var short []Lease
 	l.mu.Lock()
 	for _, k := range locks {
-		if l.redis != nil && !k.config.noRenewal && k.validUntil() < min(end, k.limit, k.since.Add(queue.MaxClaim)) {
+		if l.redis != nil && !k.config.noRenewal && k.validUntil() < min(end, k.holdEnd, k.since.Add(queue.MaxHandOverTTL)) {
 			short = append(short, k.lease())
 		}
 	}
@@ -145,9 +145,9 @@ func (l *Locker) renewForMargin(ctx context.Context, locks []*Lock, end clock.In
 	}
 }
 
-// renewNames keeps the names of ReleaseHolder in use for the margins of the locks, because whoever takes
+// renewNameLocks keeps the names of ReleaseHolder in use for the margins of the locks, because whoever takes
 // a name frees all its locks.
-func (l *Locker) renewNames(names, locks []*Lock) {
+func (l *Locker) renewNameLocks(names, locks []*Lock) {
 	for _, name := range names {
 		lease := Lease{Key: name.key, Owner: name.owner, TTL: closeLimit}
 		for _, k := range locks {

@@ -46,38 +46,38 @@ func (f optionFunc) apply(c *config) error { return f(c) }
 // config holds the settings of one acquisition. It is not changed once it has
 // been resolved, so that many locks share the Locker's.
 type config struct {
-	ttl          time.Duration
-	wait         time.Duration // negative: until the context ends
-	renewEvery   time.Duration // 0: a third of the TTL
-	noRenewal    bool
-	maxHold      time.Duration // 0: the default
-	margin       time.Duration // negative: a tenth of the TTL
-	driftShare   float64       // negative: one hundredth of the TTL
-	driftPlus    time.Duration
-	holder       string
-	prefix       string
-	fencing      bool           // the server draws a token with the grant
-	floored      bool           // from a counter that expires
-	source       fencing.Source // draws it after the grant; nil: none
-	logged       bool           // tokens come from a log, and need no counter beside the lock
-	maxWaiters   int            // 0: any number
-	minHold      time.Duration  // 0: none
-	deadlocks    time.Duration  // when a nested wait is looked at; 0: the default
-	breaks       bool           // a deadlock is ended by breaking a lock
-	reentrant    bool           // a flow may take what it holds
-	about        string         // what inspectors are told of a lock; "": nothing
-	kind         contract.Kind
-	leads        bool // it is the lock of Lead
-	announce     string
-	tick         time.Time     // of ForTick
-	tickEvery    time.Duration // of EachTick
-	internal     bool          // the Locker holds the lock for itself
-	replicas     int
-	replicaLimit time.Duration
-	logger       *slog.Logger // nil: slog.Default()
-	observer     Observer
-	forStore     []any // see StoreOption
-	least        Guarantees
+	ttl            time.Duration
+	wait           time.Duration // negative: until the context ends
+	renewEvery     time.Duration // 0: a third of the TTL
+	noRenewal      bool
+	maxHold        time.Duration // 0: the default
+	margin         time.Duration // negative: a tenth of the TTL
+	driftShare     float64       // negative: one hundredth of the TTL
+	driftPlus      time.Duration
+	holder         string
+	prefix         string
+	fencing        bool           // the server draws a token with the grant
+	counterExpires bool           // the counter of tokens expires, see fencing.ClockFloor
+	source         fencing.Source // draws it after the grant; nil: none
+	tokensFromLog  bool           // tokens come from a log, and need no counter beside the lock
+	maxWaiters     int            // 0: any number
+	minHold        time.Duration  // 0: none
+	deadlockAfter  time.Duration  // when a nested wait is looked at; 0: the default
+	breakDeadlocks bool           // a deadlock is ended by breaking a lock
+	reentrant      bool           // a flow may take what it holds
+	description    string         // what inspectors are told of a lock; "": nothing
+	kind           contract.Kind
+	leads          bool // it is the lock of Lead
+	announcement   string
+	tick           time.Time     // of ForTick
+	tickEvery      time.Duration // of EachTick
+	internal       bool          // the Locker holds the lock for itself
+	replicas       int
+	replicaLimit   time.Duration
+	logger         *slog.Logger // nil: slog.Default()
+	observer       Observer
+	forStore       []any // see StoreOption
+	least          Guarantees
 
 	// What the list being applied has named, to find contradictions in it.
 	namedRenewEvery, namedNoRenewal bool
@@ -165,7 +165,7 @@ func (c *config) fullKey(key string) (string, error) {
 		return "", invalid("key of %d bytes: at most %d with its prefix", len(c.prefix)+len(key), maxKey)
 	}
 	full := c.prefix + key
-	if (c.fencing || !c.kind.Exclusive()) && !c.logged {
+	if (c.fencing || !c.kind.Exclusive()) && !c.tokensFromLog {
 		if !keyspace.HasCompanions(full) {
 			return "", invalid("key %q: its braces leave no room for a companion key in its cluster slot", full)
 		}
@@ -230,8 +230,10 @@ func (c *config) setLabels(labels map[string]string) error {
 	if len(text) > maxLabels {
 		return invalid("WithLabels: %d bytes, at most %d", len(text), maxLabels)
 	}
-	c.about = string(text)
+	c.description = string(text)
 	return nil
 }
 
-func (c *config) deadlockAfterOf() time.Duration { return cmp.Or(c.deadlocks, defaultDeadlockAfter) }
+func (c *config) deadlockAfterOf() time.Duration {
+	return cmp.Or(c.deadlockAfter, defaultDeadlockAfter)
+}

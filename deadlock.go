@@ -61,7 +61,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 			for _, r := range cycle {
 				found.Cycle = append(found.Cycle, deadlockWait(r.Edge()))
 			}
-			if !k.config.breaks {
+			if !k.config.breakDeadlocks {
 				warn("deadlock: this flow yields", found)
 				interrupt(found)
 				return true

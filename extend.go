@@ -58,7 +58,7 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 			return err
 		}
 		err := try()
-		if err == nil && k.config.about != "" { // they last as long as the lease did, and a reader's stand elsewhere
+		if err == nil && k.config.description != "" { // they last as long as the lease did, and a reader's stand elsewhere
 			k.l.writeLabels(k)
 		}
 		if err == nil || errors.Is(err, ErrNotHeld) || errors.Is(err, ErrInvalid) {
@@ -88,8 +88,8 @@ func (k *Lock) heldError(verb string) error {
 
 // startExtend reports whether an Extend may begin, which endExtend must then end; l.mu is held.
 func (k *Lock) startExtend() bool {
-	busy := k.peek().extending
-	k.rare().extending = true
+	busy := k.extraForRead().extending
+	k.extraForWrite().extending = true
 	return !busy
 }
 
@@ -104,7 +104,7 @@ func (k *Lock) endExtend() {
 // server's clock was set back. The renewal must not do that itself: it may have run after an Extend.
 func (l *Locker) trim(k *Lock, epoch int32) {
 	l.mu.Lock()
-	ttl, due := k.ttl, k.held() && epoch == k.peek().epoch && k.startExtend()
+	ttl, due := k.ttl, k.held() && epoch == k.extraForRead().epoch && k.startExtend()
 	l.mu.Unlock()
 	if due {
 		defer k.endExtend()
@@ -131,7 +131,7 @@ func (l *Locker) tryExtend(ctx context.Context, k *Lock, ttl time.Duration) erro
 	k.extra.longest = max(k.extra.longest, ttl)
 	if ttl < k.ttl {
 		l.setLease(k, ttl)
-		until := k.config.validUntil(sent, ttl, k.limit)
+		until := k.config.validUntil(sent, ttl, k.holdEnd)
 		l.setValidity(k, min(k.validUntil(), until))
 		l.renewBy(k, sent.Add(k.renewEvery()))
 		l.wakeWatchdog()
@@ -186,7 +186,7 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 		return errTooLate
 	}
 	l.setLease(k, ttl)
-	k.limit = max(k.limit, capAt(k.since, k.config.maxHoldOf(k.ttl)))
+	k.holdEnd = max(k.holdEnd, capAt(k.since, k.config.maxHoldOf(k.ttl)))
 	l.confirm(k, sent, k.ttl)
 	l.wakeWatchdog()
 	return nil

@@ -61,13 +61,13 @@ func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
 // useHolder takes the lock of a name, unless this Locker has it.
 func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	select { // two at once would find the name in use by each other
-	case l.naming <- struct{}{}:
-		defer func() { <-l.naming }()
+	case l.takingName <- struct{}{}:
+		defer func() { <-l.takingName }()
 	case <-ctx.Done():
 		return withContext(ctx, unavailable("use the name", holder, errNotAsked))
 	}
 	l.mu.Lock()
-	known := l.names[holder]
+	known := l.nameLocks[holder]
 	l.mu.Unlock()
 	if known.Err() == nil { // of none it is ErrNotHeld
 		return nil
@@ -89,7 +89,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.names[holder] = k
+	l.nameLocks[holder] = k
 	context.AfterFunc(k.Context(), func() {
 		if errors.Is(k.Err(), ErrLost) {
 			l.group.Start(func() { l.regainHolder(holder) }) // ends with the Locker, or when somebody has the name

@@ -97,7 +97,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 func (l *Locker) lockInfo(found redisstore.Info) LockInfo {
 	info := LockInfo{Key: found.Key, TTL: -1, Token: found.Token}
 	for _, h := range found.Holders {
-		told := parseAbout(h.About)
+		told := parseDescription(h.About)
 		info.Holders = append(info.Holders, HolderInfo{
 			Owner: h.Owner, Holder: identity.Holder(h.Owner), Kind: h.Kind, Slots: h.Slots, TTL: h.TTL, Token: h.Token,
 			Since: h.Since, Host: told.Host, PID: told.PID, Labels: told.Labels,

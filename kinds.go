@@ -66,12 +66,12 @@ func (l *Locker) tryShare(ctx context.Context, k *Lock) error {
 		l.mu.Unlock()
 		return errInterrupted
 	}
-	if k.peek().nested > 0 && !k.kind().Shared {
+	if k.extraForRead().nested > 0 && !k.kind().Shared {
 		l.mu.Unlock()
 		return errSharedGrant("Share", k)
 	}
 	k.member.CompareAndSwap(nil, &membership{kind: Kind{Shared: true}})
-	r := Request{Lease: k.lease(), Fencing: k.config.fencing, ClockFloor: k.config.floored}
+	r := Request{Lease: k.lease(), Fencing: k.config.fencing, ClockFloor: k.config.counterExpires}
 	l.mu.Unlock()
 	g, err := l.run(&call{op: opShare, request: r, lock: k, caller: ctx, stop: ctx.Done(), limit: k.tryLimit(clock.Now())})
 	if lost, ok := errors.AsType[*LostError](err); ok {

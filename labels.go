@@ -11,7 +11,7 @@ import (
 
 const describeTime = 2 * time.Second
 
-func parseAbout(text string) (a description) {
+func parseDescription(text string) (a description) {
 	_ = json.Unmarshal([]byte(text), &a) // of what is not ours nothing is told
 	return a
 }
@@ -19,18 +19,18 @@ func parseAbout(text string) (a description) {
 // describeLeader adds the announcement to what is told of the lock.
 func (c *config) describeLeader() {
 	_ = WithInspect().apply(c) // only labels can be refused
-	a := parseAbout(c.about)
-	a.Announcement = c.announce
+	a := parseDescription(c.description)
+	a.Announcement = c.announcement
 	text, _ := json.Marshal(a) // strings and numbers
-	c.about = string(text)
+	c.description = string(text)
 }
 
 // writeLabels writes the labels of locks that have some. What cannot be told is left out:
-// nothing but the picture of an inspector depends on it.
+// only what Inspect shows depends on it.
 func (l *Locker) writeLabels(locks ...*Lock) {
 	var all []redisstore.Description
 	for _, k := range locks {
-		all = append(all, redisstore.Description{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, About: k.config.about, Since: k.since.Wall()})
+		all = append(all, redisstore.Description{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, About: k.config.description, Since: k.since.Wall()})
 	}
 	if len(all) == 0 {
 		return

@@ -117,7 +117,7 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	}
 	defer k.Release() // what fails there is logged, and goes on in the background
 	if c.follower != nil {
-		l.group.Start(func() { l.proclaim(k) }) // ends with the lock
+		l.group.Start(func() { l.publishLease(k) }) // ends with the lock
 	}
 	switch err := fn(k.Context()); {
 	case k.Err() != nil:
@@ -146,13 +146,13 @@ func (c *candidate) win() (*Lock, error) {
 	}
 }
 
-// proclaim tells the followers that there is a new leader, and then how long its lease lasts, so that they
+// publishLease tells the followers that there is a new leader, and then how long its lease lasts, so that they
 // need not ask.
-func (l *Locker) proclaim(k *Lock) {
+func (l *Locker) publishLease(k *Lock) {
 	say := func(lasts time.Duration) {
 		ctx, cancel := context.WithTimeout(l.open, attemptLimit)
 		defer cancel()
-		l.redis.Proclaim(ctx, k.key, k.owner, lasts)
+		l.redis.PublishLease(ctx, k.key, k.owner, lasts)
 	}
 	ttl := k.config.ttl
 	for say(0); bound.Sleep(k.ctx, ttl/4); {

@@ -85,7 +85,7 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 			return err
 		}
 		h, err := l.redis.Holder(ctx, full)
-		leader, left = Leader{Owner: h.Owner, Term: h.Token, Announcement: parseAbout(h.About).Announcement}, h.TTL
+		leader, left = Leader{Owner: h.Owner, Term: h.Token, Announcement: parseDescription(h.About).Announcement}, h.TTL
 		return err
 	}})
 	switch {

@@ -22,11 +22,11 @@ import (
 // Close. It does not implement sync.Locker: a lock on a server can fail to be
 // taken and can be lost, and methods without errors could not tell.
 type Locker struct {
-	store        Store
-	redis        *redisstore.Store // the store, if it is one Redis
-	heedsContext bool              // the store may be called on the caller's goroutine
-	resource     any               // what the keys live on, to tell nested locks of one key
-	config       *config           // defaults; not changed
+	store       Store
+	redis       *redisstore.Store // the store, if it is one Redis
+	callsInline bool              // the store may be called on the caller's goroutine
+	resource    any               // what the keys live on, to tell nested locks of one key
+	config      *config           // defaults; not changed
 
 	group      group.Group
 	notify     notifier
@@ -34,7 +34,7 @@ type Locker struct {
 	settler    *settle.Settler
 	turns      turns.Turns
 	candidates turns.Turns   // the calls of Lead
-	naming     chan struct{} // one element: a holder's name is being taken
+	takingName chan struct{} // one element: a holder's name is being taken
 
 	// These contexts are ended with mu held.
 	serving     context.Context // until Shutdown or Close: of waits
@@ -50,7 +50,7 @@ type Locker struct {
 	changed    sync.Cond // a lock has ended, or a release or an Extend
 	watch      watchdog
 	acquiring  schedule.Heap[*Lock] // whose acquisition is under way, in no order
-	names      map[string]*Lock     // of ReleaseHolder: by holder's name that is in use here
+	nameLocks  map[string]*Lock     // of ReleaseHolder: by holder's name that is in use here
 	unreleased map[*Lock]error      // whose release has failed, while the key may still be there
 }
 
@@ -76,8 +76,8 @@ func (l *Locker) waitFor(ctx context.Context, done func() bool) bool {
 
 // watchdog is the state of the goroutine that renews locks and ends them; see watchdog.go.
 //
-// Invariant: every live lock is in expiries, and, if it is to be renewed, in
-// renewals; no other lock is in either. While a lock is live, the goroutine runs.
+// Invariant: every live lock is in expiries, and, if it is to be renewed and its parent context
+// has not ended, in renewals; no other lock is in either. While a lock is live, the goroutine runs.
 type watchdog struct {
 	expiries   schedule.Heap[*Lock] // by the end of validity
 	renewals   schedule.Heap[*Lock] // by the next renewal due
@@ -120,7 +120,7 @@ type Lock struct {
 	member atomic.Pointer[membership] // nil: an exclusive lock, or none yet
 
 	// What follows is guarded by l.mu.
-	limit         clock.Instant // the cap on the hold
+	holdEnd       clock.Instant // the cap on the hold
 	ttl           time.Duration
 	renewAt       clock.Instant
 	flights       [3]*flight     // renewals under way; a server that hangs must not collect more
@@ -128,14 +128,14 @@ type Lock struct {
 	index         schedule.Index // in Locker.acquiring, then in watchdog.expiries
 	renewalIndex  schedule.Index
 	stage         stage
-	suspect       bool // an abandoned try of this owner may still run at the server
+	attemptMayRun bool // an abandoned try of this owner may still run at the server
 	awaiting      bool // the store's Await is under way
 	broken        bool // it was told that somebody has broken it
 	warned        bool // of the cap on the hold
 	unused        bool // it is released without having been given to the caller: WithMinHold does not count
 	releaseCalled bool // Release was called, on this one of several Locks of a grant
 	release       releaseState
-	extra         *rareState
+	extra         *extraState
 }
 
 // membership is what a lock has that is not exclusive. It is not changed, but replaced.
@@ -179,8 +179,8 @@ type releaseState struct {
 	taken    bool // the background has found the key somebody else's
 }
 
-// rareState is what few locks need. It is kept apart, because a process may hold a million.
-type rareState struct {
+// extraState is what few locks need. It is kept apart, because a process may hold a million.
+type extraState struct {
 	renewalErr error // of the last try
 	releaseErr error // of the last Release that got no answer
 
@@ -193,18 +193,18 @@ type rareState struct {
 	unhook func() bool // of a nested Lock: it does not end with root any more
 }
 
-// rare returns the rare state, to be changed; l.mu is held.
-func (k *Lock) rare() *rareState {
+// extraForWrite returns the extra state, to be changed; l.mu is held.
+func (k *Lock) extraForWrite() *extraState {
 	if k.extra == nil {
-		k.extra = new(rareState)
+		k.extra = new(extraState)
 	}
 	return k.extra
 }
 
-// peek returns the rare state, to be read; l.mu is held.
-func (k *Lock) peek() rareState {
+// extraForRead returns the extra state, to be read; l.mu is held.
+func (k *Lock) extraForRead() extraState {
 	if k.extra == nil {
-		return rareState{}
+		return extraState{}
 	}
 	return *k.extra
 }
@@ -302,7 +302,7 @@ func (k *Lock) lease() Lease { return Lease{Key: k.key, Owner: k.owner, TTL: k.t
 
 // longestLease is the longest lease that a command of this lock can have started.
 func (k *Lock) longestLease() Lease {
-	return Lease{Key: k.key, Owner: k.owner, TTL: max(k.config.ttl, k.peek().longest), Kind: k.kind()}
+	return Lease{Key: k.key, Owner: k.owner, TTL: max(k.config.ttl, k.extraForRead().longest), Kind: k.kind()}
 }
 
 // held reports whether the lock is live and its parent context has not ended; l.mu is held.

@@ -63,8 +63,8 @@ func NewWithStore(store Store, opts ...Option) (*Locker, error) {
 
 func newLocker(resource any) *Locker {
 	l := &Locker{
-		resource: resource, naming: make(chan struct{}, 1), closed: make(chan struct{}),
-		names: make(map[string]*Lock), unreleased: make(map[*Lock]error),
+		resource: resource, takingName: make(chan struct{}, 1), closed: make(chan struct{}),
+		nameLocks: make(map[string]*Lock), unreleased: make(map[*Lock]error),
 		acquiring: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return 0, &k.index }),
 		warnings:  warnings{counts: make(map[string]int)},
 		watch: watchdog{
@@ -86,7 +86,7 @@ func newLocker(resource any) *Locker {
 // useStore completes a Locker with its store and its options.
 func (l *Locker) useStore(store Store, opts []Option) (_ *Locker, err error) {
 	l.store = store
-	_, l.heedsContext = store.(contextHeeder)
+	_, l.callsInline = store.(inlineCallable)
 	if w, ok := store.(watcher); ok {
 		l.turns.Watch = w.Watch
 	}
@@ -129,7 +129,7 @@ func (l *Locker) configure() error {
 	}
 	fenced := cfg.callSettings(cfg.ttl)
 	fenced.Fencing = true
-	cfg.logged = l.promised(fenced).Tokens == TokensLinearizable // no call has cfg yet
+	cfg.tokensFromLog = l.promised(fenced).Tokens == TokensLinearizable // no call has cfg yet
 	err := l.checkStore(cfg, cfg.ttl)
 	if err != nil {
 		l.drain(closeLimit) // it may have begun something

@@ -85,11 +85,11 @@ func (l *Locker) expire(k *Lock) error {
 
 // expiredError tells why validity has ended; l.mu is held.
 func (k *Lock) expiredError() *LostError {
-	if k.validUntil() >= k.limit {
-		text := fmt.Sprintf("it is %v; WithMaxHold sets another, and holdfast.Unlimited none", k.limit.Sub(k.since))
+	if k.validUntil() >= k.holdEnd {
+		text := fmt.Sprintf("it is %v; WithMaxHold sets another, and holdfast.Unlimited none", k.holdEnd.Sub(k.since))
 		return &LostError{Key: k.Key(), Reason: LostMaxHold, Err: &chain{text, []error{ErrMaxHold}}}
 	}
-	err := k.peek().renewalErr
+	err := k.extraForRead().renewalErr
 	if k.tries > 0 && (err == nil || contract.IsContextEnd(err)) {
 		err = fmt.Errorf("no answer to %d renewals", k.tries)
 	}

@@ -79,9 +79,9 @@ func nest(ctx context.Context, root *Lock, cfg *config) (*Lock, error) {
 	}
 	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since}
 	root.l.mu.Lock()
-	live := root.stage == live && (!root.releaseCalled || root.peek().nested > 0)
+	live := root.stage == live && (!root.releaseCalled || root.extraForRead().nested > 0)
 	if live {
-		root.rare().nested++
+		root.extraForWrite().nested++
 	}
 	root.l.mu.Unlock()
 	if !live {
@@ -92,6 +92,6 @@ func nest(ctx context.Context, root *Lock, cfg *config) (*Lock, error) {
 	}
 	k.ctx, k.cancel = context.WithCancelCause(ctx)
 	// A context of the user's own type may not pass on the end of the grant.
-	k.rare().unhook = context.AfterFunc(root.ctx, func() { k.cancel(context.Cause(root.ctx)) })
+	k.extraForWrite().unhook = context.AfterFunc(root.ctx, func() { k.cancel(context.Cause(root.ctx)) })
 	return k, nil
 }

@@ -215,13 +215,13 @@ func WithFencing(from ...fencing.Source) Option {
 		if len(from) > 1 {
 			return invalid("WithFencing: %d sources of tokens: at most one", len(from))
 		}
-		c.fencing, c.floored, c.source = true, false, nil
+		c.fencing, c.counterExpires, c.source = true, false, nil
 		switch {
 		case len(from) == 0:
 		case from[0] == nil:
 			return invalid("WithFencing: nil source")
 		case isFloor(from[0]):
-			c.floored = true
+			c.counterExpires = true
 		default:
 			c.fencing, c.source = false, from[0]
 		}
@@ -243,7 +243,7 @@ func isFloor(s fencing.Source) bool {
 // none take no notice.
 func WithInspect() Option {
 	return optionFunc(func(c *config) error {
-		if c.about != "" {
+		if c.description != "" {
 			return nil // with the labels that it has
 		}
 		return c.setLabels(nil)
@@ -280,7 +280,7 @@ func WithDeadlockAfter(d time.Duration) Option {
 		if d < leastDeadlockAfter || d > maxTTL && d != Unlimited {
 			return invalid("WithDeadlockAfter(%v): must be at least %v, or Unlimited", d, leastDeadlockAfter)
 		}
-		c.deadlocks = d
+		c.deadlockAfter = d
 		return nil
 	})
 }
@@ -291,7 +291,7 @@ func WithDeadlockAfter(d time.Duration) Option {
 // still writes until then only a fencing token can stop. The youngest flow does it, if this
 // is set for it.
 func WithDeadlockBreak() Option {
-	return optionFunc(func(c *config) error { c.breaks = true; return nil })
+	return optionFunc(func(c *config) error { c.breakDeadlocks = true; return nil })
 }
 
 // RequireGuarantees makes New and NewWithStore refuse, with ErrInvalid, a foundation that

@@ -88,7 +88,7 @@ func WithAnnounce(text string) Option {
 		if len(text) > maxAnnouncement || !utf8.ValidString(text) {
 			return invalid("WithAnnounce: %d bytes: must be UTF-8 of at most %d", len(text), maxAnnouncement)
 		}
-		c.announce = text
+		c.announcement = text
 		return nil
 	})
 }

@@ -85,7 +85,7 @@ func TestQueueFrozenSubscription(t *testing.T) {
 		waiting := lineUp(t.Context(), 5, l, other) // the frozen Locker's between those of the other one, which must tell it
 		require.Equal(t, 1, frozen.Fired())
 		for i, got := range waiting {
-			k = handOver(t, k, got, []time.Duration{queue.MaxClaim/3 + slack, slack}[i%2])
+			k = handOver(t, k, got, []time.Duration{queue.MaxHandOverTTL/3 + slack, slack}[i%2])
 		}
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Second)
@@ -139,9 +139,9 @@ func TestQueueCallsThatFail(t *testing.T) {
 						quits := acquiring(t.Context(), l, "k", WithWait(400*time.Millisecond))
 						stays := acquiring(t.Context(), l, "k")
 						require.Error(t, (<-quits).err)
-						time.Sleep(time.Duration(skip) * queue.MaxClaim / 3)
+						time.Sleep(time.Duration(skip) * queue.MaxHandOverTTL / 3)
 						require.Equal(t, 1, failing.Fired())
-						next := handOver(t, k, stays, 2*queue.MaxClaim)
+						next := handOver(t, k, stays, 2*queue.MaxHandOverTTL)
 						requireOwner(t, m, next)
 						require.NoError(t, next.Release())
 						cleanedUp(t, m)
@@ -266,7 +266,7 @@ func TestPlaceWithoutAReply(t *testing.T) {
 			return ctx.Err()
 		})
 		acquiring(t.Context(), l, "k")
-		time.Sleep(2 * queue.MaxClaim)
+		time.Sleep(2 * queue.MaxHandOverTTL)
 		info := infoOf(t, l, "k")
 		require.Len(t, info.Waiters, 1)
 	})

@@ -47,7 +47,7 @@ func TestQueueMaxWaiters(t *testing.T) {
 		cancel() // all four, and their places are free
 		allCancelled(t, waiting)
 		time.Sleep(time.Second)
-		deadWaiters(t, a, "k", 4, queue.Entry{Claim: 2 * time.Second})
+		deadWaiters(t, a, "k", 4, queue.Entry{HandOverTTL: 2 * time.Second})
 		require.True(t, refused(b, 4))
 		time.Sleep(2*time.Second + slack)
 		require.False(t, refused(b, 1), "the dead do not count")
@@ -194,7 +194,7 @@ func TestQueueClose(t *testing.T) {
 					}
 					start = time.Now()
 					require.NoError(t, granted(t, last, time.Minute).Release())
-					require.LessOrEqual(t, time.Since(start), queue.MaxClaim)
+					require.LessOrEqual(t, time.Since(start), queue.MaxHandOverTTL)
 					require.ErrorIs(t, own.Release(), ErrNotHeld)
 					idleSoon(t, l)
 					require.Empty(t, m.Keys())
@@ -233,7 +233,7 @@ func TestQueueForeignValue(t *testing.T) {
 		next := acquiring(t.Context(), memLocker(t, m), "k")
 		time.Sleep(time.Minute)
 		m.Del("k")
-		require.NoError(t, granted(t, got, queue.MaxClaim).Release())
+		require.NoError(t, granted(t, got, queue.MaxHandOverTTL).Release())
 		require.NoError(t, granted(t, next, slack).Release())
 	})
 }

@@ -81,7 +81,7 @@ func TestQueueCallsAreShared(t *testing.T) {
 		time.Sleep(time.Second)
 		const rounds = 4
 		before := n.CountMatch(isWait)
-		time.Sleep(rounds * queue.MaxClaim / 3)
+		time.Sleep(rounds * queue.MaxHandOverTTL / 3)
 		calls := n.CountMatch(isWait) - before
 		requireBetween(t, calls, 3*rounds-1, 2*3*rounds)
 		cancel()

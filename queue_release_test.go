@@ -28,7 +28,7 @@ func TestQueueReleaseReplyLost(t *testing.T) {
 			lost := n.onNext(isRelease, do)
 			require.NoError(t, k.Release(), "it was ours")
 			require.Equal(t, 1, lost.Fired())
-			require.NoError(t, granted(t, got, queue.MaxClaim).Release())
+			require.NoError(t, granted(t, got, queue.MaxHandOverTTL).Release())
 			cleanedUp(t, m)
 		})
 	}
@@ -50,7 +50,7 @@ func TestQueueSubscribeRefused(t *testing.T) {
 			got := acquiring(t.Context(), l, "k")
 			synctest.Wait()
 			require.Equal(t, 1, refusal.Fired())
-			k = handOver(t, k, got, queue.MaxClaim)
+			k = handOver(t, k, got, queue.MaxHandOverTTL)
 			got = acquiring(t.Context(), l, "k")
 			time.Sleep(2 * time.Second)
 			passThrough(t, k, slack, got) // by a message
@@ -96,7 +96,7 @@ func TestQueueMissingRights(t *testing.T) {
 			s := parallelServer(t)
 			dead := newTestLocker(t, s.Client(), WithPrefix("locks:"))
 			k := hold(t, dead, "k", WithoutRenewal())
-			deadWaiters(t, dead, "locks:k", 2, queue.Entry{Claim: time.Second})
+			deadWaiters(t, dead, "locks:k", 2, queue.Entry{HandOverTTL: time.Second})
 			require.NoError(t, s.Admin().PExpire(t.Context(), "locks:k", 100*time.Millisecond).Err())
 			c := aclUser(t, s, append(slices.Clone(documentedRights), missing)...)
 			l := newTestLocker(t, c, WithPrefix("locks:"), WithTTL(2*time.Second))

@@ -54,7 +54,7 @@ func TestHandOverIsOneCommand(t *testing.T) {
 			l := newLocker()
 			wg.Go(func() {
 				k := hold(t, l, "k")
-				require.Greater(t, time.Until(k.ValidUntil()), queue.MaxClaim/2)
+				require.Greater(t, time.Until(k.ValidUntil()), queue.MaxHandOverTTL/2)
 				require.NoError(t, k.Release())
 			})
 		}
@@ -84,7 +84,7 @@ func TestDeadWaiters(t *testing.T) {
 		require.NoError(t, mortal.Close()) // from now on nothing is sent
 		got := acquiring(t.Context(), memLocker(t, m), "k")
 		time.Sleep(time.Second)
-		passThrough(t, held, queue.MaxClaim+queue.MaxClaim/3+slack, got) // one claim, and the next call
+		passThrough(t, held, queue.MaxHandOverTTL+queue.MaxHandOverTTL/3+slack, got) // one claim, and the next call
 		cancel()
 		for _, got := range waiting {
 			require.Error(t, (<-got).err)
@@ -124,7 +124,7 @@ func handedTo(t *testing.T, m *miniredis.Miniredis, l *Locker) *Lock {
 func TestHandedLockIsRenewed(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		k := handedTo(t, m, memLocker(t, m))
-		require.LessOrEqual(t, m.TTL("k"), queue.MaxClaim)
+		require.LessOrEqual(t, m.TTL("k"), queue.MaxHandOverTTL)
 		time.Sleep(maxSleep + 10*time.Millisecond)
 		require.Greater(t, m.TTL("k"), 29*time.Second)
 		staysHeld(t, 5*time.Minute, k)

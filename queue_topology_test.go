@@ -212,7 +212,7 @@ func TestQueueReplicas(t *testing.T) {
 		queued(t, primary.Admin(), "k", 1)
 		k = handOver(t, k, got, patience)
 		require.Equal(t, k.Owner(), replica.Admin().Get(t.Context(), "k").Val())
-		require.Greater(t, primary.Admin().PTTL(t.Context(), "k").Val(), queue.MaxClaim)
+		require.Greater(t, primary.Admin().PTTL(t.Context(), "k").Val(), queue.MaxHandOverTTL)
 
 		got = acquiring(t.Context(), a, "k", append(opts, WithReplicas(1, 100*time.Millisecond))...)
 		queued(t, primary.Admin(), "k", 1)

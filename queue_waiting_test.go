@@ -88,12 +88,12 @@ func TestQueueOfDeadWaiters(t *testing.T) {
 		for _, after := range []time.Duration{0, 100 * time.Millisecond, time.Second, 3 * time.Second} {
 			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 				l, other := memLocker(t, m), memLocker(t, m, WithTTL(ttl))
-				s := queue.Entry{Claim: min(ttl, queue.MaxClaim)}
+				s := queue.Entry{HandOverTTL: min(ttl, queue.MaxHandOverTTL)}
 				k := hold(t, l, "k")
 				deadWaiters(t, l, "k", 50, s)
 				got := acquiring(t.Context(), other, "k")
 				time.Sleep(after)
-				passThrough(t, k, s.Window()*4/3+s.Claim+slack, got)
+				passThrough(t, k, s.Window()*4/3+s.HandOverTTL+slack, got)
 			})
 		}
 	}

@@ -92,7 +92,7 @@ func (k *Lock) releaseBound() clock.Instant {
 func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 	l := k.l
 	l.mu.Lock()
-	if k.peek().nested > 0 && !closing {
+	if k.extraForRead().nested > 0 && !closing {
 		return k.leaveToNested(op)
 	}
 	if proceed, err := k.awaitRelease(); !proceed {
@@ -153,7 +153,7 @@ func (k *Lock) awaitRelease() (proceed bool, err error) {
 		k.release.done = true
 		return false, nil
 	}
-	err = k.peek().releaseErr
+	err = k.extraForRead().releaseErr
 	return !waited || err == nil, err
 }
 
@@ -173,12 +173,12 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 			err = k.interpret(err)
 		}
 		if err == nil && k.config.leads { // here, where Close waits for it
-			k.proclaimEnd(min(c.limit, end.Sub(clock.Now())))
+			k.publishEnd(min(c.limit, end.Sub(clock.Now())))
 		}
 		if err == nil || errors.Is(err, ErrLost) {
 			return err
 		}
-		failure = contract.Telling(failure, err)
+		failure = contract.MoreInformative(failure, err)
 		pause := schedule.Pause(n)
 		if isFinal(err) || clock.Now().Add(pause) >= end {
 			break
@@ -194,12 +194,12 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 	return unavailable("release", k.Key(), failure)
 }
 
-// proclaimEnd tells the followers on one Redis that a leader's lock has been released.
-func (k *Lock) proclaimEnd(limit time.Duration) {
+// publishEnd tells the followers on one Redis that a leader's lock has been released.
+func (k *Lock) publishEnd(limit time.Duration) {
 	if k.l.redis != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		k.l.redis.Proclaim(ctx, k.key, k.owner, 0)
+		k.l.redis.PublishLease(ctx, k.key, k.owner, 0)
 	}
 }
 
@@ -252,7 +252,7 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	case definite:
 		k.release.done, k.release.told, k.stage = true, true, gone
 		delete(l.unreleased, k)
-		if k.suspect {
+		if k.attemptMayRun {
 			l.settleUnknown(k, true)
 		}
 	case op == opRelease:
@@ -277,7 +277,7 @@ func (k *Lock) finishRelease(op operation, err error) error {
 
 // releaseLater goes on in the background with a Release that has failed; l.mu is held.
 func (l *Locker) releaseLater(k *Lock, err error) {
-	if k.rare().releaseErr = err; k.release.settling {
+	if k.extraForWrite().releaseErr = err; k.release.settling {
 		return
 	}
 	k.release.settling, l.unreleased[k] = true, err
@@ -293,7 +293,7 @@ func (l *Locker) releaseLater(k *Lock, err error) {
 			if first {
 				forget.Stop()
 				if l.releasedLater(k, err, unsure); k.config.leads {
-					l.group.Start(func() { k.proclaimEnd(settleLimit) }) // ends within that
+					l.group.Start(func() { k.publishEnd(settleLimit) }) // ends within that
 				}
 			}
 		},

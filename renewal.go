@@ -52,7 +52,7 @@ func (l *Locker) takeDue(now clock.Instant) (batches [][]renewing) {
 			early /= 4 // a retry waits for its pause
 		}
 		left := max(0, k.validUntil().Sub(now))
-		if k.renewAt > now.Add(min(early, left/16)) { // below the pause below, or this would not end
+		if k.renewAt > now.Add(min(early, left/16)) { // less than the delay set below, or the loop would not end
 			break
 		}
 		if !k.held() { // its parent has ended; Close still sees to its key
@@ -67,7 +67,7 @@ func (l *Locker) takeDue(now clock.Instant) (batches [][]renewing) {
 				d.calls++
 				batches = append(batches, nil)
 			}
-			batches[len(batches)-1] = append(batches[len(batches)-1], renewing{k, k.peek().epoch, k.ttl})
+			batches[len(batches)-1] = append(batches[len(batches)-1], renewing{k, k.extraForRead().epoch, k.ttl})
 			k.tries++
 		}
 		// The next one, in case no answer comes: one lost reply must not cost the lock. What is left
@@ -133,7 +133,7 @@ func (l *Locker) renew(batch []renewing) {
 	var labelled []*Lock
 	for i, r := range batch {
 		r.k.swapFlight(f, nil)
-		if l.renewed(r, sent, now, share, results[i]); r.k.config.about != "" && results[i] == nil {
+		if l.renewed(r, sent, now, share, results[i]); r.k.config.description != "" && results[i] == nil {
 			labelled = append(labelled, r.k)
 		}
 	}
@@ -160,7 +160,7 @@ func (k *Lock) swapFlight(old, next *flight) bool {
 // time between when it was due and the end of validity; l.mu is held.
 func (k *Lock) renewedLate(now clock.Instant) bool {
 	spare := k.config.validity(k.ttl) - k.renewEvery()
-	return k.validUntil().Sub(now) < spare-spare/8 && k.validUntil() < k.limit && now.Sub(k.since) > k.renewEvery()
+	return k.validUntil().Sub(now) < spare-spare/8 && k.validUntil() < k.holdEnd && now.Sub(k.since) > k.renewEvery()
 }
 
 // freeCall makes room for another renewal.
@@ -180,7 +180,7 @@ func (l *Locker) renewed(r renewing, sent, now clock.Instant, share float64, err
 		if k.stage == gone && err == nil && !k.release.done {
 			l.settleLost(k)
 		}
-	case err == nil && r.epoch != k.peek().epoch: // an Extend has overtaken it
+	case err == nil && r.epoch != k.extraForRead().epoch: // an Extend has overtaken it
 	case err == nil && now >= k.validUntil():
 		l.settleLost(k) // too late; the watchdog is about to end it
 	case err == nil:
@@ -197,7 +197,7 @@ func (l *Locker) renewed(r renewing, sent, now clock.Instant, share float64, err
 // retryRenewal arms the next try after one that failed: pauses grow from an
 // eighth of the interval to half of it, but do not outlast the validity.
 func (l *Locker) retryRenewal(k *Lock, now clock.Instant, share float64, err error) {
-	k.rare().renewalErr = contract.Telling(k.peek().renewalErr, err)
+	k.extraForWrite().renewalErr = contract.MoreInformative(k.extraForRead().renewalErr, err)
 	pause := schedule.Jitter(int(k.tries), k.renewEvery()/8+1, k.renewEvery()/2+1, share)
 	l.renewBy(k, now.Add(max(min(pause, k.validUntil().Sub(now)/2), minRenewal)))
 	if k.config.observer.RenewalFailed != nil {

@@ -37,9 +37,9 @@ func (l *Locker) settlePlace(k *Lock) {
 	l.settler.Add(settle.Entry{Lease: k.longestLease(), Once: true})
 }
 
-// cleaned notes that the background has deleted what a late answer had left of a lost
-// lock. A store may remember that, and others may have had the lock since: it is not what
-// a Release that comes later has done.
+// cleaned notes that the settler has deleted the key of a lost lock before any Release. A later Release
+// then reports the loss, even if the store remembers the deletion as a success: others may have had
+// the lock since.
 func (k *Lock) cleaned(err error, _, _ bool) {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()

@@ -32,7 +32,8 @@ import (
 //   - Configure(StoreSettings) error: NewWithStore calls it, once, before all else.
 //   - CheckCall(CallSettings) error: refuses settings that it cannot keep, with an error that
 //     wraps ErrInvalid: those of the Locker, of each call with options, and of an Extend. See
-//     CallSettings.Allow. Without it WithReplicas and fencing.ClockFloor are refused.
+//     CallSettings.Allow. Without it WithReplicas and fencing.ClockFloor are refused, and for a store
+//     with Await also WithMaxWaiters.
 //   - Guarantees(CallSettings) Guarantees: what it promises with these settings. Without it the
 //     store promises nothing.
 //   - Await(ctx context.Context, r Request) error: its presence says that the store itself keeps
@@ -113,7 +114,7 @@ type Store interface {
 type Lease = contract.Lease
 
 // Kind is the kind of a lock. The zero Kind, for which its method Exclusive is true, is all that a store
-// sees unless its CheckCall allows the options. Its fields:
+// sees unless it has the method KeepsKinds. Its fields:
 //
 //	Shared bool
 //	Limit  int // of WithLimit; 0: none
@@ -221,7 +222,7 @@ func (c CallSettings) Allow(store string, options ...string) error {
 // callSettings are those of a call with a lease of length ttl.
 func (c *config) callSettings(ttl time.Duration) CallSettings {
 	return CallSettings{
-		TTL: ttl, MinHold: c.minHold, Replicas: c.replicas, Fencing: c.fencing, ClockFloor: c.floored,
+		TTL: ttl, MinHold: c.minHold, Replicas: c.replicas, Fencing: c.fencing, ClockFloor: c.counterExpires,
 		MaxWaiters: c.maxWaiters, Kind: c.kind,
 	}
 }
@@ -236,7 +237,7 @@ type (
 	}
 	drainer        interface{ Drain(limit time.Duration) }
 	acquireSettler interface{ SettlesAcquires() }
-	contextHeeder  interface{ HeedsContext() }
+	inlineCallable interface{ HeedsContext() }
 	awaiter        interface {
 		Await(ctx context.Context, r Request) error
 	}

@@ -19,10 +19,10 @@ func (l *Locker) checkCall(cfg *config) error {
 // checkStore refuses what the store cannot keep.
 func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
 	store := l.store
-	if cfg.about != "" && l.redis == nil {
+	if cfg.description != "" && l.redis == nil {
 		return invalid("WithInspect, WithLabels: only one Redis has room for what they tell")
 	}
-	if l.redis == nil && (cfg.breaks || cfg.deadlocks != 0 && cfg.deadlocks != Unlimited) {
+	if l.redis == nil && (cfg.breakDeadlocks || cfg.deadlockAfter != 0 && cfg.deadlockAfter != Unlimited) {
 		return invalid("WithDeadlockAfter, WithDeadlockBreak: only one Redis can tell who waits for what")
 	}
 	if _, ok := store.(kindKeeper); !ok && !cfg.kind.Exclusive() { // its CheckCall may be older than these options

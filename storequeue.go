@@ -28,14 +28,14 @@ type storePlace struct {
 	values  context.Context
 	request Request
 
-	news            contract.News
+	lastSeen        contract.LastSeen
 	quick, failures int // calls of Await in a row that have returned at once, or failed
 }
 
-func (p *storePlace) Leave() contract.News { return contract.News{Failure: p.news.Failure} }
+func (p *storePlace) Leave() contract.LastSeen { return contract.LastSeen{Failure: p.lastSeen.Failure} }
 
 func (p *storePlace) Await(ctx context.Context, last error) error {
-	p.news.Learn(last)
+	p.lastSeen.Record(last)
 	start := clock.Now()
 	err := p.await(ctx)
 	p.request.Attempt++
@@ -48,7 +48,7 @@ func (p *storePlace) Await(ctx context.Context, last error) error {
 	if p.failures++; err == nil {
 		p.failures = 0
 	} else {
-		p.news.Learn(err)
+		p.lastSeen.Record(err)
 	}
 	// A store that says "now" again and again must not be asked in a loop.
 	if n := max(p.failures, p.quick-turns.MaxQuickTries); n > 0 {
@@ -76,7 +76,7 @@ func (p *storePlace) await(wait context.Context) error {
 			return err
 		}
 	case <-wait.Done():
-		if clock.Now() >= silent { // it does not heed its context
+		if clock.Now() >= silent { // it ignores its context
 			return &contract.NoAnswerError{Limit: attemptLimit}
 		}
 	}
@@ -88,7 +88,7 @@ func (p *storePlace) await(wait context.Context) error {
 // were refused together do not ask together.
 func (p *storePlace) look() time.Duration {
 	d := p.request.TTL
-	if held := p.news.Held; held != nil && held.TTL > 0 {
+	if held := p.lastSeen.Held; held != nil && held.TTL > 0 {
 		d = held.TTL
 	}
 	d = max(d, minLook)

@@ -26,7 +26,7 @@ func (a *acquisition) drawToken() error {
 	ctx := bound.New(k.ctx, l.open, k.ctx.Done(), min(attemptLimit, a.timeLeft(clock.Now(), a.attempts == 1)))
 	defer ctx.End()
 	l.group.Add()
-	token, err := bound.Call(ctx, func() (fencing.Token, error) { // the user's code may panic, and not heed ctx
+	token, err := bound.Call(ctx, func() (fencing.Token, error) { // the user's code may panic, or ignore ctx
 		defer l.group.Done()
 		return k.config.source.Next(ctx, k.key)
 	})
@@ -40,7 +40,7 @@ func (a *acquisition) drawToken() error {
 	}
 	if err != nil {
 		k.cancel(err)
-		a.unknown, a.news.Failure = true, err
+		a.unknown, a.lastSeen.Failure = true, err
 		return err
 	}
 	l.mu.Lock()

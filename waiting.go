@@ -22,7 +22,7 @@ type waitingPlace interface {
 	// the error of the last attempt, or nil before the first.
 	Await(ctx context.Context, last error) error
 	// Leave ends the wait, and returns what was heard of the lock besides the attempts.
-	Leave() contract.News
+	Leave() contract.LastSeen
 }
 
 // waitForLock makes attempts until the lock is held, the wait ends, or a refusal is final.
@@ -30,7 +30,7 @@ func (a *acquisition) waitForLock() (err error) {
 	l, key := a.l, a.k.key
 	atServer := l.redis != nil && a.follower == nil && keyspace.HasCompanions(key)
 	brief := a.isBrief(clock.Early()) // there may be time for one attempt only
-	if contended := atServer && !brief && l.redis.Queue.Contended(key) || !atServer && l.turns.Contended(key); !contended || a.nested {
+	if contended := atServer && !brief && l.redis.Queue.Contended(key) || !atServer && l.turns.Contended(key); !contended || a.finishing {
 		if err = a.makeAttempt(call{hints: redisstore.Hints{Queues: atServer && !brief}}); !a.keepsWaiting(err) {
 			return err
 		}
@@ -41,8 +41,8 @@ func (a *acquisition) waitForLock() (err error) {
 		if err == nil {
 			err = a.makeAttempt(call{})
 		}
-		if held := a.news.Held; held != nil {
-			a.news.Held = &HeldError{Holder: held.Holder, TTL: held.TTL, Full: true}
+		if held := a.lastSeen.Held; held != nil {
+			a.lastSeen.Held = &HeldError{Holder: held.Holder, TTL: held.TTL, Full: true}
 		}
 		return err
 	}
@@ -51,15 +51,15 @@ func (a *acquisition) waitForLock() (err error) {
 	prober := a.probeForDeadlock(held, interrupt)
 	for {
 		if err = p.Await(ctx, err); err != nil {
-			a.learn(p.Leave(), err)
+			a.mergeLastSeen(p.Leave(), err)
 			break
 		}
 		if err = a.tryFrom(p); !a.keepsWaiting(err) {
-			a.learn(p.Leave(), err)
+			a.mergeLastSeen(p.Leave(), err)
 			break
 		}
-		if a.news.Failure != nil {
-			l.warnOfSilence(a.k.config, key, max(a.start, a.news.Since), a.news.Failure)
+		if a.lastSeen.Failure != nil {
+			l.warnOfSilence(a.k.config, key, max(a.start, a.lastSeen.Since), a.lastSeen.Failure)
 		}
 	}
 	prober.Stop(err)
@@ -89,7 +89,7 @@ func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
 		a.queued = true
 		return l.redis.Queue.Join(queue.Waiter{
 			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(),
-			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.floored, Holds: redisstore.Holds(keys)},
+			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(keys)},
 		})
 	}
 	if a.follower != nil {
@@ -151,28 +151,28 @@ func (l *Locker) waitContext(caller context.Context, end clock.Instant) (ctx con
 	}
 }
 
-// learn takes in what the queue has heard, for the error of a wait that has ended with err. If nothing
+// mergeLastSeen takes in what the queue has heard, for the error of a wait that has ended with err. If nothing
 // has come since the holder's lease must have ended, nobody knows who has the lock.
-func (a *acquisition) learn(n contract.News, err error) {
+func (a *acquisition) mergeLastSeen(n contract.LastSeen, err error) {
 	a.attempts += n.Calls
 	switch held, _ := errors.AsType[*HeldError](err); {
 	case err == nil:
 		return
 	case held != nil && held.Full:
-		a.news.Learn(err)
+		a.lastSeen.Record(err)
 		a.queued = false
 		return
 	case isFinal(err):
-		a.news.Learn(err)
+		a.lastSeen.Record(err)
 		return
-	case a.news.Failure != nil && n.Since < a.start: // other waiters have heard that before this one came
-	case n.Held != nil && (n.Since > a.news.Since || a.news.Held == nil || a.news.Held.Holder == ""):
-		a.earlier, a.news = cmp.Or(a.news.Failure, a.earlier), n
+	case a.lastSeen.Failure != nil && n.Since < a.start: // other waiters have heard that before this one came
+	case n.Held != nil && (n.Since > a.lastSeen.Since || a.lastSeen.Held == nil || a.lastSeen.Held.Holder == ""):
+		a.earlier, a.lastSeen = cmp.Or(a.lastSeen.Failure, a.earlier), n
 	case n.Failure != nil:
-		a.news.Failure = n.Failure
+		a.lastSeen.Failure = n.Failure
 	}
-	if n.Silent && a.news.Failure == nil && a.news.Outdated() {
-		a.news.Failure = errSilent
+	if n.Silent && a.lastSeen.Failure == nil && a.lastSeen.Outdated() {
+		a.lastSeen.Failure = errSilent
 	}
 }
 

@@ -64,7 +64,7 @@ func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err
 
 // warnOfLongHold logs, once, that a lock has used up four fifths of the cap on its hold; l.mu is held.
 func (l *Locker) warnOfLongHold(k *Lock, now clock.Instant) {
-	held, left := now.Sub(k.since), k.limit.Sub(now)
+	held, left := now.Sub(k.since), k.holdEnd.Sub(now)
 	if k.warned || left > max(held/4, k.renewEvery()) {
 		return
 	}

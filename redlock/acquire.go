@@ -97,7 +97,7 @@ func (s *store) propose(r holdfast.Request, try int, slots *slotSearch) *hold {
 	}
 	value = slots.value(value)
 	if r.Fencing {
-		token = quorum.Propose(time.Now().UnixMicro(), s.lead.Load())
+		token = quorum.Propose(time.Now().UnixMicro(), s.tokenOffset.Load())
 		value = fencedValue(value, token)
 	}
 	h := s.newHold(r.Key, value, token)
@@ -121,8 +121,8 @@ func (h *hold) acquire(ctx context.Context, r holdfast.Request) *ballot {
 	s := h.s
 	a := &acquisition{h, r.Owner, s.newBallot(byKnownReason)}
 	h.lasts(r.TTL)
-	for i := range h.places {
-		h.places[i].Busy = true
+	for i := range h.instances {
+		h.instances[i].Busy = true
 	}
 	s.remember(h)
 	// SET NX is faster than a script, but a restarted server would grant it, and a refusal takes a second round trip.

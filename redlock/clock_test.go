@@ -27,7 +27,7 @@ func TestClientClockAhead(t *testing.T) {
 		for _, reply := range []faultproxy.Action{faultproxy.Delay(0), faultproxy.DropReply()} {
 			synctest.Wait() // no earlier request is on its way
 			proposals := x.proxies.once(proposing, reply)
-			storeOf(wrong).lead.Store((24 * time.Hour).Microseconds()) // as if its clock were a day ahead
+			storeOf(wrong).tokenOffset.Store((24 * time.Hour).Microseconds()) // as if its clock were a day ahead
 			k, err := wrong.TryAcquire(t.Context(), "k", holdfast.WithFencing())
 			if err == nil { // it has learned the servers' time
 				require.NoError(t, k.Release())

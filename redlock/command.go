@@ -53,8 +53,8 @@ func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 	return s
 }
 
-// forClaim returns the scripts of a lock.
-func (s *scripts) forClaim(c *claim) *scripts {
+// forLock returns the scripts of a lock.
+func (s *scripts) forLock(c *lockArgs) *scripts {
 	if c.wrapping == nil {
 		return s
 	}
@@ -65,7 +65,7 @@ func (s *scripts) of(r *request) *script.Script {
 	if r.op == opQuery {
 		return r.query.script
 	}
-	switch s = s.forClaim(r.claim); {
+	switch s = s.forLock(r.lockArgs); {
 	case r.op == opRenew:
 		return s.renew
 	case r.op == opExtend:
@@ -135,7 +135,7 @@ func (t *redisTransport) command(ctx context.Context, r *request) *redis.Cmd {
 	default:
 		args = []any{"evalsha", digest, 3, r.keyArg, r.fenceArg, floorKey, value, ttl, r.token, maxLead}
 	}
-	if r.claim != nil && r.wrapping != nil {
+	if r.lockArgs != nil && r.wrapping != nil {
 		args = appendTo(args, r.wrapping.keys, r.wrapping.args)
 		if r.wrapping.variant == slotted {
 			args = append(args, slotVerbs[r.op])

@@ -18,11 +18,11 @@ const firstSweep = 1024
 // hold is what is known of one value of one key, from the first request for it to the last.
 type hold struct {
 	s *store
-	claim
+	lockArgs
 	won atomic.Bool // a quorum had agreed, or it is not known
 
 	mu        sync.Mutex
-	places    []place
+	instances []instanceState
 	end       clock.Instant // every lease that was asked for has ended by then
 	keepUntil clock.Instant // the key stays so long after its release; 0: not at all
 	releases  []*ballot     // of all calls that have released it
@@ -30,8 +30,8 @@ type hold struct {
 	longest   time.Duration // of the leases that were asked for since the latest Extend
 }
 
-// place is a lock on one instance.
-type place struct {
+// instanceState is a lock on one instance.
+type instanceState struct {
 	quorum.Place
 	twin bool // another client reaches the same server: no vote
 
@@ -47,7 +47,7 @@ type place struct {
 }
 
 func (s *store) newHold(key, value string, token int64) *hold {
-	return &hold{s: s, claim: newClaim(key, value, token), places: make([]place, len(s.nodes))}
+	return &hold{s: s, lockArgs: newLockArgs(key, value, token), instances: make([]instanceState, len(s.nodes))}
 }
 
 // lasts notes that a lease of length ttl is being asked for; h.mu is held, or h is new.
@@ -56,7 +56,7 @@ func (h *hold) lasts(ttl time.Duration) {
 }
 
 func (h *hold) request(op operation, ttl time.Duration, to receiver) *request {
-	return &request{op: op, lease: lease{&h.claim, ttl}, to: to}
+	return &request{op: op, lease: lease{&h.lockArgs, ttl}, to: to}
 }
 
 // answered takes in the answer to a request that takes the lock on instance i, or releases it.
@@ -67,7 +67,7 @@ func (h *hold) answered(i int, r *request) {
 		h.released(i, r)
 		return
 	}
-	p := &h.places[i]
+	p := &h.instances[i]
 	p.Answered(r.sent, r.err == nil && r.code < codeGone, r.err != nil && r.mayHaveRun())
 	p.twin = p.twin || r.err == nil && r.op == opAcquire && r.code == codeHad
 	if p.Leaving == quorum.Waits {
@@ -90,7 +90,7 @@ func (h *hold) unlock() {
 
 // finished reports whether nothing is left of the lock, and nothing is to be sent; h.mu is held.
 func (h *hold) finished() bool {
-	return !slices.ContainsFunc(h.places, func(p place) bool {
+	return !slices.ContainsFunc(h.instances, func(p instanceState) bool {
 		return p.Busy || p.releasing || p.timer != nil || !p.Leaving.Definite() && clock.Now() <= h.end
 	})
 }
@@ -130,8 +130,8 @@ func (s *store) find(l holdfast.Lease) *hold {
 		}
 		h.over = true
 		h.won.Store(true)
-		for i := range h.places {
-			h.places[i] = place{Place: quorum.Place{Touched: true, Open: true}, maybeReleased: true}
+		for i := range h.instances {
+			h.instances[i] = instanceState{Place: quorum.Place{Touched: true, Open: true}, maybeReleased: true}
 		}
 		h.lasts(max(l.TTL, l.Keep))
 	}

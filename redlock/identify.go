@@ -109,7 +109,7 @@ func explainInfo(err error) error {
 
 // checkIdentity returns an error unless info is that of an independent server which no other client leads to.
 func (t *redisTransport) checkIdentity(info string) error {
-	mode := cmp.Or(field(info, "redis_mode"), field(info, "server_mode")) // the latter is Valkey's
+	mode := cmp.Or(infoField(info, "redis_mode"), infoField(info, "server_mode")) // the latter is Valkey's
 	if mode != "" && mode != "standalone" {
 		return invalid("%s is of a %s, and not one instance", t.name(), plain.Text(mode))
 	}
@@ -132,7 +132,7 @@ func (t *redisTransport) isSecond(info *redis.StringCmd) bool {
 
 // twin notes the run_id in info, and returns the first other instance that has it, or -1.
 func (t *redisTransport) twin(info string) int {
-	id := field(info, "run_id")
+	id := infoField(info, "run_id")
 	t.runID.Store(id)
 	return slices.IndexFunc(t.s.nodes, func(n *node) bool {
 		other, ok := n.transport.(*redisTransport)

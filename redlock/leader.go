@@ -25,13 +25,13 @@ func announcementKeys(key string) []any {
 func (s *store) Leader(ctx context.Context, key string) (holdfast.Leader, error) {
 	q := query{script: leaderScript, keys: append([]any{key}, announcementKeys(key)...)}
 	b, err := s.poll(ctx, "leader", q, func(b *ballot) bool {
-		_, votes := b.favourite()
+		_, votes := b.mostVoted()
 		return b.count.Complete() || b.count.Won() && (votes.Won() || votes.Refused())
 	})
 	if err != nil {
 		return holdfast.Leader{}, err
 	}
-	first, votes := b.favourite()
+	first, votes := b.mostVoted()
 	switch {
 	case votes.Won():
 		return holdfast.Leader{Owner: first.value, Term: fencing.Token(tokenOf(first.value)), Announcement: script.Field[string](first.from.list, 1)}, nil
@@ -50,8 +50,8 @@ func (s *store) Leader(ctx context.Context, key string) (holdfast.Leader, error)
 	return holdfast.Leader{}, open
 }
 
-// favourite returns a reply with the lock's value that most instances have, and the votes for and against it.
-func (b *ballot) favourite() (first answer, c quorum.Count) {
+// mostVoted returns a reply with the lock's value that most instances have, and the votes for and against it.
+func (b *ballot) mostVoted() (first answer, c quorum.Count) {
 	votes := make(map[string]int)
 	for _, a := range b.answers {
 		if votes[a.value]++; a.value != "" && votes[a.value] > c.Yes {

@@ -25,8 +25,8 @@ const groupHolder = "WithLimit"
 // instance has both; see lua/slots.lua.
 func (s *store) KeepsKinds() {}
 
-// inSlot makes c the claim of the place that its value names: that ends with "." and the slot, before any token.
-func (c *claim) inSlot(limit int) {
+// inSlot makes c the arguments for the place that its value names: that ends with "." and the slot, before any token.
+func (c *lockArgs) inSlot(limit int) {
 	slot, _, _ := strings.Cut(c.value[strings.LastIndexByte(c.value, '.')+1:], ":")
 	companions, _ := keyspace.CompanionsOf(c.key) // the Locker has checked that there are some
 	key := companions.Named("slot:" + slot)

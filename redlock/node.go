@@ -37,7 +37,7 @@ type node struct {
 
 	mu       sync.Mutex // locked after those of holds and ballots
 	ordinary queue
-	renewals queue // so that no crowd of acquisitions delays them
+	renewals queue // so that no burst of acquisitions delays them
 	failure  error // why the latest batch got no answer; nil: it got one
 	failedAt clock.Instant
 	health   health

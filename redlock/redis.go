@@ -130,7 +130,7 @@ func (t *redisTransport) process(ctx context.Context, cmds []redis.Cmder) {
 func (t *redisTransport) load(ctx context.Context, r *request) error {
 	load := func(conn *redis.Conn) error {
 		if r.op.grants() {
-			return t.vet(ctx, conn, r.claim)
+			return t.vet(ctx, conn, r.lockArgs)
 		}
 		return t.loadOn(ctx, conn, t.scripts.of(r))
 	}

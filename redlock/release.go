@@ -50,8 +50,8 @@ func (h *hold) release(keep time.Duration, decides func(*ballot) bool) *ballot {
 		h.keepUntil = max(h.keepUntil, clock.Now().Add(keep))
 		h.lasts(keep)
 	}
-	for i := range h.places {
-		if state := h.places[i].Leaving; state.Definite() {
+	for i := range h.instances {
+		if state := h.instances[i].Leaving; state.Definite() {
 			b.add(i, releaseVote(state))
 		} else if state != quorum.Asked {
 			h.leave(i)
@@ -60,9 +60,10 @@ func (h *hold) release(keep time.Duration, decides func(*ballot) bool) *ballot {
 	return b
 }
 
-// leave releases the lock on instance i, as soon as that is safe. h.mu is held, as for all below but hurry.
+// leave releases the lock on instance i, as soon as that is safe. h.mu is held here and in
+// all functions below, except flush.
 func (h *hold) leave(i int) {
-	if p := &h.places[i]; p.Leave() {
+	if p := &h.instances[i]; p.Leave() {
 		h.sendRelease(i)
 	} else if p.Leaving.Definite() {
 		h.vote(i, releaseVote(p.Leaving))
@@ -70,7 +71,7 @@ func (h *hold) leave(i int) {
 }
 
 func (h *hold) sendRelease(i int) {
-	p, r := &h.places[i], h.request(opRelease, 0, h)
+	p, r := &h.instances[i], h.request(opRelease, 0, h)
 	h.s.stop(p.timer)
 	if p.timer, p.releasing = nil, true; p.Leaving == quorum.Failed {
 		p.Leaving = quorum.Asked
@@ -89,7 +90,7 @@ func (h *hold) sendRelease(i int) {
 
 // released takes in the answer of instance i to a release.
 func (h *hold) released(i int, r *request) {
-	p := &h.places[i]
+	p := &h.instances[i]
 	p.releasing = false
 	if r.err != nil {
 		if !p.Leaving.Definite() {
@@ -141,7 +142,7 @@ func releaseVote(definite quorum.Leaving) answer {
 // releaseAfter repeats the release on instance i after a pause, unless every lease has ended by then.
 // After Close only the first recheck is made.
 func (h *hold) releaseAfter(i int, pause time.Duration) {
-	p := &h.places[i]
+	p := &h.instances[i]
 	if clock.Now().Add(pause) > h.end || h.s.open.Err() != nil && (p.Leaving == quorum.Failed || p.rechecks > 0) {
 		return
 	}
@@ -154,12 +155,12 @@ func (h *hold) releaseAfter(i int, pause time.Duration) {
 	})
 }
 
-// hurry repeats failed releases now, and makes the last recheck soon, because the Locker is closing.
-func (h *hold) hurry() {
+// flush repeats failed releases now, and makes the last recheck soon, because the Locker is closing.
+func (h *hold) flush() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for i := range h.places {
-		switch p := &h.places[i]; {
+	for i := range h.instances {
+		switch p := &h.instances[i]; {
 		case p.timer == nil:
 		case p.Leaving == quorum.Failed:
 			h.sendRelease(i)

@@ -77,7 +77,7 @@ func (s *store) RenewAndMeasure(ctx context.Context, leases []holdfast.Lease) (r
 func (p *renewalBatch) send(i int) {
 	leases := make([]lease, len(p.all))
 	for at, r := range p.all {
-		leases[at] = lease{&r.h.claim, r.ttl}
+		leases[at] = lease{&r.h.lockArgs, r.ttl}
 	}
 	if p.tries++; len(leases) > 0 {
 		p.s.nodes[i].enqueue(&request{op: opRenew, lease: leases[0], leases: leases, to: p})
@@ -116,12 +116,12 @@ func (r *renewal) answered(i int, code any) {
 	case code != codeHad:
 	case !r.returned:
 		r.overlong = true
-	case !r.overlong && !h.over && r.ttl == h.longest && h.places[i].extends == 0:
+	case !r.overlong && !h.over && r.ttl == h.longest && h.instances[i].extends == 0:
 		(&extension{h, r.ttl, r.ballot}).send(i)
 	}
-	if r.ballot.add(i, h.places[i].leaseVote(code, r.ttl)) && !h.over {
+	if r.ballot.add(i, h.instances[i].leaseVote(code, r.ttl)) && !h.over {
 		for _, i := range r.missing {
-			if p := &h.places[i]; p.Heals(clock.Now().Sub(r.ballot.start), r.ttl) {
+			if p := &h.instances[i]; p.Heals(clock.Now().Sub(r.ballot.start), r.ttl) {
 				p.Busy = true
 				h.lasts(r.ttl)
 				h.s.nodes[i].enqueue(h.request(opRestore, r.ttl, h))
@@ -153,7 +153,7 @@ func (s *store) Extend(ctx context.Context, l holdfast.Lease) error {
 
 // send asks instance i, to which no shorter lease is on its way; h.mu is held.
 func (e *extension) send(i int) {
-	p := &e.h.places[i]
+	p := &e.h.instances[i]
 	p.extends, p.shortest = p.extends+1, e.ttl
 	e.h.s.nodes[i].enqueue(e.h.request(opExtend, e.ttl, e))
 }
@@ -162,7 +162,7 @@ func (e *extension) send(i int) {
 func (e *extension) answered(i int, r *request) {
 	e.h.mu.Lock()
 	defer e.h.mu.Unlock()
-	p := &e.h.places[i]
+	p := &e.h.instances[i]
 	if p.extends--; r.err == nil {
 		e.ballot.add(i, p.leaseVote(r.code, r.ttl))
 		return
@@ -182,8 +182,8 @@ func (h *hold) eachReady(ttl time.Duration, b *ballot, ask func(i int)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.lasts(ttl)
-	for i := range h.places {
-		switch p := &h.places[i]; {
+	for i := range h.instances {
+		switch p := &h.instances[i]; {
 		case p.Busy:
 			b.add(i, answer{vote: quorum.Fault, err: errBusy})
 		case p.extends > 0 && p.shortest < ttl:
@@ -195,7 +195,7 @@ func (h *hold) eachReady(ttl time.Duration, b *ballot, ask func(i int)) {
 }
 
 // leaseVote is the vote of an instance that was asked for a lease of length ttl; h.mu is held.
-func (p *place) leaseVote(code any, ttl time.Duration) answer {
+func (p *instanceState) leaseVote(code any, ttl time.Duration) answer {
 	err, _ := code.(error)
 	switch {
 	case code == codeGone:

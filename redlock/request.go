@@ -54,8 +54,8 @@ const (
 // holdKey names a hold.
 type holdKey struct{ key, value string }
 
-// claim is what all requests for one hold share.
-type claim struct {
+// lockArgs is what all requests for one hold share.
+type lockArgs struct {
 	holdKey
 	token    int64       // 0: without fencing
 	obsolete atomic.Bool // a quorum has released it, so a slow instance need not be asked for it any more
@@ -73,17 +73,17 @@ type wrapping struct {
 	keys, args []any // behind those of a plain lock
 }
 
-func newClaim(key, value string, token int64) claim {
+func newLockArgs(key, value string, token int64) lockArgs {
 	var fence any
 	if token != 0 {
 		fence = fenceOf(key)
 	}
-	return claim{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key), valueArg: []byte(value)}
+	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key), valueArg: []byte(value)}
 }
 
-// lease is a claim for some time. In a release that is how long the key stays.
+// lease is a lock for some time. In a release that is how long the key stays.
 type lease struct {
-	*claim
+	*lockArgs
 	ttl time.Duration
 }
 

@@ -118,7 +118,7 @@ func (l *simTransport) do(r *request) {
 	r.bare = false // the script begins with the same SET
 	cmd, sc := l.redis.command(context.Background(), r), l.redis.scripts.of(r)
 	if r.op.grants() && !l.server.Knows(cmd.Args()[1].(string)) {
-		if r.err = l.vet(sc, l.redis.scripts.forClaim(r.claim)); r.err != nil {
+		if r.err = l.vet(sc, l.redis.scripts.forLock(r.lockArgs)); r.err != nil {
 			return
 		}
 	}

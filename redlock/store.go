@@ -39,7 +39,7 @@ type store struct {
 
 	group       group.Group
 	roundTrip   atomic.Int64 // what a quorum takes to answer, in ns
-	lead        atomic.Int64 // of tokens over our clock, in us
+	tokenOffset atomic.Int64 // of tokens over our clock, in us
 	youngLogged atomic.Int64 // a clock.Instant before which young instances are not logged again
 	identified  atomic.Bool
 
@@ -114,7 +114,7 @@ func (s *store) Drain(limit time.Duration) {
 	s.cancel() // first, so that later holds see it
 	s.mu.Lock()
 	for _, h := range s.holds {
-		h.hurry()
+		h.flush()
 	}
 	s.mu.Unlock()
 	s.group.Wait(limit)

@@ -58,7 +58,7 @@ func (s *store) adjustLead(q *QuorumError) bool {
 	}
 	lead, refused := refusals.Lead(time.Now().UnixMicro())
 	if refused {
-		s.lead.Store(lead)
+		s.tokenOffset.Store(lead)
 	}
 	return refused
 }

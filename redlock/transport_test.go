@@ -25,7 +25,7 @@ func linkTo(t *testing.T, c *redis.Client) transport {
 const linkTTL = time.Hour // no more than a part of the last one passes in a test
 
 func leaseOf(key, value string, token int64) lease {
-	c := newClaim(key, value, token)
+	c := newLockArgs(key, value, token)
 	return lease{&c, linkTTL}
 }
 

@@ -24,7 +24,7 @@ import (
 // Source: Antirez and Kleppmann agree on "delayed restarts" (redis.io, "Distributed Locks
 // with Redis", section "Performance, crash recovery and fsync"); here the clients see to
 // it, and nobody has to delay anything.
-func (t *redisTransport) vet(ctx context.Context, conn *redis.Conn, c *claim) error {
+func (t *redisTransport) vet(ctx context.Context, conn *redis.Conn, c *lockArgs) error {
 	if !t.s.durable {
 		up, err := t.uptime(ctx, conn)
 		if err == nil && c.token != 0 {
@@ -34,7 +34,7 @@ func (t *redisTransport) vet(ctx context.Context, conn *redis.Conn, c *claim) er
 			return err
 		}
 	}
-	scripts := t.scripts.forClaim(c)
+	scripts := t.scripts.forLock(c)
 	if c.token == 0 {
 		return t.loadOn(ctx, conn, scripts.take)
 	}
@@ -62,7 +62,7 @@ func (t *redisTransport) uptime(ctx context.Context, conn *redis.Conn) (time.Dur
 	if err := cmp.Or(t.checkIdentity(info), forgetsScripts(info)); err != nil {
 		return 0, err
 	}
-	seconds, err := strconv.ParseInt(field(info, "uptime_in_seconds"), 10, 64)
+	seconds, err := strconv.ParseInt(infoField(info, "uptime_in_seconds"), 10, 64)
 	if err != nil {
 		return 0, refusal.Final(errors.New("INFO does not say how long the server has been up"))
 	}
@@ -86,11 +86,11 @@ func (t *redisTransport) raiseFloor(ctx context.Context, conn *redis.Conn, up ti
 // forgetsScripts returns an error for a server that may know scripts still after a restart:
 // before 7.0 they are in its append-only file, and may be in its snapshots, as they are in Dragonfly's.
 func forgetsScripts(info string) error {
-	if version := field(info, "dragonfly_version"); version != "" {
+	if version := infoField(info, "dragonfly_version"); version != "" {
 		return refusal.Final(fmt.Errorf("on Dragonfly %s: a majority needs Redis or Valkey, or WithDurableInstances: "+
 			"Dragonfly may not show that it was restarted", version))
 	}
-	version := field(info, "redis_version")
+	version := infoField(info, "redis_version")
 	major, _, _ := strings.Cut(version, ".")
 	if n, err := strconv.Atoi(major); err != nil || n < 7 {
 		return refusal.Final(fmt.Errorf("version %q: a majority needs Redis 7.0 or later, or WithDurableInstances: "+
@@ -99,8 +99,8 @@ func forgetsScripts(info string) error {
 	return nil
 }
 
-// field returns a value of an INFO text.
-func field(info, name string) string {
+// infoField returns a value of an INFO text.
+func infoField(info, name string) string {
 	for line := range strings.Lines(info) {
 		if value, ok := strings.CutPrefix(line, name+":"); ok {
 			return strings.TrimSpace(value)

@@ -112,7 +112,7 @@ func (d *Dir) file(name string) (string, error) {
 }
 
 // lock waits for the lock of a name. It tries again and again, because a call that waits
-// in the system would not heed ctx.
+// in the system would ignore ctx.
 func (d *Dir) lock(ctx context.Context, name string) (unlock func() error, err error) {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(strings.ToLower(name))) // it never fails; "A" and "a" may be one file

@@ -84,7 +84,7 @@ func printable(id string) bool { return utf8.ValidString(id) && !strings.Contain
 // all that makes it another one: UTF-8 without zero bytes, at most MaxID bytes. A result
 // that is nil is the same as an empty one.
 //
-// fn gets ctx, and should heed it. What it returns counts so:
+// fn gets ctx, and should return when it ends. What it returns counts so:
 //
 //   - no error: the operation is done, and the result is remembered, if it has no more
 //     than MaxResult bytes

@@ -50,7 +50,7 @@ func WithTable(name string) SQLOption {
 
 // NewSQL returns a Store over db, which the caller has opened with a driver for the dialect.
 // For SQLite set busy_timeout, or two who meet get errors; for go-sql-driver/mysql readTimeout,
-// because a COMMIT that hangs heeds no context. Its errors are for bad arguments.
+// because a COMMIT that hangs ignores its context. Its errors are for bad arguments.
 // Make the table with Create, or with Schema in your migrations.
 func NewSQL(db *sql.DB, dialect sqlfence.Dialect, opts ...SQLOption) (*SQLStore, error) {
 	if db == nil {

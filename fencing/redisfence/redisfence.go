@@ -31,7 +31,7 @@ const (
 
 // Fence writes to Redis under the guard of tokens. Make one with New. It is safe for
 // concurrent use, holds nothing that must be freed, and never closes the client. Its
-// calls end with ctx as far as the client heeds that: go-redis applies a deadline to its
+// calls end with ctx as far as the client respects that: go-redis applies a deadline to its
 // sockets only with ContextTimeoutEnabled, else its own timeouts count.
 //
 // All methods but Load take a token, above 0 or it is fencing.ErrNoToken, and rules for

@@ -29,7 +29,7 @@ const (
 	fakeTries = 7
 )
 
-// Verify tests whether the store heeds conditions, also those of concurrent writes. It makes up to
+// Verify tests whether the store enforces conditions, also those of concurrent writes. It makes up to
 // 160 requests for an object of this name, which must be used for nothing else and stays. Call it
 // when a service starts, or in a test, with any store but S3 itself. Its error matches
 // ErrUnconditional if the store fails; any other error says that it could not be tested.

@@ -21,8 +21,8 @@ func Err(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", err, cause)
 }
 
-// Call returns what fn returns, or [Err] as soon as ctx ends: not all clients heed a context, as
-// go-redis does not by default. fn goes on by itself then, so it must do no harm when it is late, and
+// Call returns what fn returns, or [Err] as soon as ctx ends: some clients ignore a context, as
+// go-redis does by default. fn goes on by itself then, so it must do no harm when it is late, and
 // touch nothing of its caller's. If it panics, that is an error.
 func Call[T any](ctx context.Context, fn func() (T, error)) (T, error) {
 	type answer struct {

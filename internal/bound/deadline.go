@@ -12,7 +12,7 @@ import (
 // timer only when Done is called. It lends the values of the caller's context until End, and no
 // longer: web frameworks use a request's context again for the next request.
 type Context struct {
-	owner    context.Context
+	parent   context.Context
 	stop     <-chan struct{}
 	deadline time.Time
 
@@ -25,7 +25,7 @@ type Context struct {
 // New returns a context with the values of values. It ends with owner, which must have no values,
 // when stop is closed, or after limit. stop may be nil. Call End when the call has returned.
 func New(values, owner context.Context, stop <-chan struct{}, limit time.Duration) *Context {
-	return &Context{values: values, owner: owner, stop: stop, deadline: time.Now().Add(limit)}
+	return &Context{values: values, parent: owner, stop: stop, deadline: time.Now().Add(limit)}
 }
 
 // End ends the context. The caller's context is not used after End has returned.
@@ -51,7 +51,7 @@ func (c *Context) Done() <-chan struct{} {
 func (c *Context) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.timed == nil && !c.stopped() && c.owner.Err() == nil && time.Until(c.deadline) > 0 {
+	if c.timed == nil && !c.stopped() && c.parent.Err() == nil && time.Until(c.deadline) > 0 {
 		return nil
 	}
 	return c.timer().Err()
@@ -86,7 +86,7 @@ func (c *Context) stopped() bool {
 func (c *Context) timer() context.Context {
 	fresh := c.timed == nil
 	if fresh {
-		c.timed, c.cancel = context.WithDeadline(c.owner, c.deadline)
+		c.timed, c.cancel = context.WithDeadline(c.parent, c.deadline)
 	}
 	switch {
 	case c.stopped():

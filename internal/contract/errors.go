@@ -131,9 +131,9 @@ func (e *ReplicaError) Error() string {
 	return fmt.Sprintf("%d of %d replicas acknowledged the lock in time", e.Acked, e.Wanted)
 }
 
-// Telling returns the later of two errors, unless it only says that a limit of ours has ended the try.
+// MoreInformative returns the later of two errors, unless it only says that a limit of ours has ended the try.
 // "Connection refused" tells more than that.
-func Telling(earlier, later error) error {
+func MoreInformative(earlier, later error) error {
 	if _, unanswered := errors.AsType[*NoAnswerError](later); earlier != nil && (unanswered || IsContextEnd(later)) {
 		return earlier
 	}

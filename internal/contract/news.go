@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// News is what waiters have last heard of a lock.
-type News struct {
+// LastSeen is what waiters have last heard of a lock.
+type LastSeen struct {
 	Held    *HeldError    // the latest refusal; nil: none. It is not to be changed
 	Detail  error         // what the store has wrapped around Held; nil: nothing
 	Since   clock.Instant // when Held came
@@ -17,14 +17,14 @@ type News struct {
 	Calls   int           // made for the waiter, besides its own attempts
 }
 
-// Learn takes in the error of an attempt.
-func (n *News) Learn(err error) {
+// Record takes in the error of an attempt.
+func (n *LastSeen) Record(err error) {
 	held, ok := errors.AsType[*HeldError](err)
 	if !ok {
-		n.Failure = Telling(n.Failure, err)
+		n.Failure = MoreInformative(n.Failure, err)
 		return
 	}
-	*n = News{Held: held, Since: clock.Early()}
+	*n = LastSeen{Held: held, Since: clock.Early()}
 	if err != error(held) { //nolint:errorlint // whether something stands around it
 		n.Detail = err
 	}
@@ -32,6 +32,6 @@ func (n *News) Learn(err error) {
 
 // Outdated reports whether the lease of Held has ended so long ago that silence since then is no sign
 // of a holder.
-func (n *News) Outdated() bool {
+func (n *LastSeen) Outdated() bool {
 	return n.Held != nil && n.Held.TTL > 0 && clock.Now() > n.Since.Add(n.Held.TTL+schedule.MaxPause)
 }

@@ -52,21 +52,21 @@ func Cycles(keys []string, prefix string, look func(key string) (State, error)) 
 		return nil, err
 	}
 	for _, cycle := range found {
-		if told := first.tell(cycle, second, prefix); told != nil {
+		if told := first.edges(cycle, second, prefix); told != nil {
 			cycles = append(cycles, told)
 		}
 	}
 	return cycles, nil
 }
 
-// picture is who holds and who waits for some keys, and when that was seen.
-type picture struct {
+// snapshot is who holds and who waits for some keys, and when that was seen.
+type snapshot struct {
 	locks map[string]State
 	at    time.Time
 }
 
-func pictureOf(look func(string) (State, error), keys []string) (picture, error) {
-	p := picture{map[string]State{}, time.Now()}
+func pictureOf(look func(string) (State, error), keys []string) (snapshot, error) {
+	p := snapshot{map[string]State{}, time.Now()}
 	for _, key := range keys {
 		info, err := look(key)
 		if err != nil {
@@ -74,12 +74,12 @@ func pictureOf(look func(string) (State, error), keys []string) (picture, error)
 		}
 		p.locks[key] = info
 	}
-	p.dropHopeful()
+	p.dropUnblocked()
 	return p, nil
 }
 
-// dropHopeful takes away the waiters whose waits can end, until only those are left whose cannot.
-func (p picture) dropHopeful() {
+// dropUnblocked takes away the waiters whose waits can end, until only those are left whose cannot.
+func (p snapshot) dropUnblocked() {
 	for again := true; again; {
 		stuck := map[string]int{} // holders, by key
 		for _, lock := range p.locks {
@@ -101,7 +101,7 @@ func (p picture) dropHopeful() {
 }
 
 // waiter returns who holds one key and waits for another; nil: nobody.
-func (p picture) waiter(held, wanted string) *Waiter {
+func (p snapshot) waiter(held, wanted string) *Waiter {
 	for _, w := range p.locks[wanted].Waiters {
 		if slices.Contains(w.Holds, held) {
 			return &w
@@ -112,7 +112,7 @@ func (p picture) waiter(held, wanted string) *Waiter {
 
 // cycles returns cycles of keys, each of whose holders waits for the next key. Each key that is
 // in any is in one of them.
-func (p picture) cycles() (found [][]string) {
+func (p snapshot) cycles() (found [][]string) {
 	next := map[string][]string{} // by key that is held
 	for wanted, info := range p.locks {
 		for _, w := range info.Waiters {
@@ -161,8 +161,8 @@ func pathBack(next map[string][]string, start string) []string {
 	return nil
 }
 
-// tell describes a cycle that is the same in a later picture; nil: it is not.
-func (p picture) tell(cycle []string, later picture, prefix string) (told []Edge) {
+// edges describes a cycle that is the same in a later snapshot; nil: it is not.
+func (p snapshot) edges(cycle []string, later snapshot, prefix string) (told []Edge) {
 	for i, held := range cycle {
 		wanted := cycle[(i+1)%len(cycle)]
 		lock, w, again := p.locks[held], p.waiter(held, wanted), later.waiter(held, wanted)

@@ -25,7 +25,7 @@ const (
 	noteSpare  = time.Second
 
 	unnoteLimit = 250 * time.Millisecond
-	unnoteWait  = 25 * time.Millisecond // of who has given up
+	unnoteWait  = 25 * time.Millisecond // how long Stop waits for the records to be removed
 )
 
 // Graph tells who waits for what.
@@ -44,16 +44,16 @@ type Graph interface {
 
 // Record says that the flow which holds one lock waits for another.
 type Record struct {
-	ID    string `json:"id"`    // of the wait
-	Place string `json:"place"` // owner of the place in the queue
-	Owner string `json:"owner"` // of the lock that is held
-	Key   string `json:"key"`   // of that lock, as on the server
-	Name  string `json:"name"`  // and as its holder calls it
-	Held  int64  `json:"held"`  // since when, in ms of Unix time, by the holder's clock
-	For   string `json:"for"`   // the key that is waited for, as on the server
-	Want  string `json:"want"`  // and as the waiter calls it
-	Since int64  `json:"since"` // since when, in us of Unix time, by the server's clock
-	Born  int64  `json:"born"`  // since when the flow holds anything, by the same
+	ID      string `json:"id"`    // of the wait
+	Place   string `json:"place"` // owner of the place in the queue
+	Owner   string `json:"owner"` // of the lock that is held
+	Key     string `json:"key"`   // of that lock, as on the server
+	Name    string `json:"name"`  // and as its holder calls it
+	Held    int64  `json:"held"`  // since when, in ms of Unix time, by the holder's clock
+	For     string `json:"for"`   // the key that is waited for, as on the server
+	ForName string `json:"want"`  // and as the waiter calls it
+	Since   int64  `json:"since"` // since when, in us of Unix time, by the server's clock
+	Born    int64  `json:"born"`  // since when the flow holds anything, by the same
 
 	Member   bool `json:"member,omitempty"`   // the lock that is held is no exclusive one
 	ForPlace bool `json:"forPlace,omitempty"` // the wait is for a place of a limit
@@ -64,7 +64,7 @@ type Record struct {
 
 // Edge returns the record as users see it.
 func (r Record) Edge() Edge {
-	return Edge{Owner: r.Owner, Key: r.Name, WaitsFor: r.Want, Since: time.UnixMilli(r.Held), Waits: time.UnixMicro(r.Since)}
+	return Edge{Owner: r.Owner, Key: r.Name, WaitsFor: r.ForName, Since: time.UnixMilli(r.Held), Waits: time.UnixMicro(r.Since)}
 }
 
 // Oldest returns the record of the lock that was taken first.
@@ -190,15 +190,15 @@ func (p *Prober) look() (over bool) {
 		p.failed = true
 		p.wait.Failed(err)
 	}
-	if err != nil || !same(first, second) || !p.yields(first.rivals) || !p.stand(ctx, first.proof) {
+	if err != nil || !same(first, second) || !p.yields(first.rivals) || !p.stillQueued(ctx, first.proof) {
 		return false
 	}
 	return p.wait.Resolve(append([]Record{p.record(first.closing)}, first.path...))
 }
 
-// stand reports whether all waits of a path go on. A place in a queue goes with the grant, and is
+// stillQueued reports whether all waits of a path go on. A place in a queue goes with the grant, and is
 // never taken by the same owner again, so those that are there now were there all the time.
-func (p *Prober) stand(ctx context.Context, path []Record) bool {
+func (p *Prober) stillQueued(ctx context.Context, path []Record) bool {
 	for _, r := range path {
 		if waits, err := p.graph.Queued(ctx, r); !waits || err != nil {
 			return false
@@ -217,7 +217,7 @@ func (p *Prober) note(ctx context.Context) error {
 		first := p.wait.Held[len(p.wait.Held)-1].Since
 		before := func(at clock.Instant) int64 { return now.Add(-clock.Now().Sub(at)).UnixMicro() }
 		p.mine = Record{
-			ID: identity.Random(16), Place: p.wait.Owner, For: p.wait.Key, Want: p.wait.Name, Since: before(p.wait.Since), Born: before(first),
+			ID: identity.Random(16), Place: p.wait.Owner, For: p.wait.Key, ForName: p.wait.Name, Since: before(p.wait.Since), Born: before(first),
 		}
 	}
 	p.noted = true // it may be there from here on

@@ -76,22 +76,22 @@ func (c *Calls) Sent(n int) (clock.Instant, bool) {
 }
 
 // Told reports whether a waiter may believe a message: that the lock was given to it,
-// with a lease of length claim, after its call n had run. sent is when trust in that lease
+// with a lease of length ttl, after its call n had run. sent is when trust in that lease
 // counts from.
 //
-// Invariant: a waiter's belief ends before the key does. The key was set for the
-// claim after call n had reached the server, so it lives at least the claim from
+// Invariant: a waiter's belief ends before the key does. The key was set for
+// ttl after call n had reached the server, so it lives at least ttl from
 // when that call was sent. A message that is read late, twice, or after another
 // grant to the same owner, so yields a validity that has ended, and is not
 // believed.
-func (t Terms) Told(c *Calls, n int, claim time.Duration, now clock.Instant) (sent clock.Instant, believed bool) {
+func (t Terms) Told(c *Calls, n int, ttl time.Duration, now clock.Instant) (sent clock.Instant, believed bool) {
 	sent, known := c.Sent(n)
-	return sent, known && now < sent.Add(t.Validity(claim))
+	return sent, known && now < sent.Add(t.Validity(ttl))
 }
 
 // Enough reports whether left, which a call sent at sent was told to be left of a lease,
-// leaves enough to start the work with: half of the claim of a hand-over. Else the lease is
+// leaves enough to start the work with: half of the ttl of a hand-over. Else the lease is
 // to be renewed before.
-func (t Terms) Enough(sent clock.Instant, left, claim time.Duration, now clock.Instant) bool {
-	return sent.Add(t.Validity(left)).Sub(now) >= claim/2
+func (t Terms) Enough(sent clock.Instant, left, ttl time.Duration, now clock.Instant) bool {
+	return sent.Add(t.Validity(left)).Sub(now) >= ttl/2
 }

@@ -131,30 +131,30 @@ func fitPipe(cmds []redis.Cmder) int {
 }
 
 // send sends commands once. Each has its reply or its error afterwards. It returns the error that
-// spoils the connection, if there is one.
-func (c *conn) send(ctx context.Context, cmds []redis.Cmder) (spoiled error) {
+// breaks the connection, if there is one.
+func (c *conn) send(ctx context.Context, cmds []redis.Cmder) (broken error) {
 	for len(cmds) > 0 {
 		n := len(cmds)
-		if !c.link.sockets.Load() && !c.link.Borrows() && spoiled == nil {
+		if !c.link.sockets.Load() && !c.link.Borrows() && broken == nil {
 			n = fitPipe(cmds)
 		}
-		part, err := cmds[:n], spoiled
+		part, err := cmds[:n], broken
 		if err == nil {
 			err = refusal.Contain(func() error { return c.write(ctx, part) })
 		}
 		_ = clients.Spread(err, part...)
 		for _, cmd := range part {
-			if spoils(cmd.Err()) {
+			if breaksConn(cmd.Err()) {
 				if c.ctx.Err() != nil {
 					cmd.SetErr(context.Cause(c.ctx))
 				}
-				spoiled = cmd.Err()
+				broken = cmd.Err()
 			}
 		}
 		cmds = cmds[n:]
 	}
 	c.refused = !c.proven && !c.link.Borrows() && c.client().PoolStats().TotalConns == 0
-	return spoiled
+	return broken
 }
 
 // defaultTimeout is that of go-redis.
@@ -171,9 +171,9 @@ func (c *conn) write(ctx context.Context, cmds []redis.Cmder) error {
 	return clients.Send(hooked{c}, c.client(), false, cmds...)
 }
 
-// spoils reports whether a connection is of no more use after err. One that leads to a replica is
+// breaksConn reports whether a connection is of no more use after err. One that leads to a replica is
 // not, because after a failover only a new one reaches the primary.
-func spoils(err error) bool {
+func breaksConn(err error) bool {
 	if err == nil || errors.Is(err, redis.Nil) {
 		return false
 	}

@@ -101,18 +101,18 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 // sendDirect sends a request on the caller's goroutine. To hand it to another one and back costs two
 // wake-ups, which is a third of a round trip on loopback.
 func (l *Link) sendDirect(ln *lane, r *request) error {
-	var spoiled error
+	var broken error
 	defer func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		r.ended = true
-		if l.finish(ln, r.conn, spoiled) {
+		if l.finish(ln, r.conn, broken) {
 			ln.prompt--
 		}
 		l.recycle(r)
 		l.dispatch(ln)
 	}()
-	spoiled = r.conn.send(r.ctx, r.cmds)
+	broken = r.conn.send(r.ctx, r.cmds)
 	return clients.Spread(nil, r.cmds...)
 }
 
@@ -157,8 +157,8 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 	}
 	ln.prompt++
 	c := l.begin(ln, time.Now())
-	if room := c.board(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
-		c.board(&ln.ordinary, room)
+	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
+		c.fill(&ln.ordinary, room)
 	}
 	ctx := context.Background()
 	if len(c.requests) == 1 {
@@ -168,15 +168,15 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 	l.dispatch(ln)
 	l.mu.Unlock()
 
-	spoiled := errExited
+	broken := errExited
 	defer func() {
-		exited := errors.Is(spoiled, errExited)
+		exited := errors.Is(broken, errExited)
 		if exited {
 			_ = fail(c.batch, errExited)
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if more = l.finish(ln, c, spoiled); more && exited {
+		if more = l.finish(ln, c, broken); more && exited {
 			ln.prompt--
 		}
 		if !more || exited {
@@ -185,15 +185,15 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 			ln.gathering++
 		}
 	}()
-	spoiled = c.send(ctx, c.batch)
+	broken = c.send(ctx, c.batch)
 	return
 }
 
 var errExited = errors.New("a hook of the client has ended its goroutine")
 
-// board moves requests from a queue into the batch while there is room for their arguments, and
+// fill moves requests from a queue into the batch while there is room for their arguments, and
 // returns what is left of that; mu is held.
-func (c *conn) board(queue *[]*request, room int) int {
+func (c *conn) fill(queue *[]*request, room int) int {
 	n := 0
 	for ; n < len(*queue) && room > 0; n++ {
 		if r := (*queue)[n]; !r.ended {
@@ -215,7 +215,7 @@ func (l *Link) begin(ln *lane, now time.Time) *conn {
 
 // finish ends the requests of a connection and gives it back. It reports whether the reply was
 // prompt; mu is held.
-func (l *Link) finish(ln *lane, c *conn, spoiled error) (prompt bool) {
+func (l *Link) finish(ln *lane, c *conn, broken error) (prompt bool) {
 	for _, r := range c.requests {
 		r.end()
 	}
@@ -227,12 +227,12 @@ func (l *Link) finish(ln *lane, c *conn, spoiled error) (prompt bool) {
 	if prompt = c.looks < slowLooks; prompt {
 		l.roundTrip = 0
 	} else {
-		if c.endTest(); spoiled == nil {
+		if c.endTest(); broken == nil {
 			l.roundTrip = time.Since(c.used)
 		}
 		c.used = time.Now()
 	}
-	l.put(c, spoiled)
+	l.put(c, broken)
 	return prompt
 }
 

@@ -104,7 +104,7 @@ func (l *Link) take() *conn {
 	return c
 }
 
-// put takes back a connection whose last command has ended, spoiled by err or not. That a new one
+// put takes back a connection whose last command has ended, broken by err or not. That a new one
 // has failed says nothing of the others, which may be the only ones that work; mu is held.
 func (l *Link) put(c *conn, err error) {
 	switch {

@@ -17,7 +17,7 @@ import (
 
 // Shared sends commands through a client that has several servers, or of which nothing is known.
 // Each goes by itself, so that a server that hangs delays no commands for others, and on a goroutine
-// of its own, because the client may not heed contexts. Its methods are those of [Sender].
+// of its own, because the client may ignore contexts. Its methods are those of [Sender].
 type Shared struct {
 	Client clients.Client
 	Group  *group.Group
@@ -59,7 +59,7 @@ func (s Shared) send(ctx context.Context, cmds []redis.Cmder) {
 	}
 	server, err := s.Client.Server(ctx, firstKey(cmds[0]))
 	_ = clients.Send(ctx, s.Client, err == nil && clients.PoolIsFull(server), cmds...)
-	if slices.ContainsFunc(cmds, func(cmd redis.Cmder) bool { return spoils(cmd.Err()) }) {
+	if slices.ContainsFunc(cmds, func(cmd redis.Cmder) bool { return breaksConn(cmd.Err()) }) {
 		s.Client.Reload()
 	}
 }

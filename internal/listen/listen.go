@@ -22,7 +22,7 @@ const (
 	sweepEvery = 100 * time.Millisecond
 
 	// After maxMisses messages in a row were missed, at most missesLast apart, all connections are made
-	// anew if nothing comes for resubscribeAfter. Not sooner: in a crowd some are always missed while a new
+	// anew if nothing comes for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
 	// connection is made, and if that ended it there would never be one.
 	maxMisses        = 2
 	missesLast       = 10 * time.Second
@@ -54,14 +54,14 @@ type Listener struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 
-	mu       sync.Mutex
-	channels map[string]*channel
-	conns    map[Server]*conn
-	sweeping bool
-	refused  clock.Instant // until then
-	misses   int
-	missedAt clock.Instant
-	doubted  clock.Instant // when there were maxMisses
+	mu          sync.Mutex
+	channels    map[string]*channel
+	conns       map[Server]*conn
+	sweeping    bool
+	refused     clock.Instant // until then
+	misses      int
+	missedAt    clock.Instant
+	missLimitAt clock.Instant // when there were maxMisses
 }
 
 // channel is a channel that is wanted.
@@ -115,16 +115,16 @@ func (l *Listener) Refused() bool {
 	return l.refused != 0 && clock.Early() < l.refused
 }
 
-// Hears reports whether the server has confirmed the subscription to a channel that is in use.
-func (l *Listener) Hears(name string) bool {
+// IsSubscribed reports whether the server has confirmed the subscription to a channel that is in use.
+func (l *Listener) IsSubscribed(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ch := l.channels[name]
 	return ch.conn != nil && ch.failures == 0
 }
 
-// Doubt has all connections made anew, unless a message comes soon.
-func (l *Listener) Doubt() {
+// ResubscribeIfSilent has all connections made anew, unless a message comes soon.
+func (l *Listener) ResubscribeIfSilent() {
 	for range maxMisses {
 		l.Missed()
 	}
@@ -140,7 +140,7 @@ func (l *Listener) Missed() {
 	}
 	l.missedAt = now
 	if l.misses++; l.misses == maxMisses {
-		l.doubted = now
+		l.missLimitAt = now
 	}
 }
 
@@ -185,9 +185,9 @@ func (l *Listener) sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := clock.Now()
-	deaf := l.misses >= maxMisses && now >= l.doubted.Add(resubscribeAfter)
+	silent := l.misses >= maxMisses && now >= l.missLimitAt.Add(resubscribeAfter)
 	for _, c := range l.conns {
-		if deaf || c.probe != "" && now >= c.probedAt.Add(probeLimit) {
+		if silent || c.probe != "" && now >= c.probedAt.Add(probeLimit) {
 			l.misses = 0
 			l.close(c)
 		}

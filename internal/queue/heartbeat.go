@@ -23,8 +23,8 @@ const (
 	maxFlights = 6
 )
 
-// Group is waiters for one key with the same entry.
-type Group struct {
+// Batch is waiters for one key with the same entry.
+type Batch struct {
 	Key string
 	Entry
 	N      int
@@ -35,11 +35,11 @@ type Group struct {
 
 // Kept is the answer for a Group.
 type Kept struct {
-	Held    *contract.HeldError // nil: the lock is free, or not known
-	Group   bool                // it has several holders
-	First   bool                // nobody is before the first owner
-	Missing []int               // the indexes of the owners without a place
-	Err     error
+	Held        *contract.HeldError // nil: the lock is free, or not known
+	ManyHolders bool                // it has several holders
+	First       bool                // nobody is before the first owner
+	Missing     []int               // the indexes of the owners without a place
+	Err         error
 }
 
 // beatBy makes the next heartbeat of a keyQueue due by at; mu is held.
@@ -104,7 +104,7 @@ func (q *Queue) takeDue() (due []*keyQueue) {
 
 // send makes one heartbeat for some keyQueues.
 func (q *Queue) send(keyQueues []*keyQueue) {
-	var groups []Group
+	var groups []Batch
 	q.mu.Lock()
 	now := clock.Now()
 	for _, kq := range keyQueues {
@@ -129,7 +129,7 @@ func (q *Queue) send(keyQueues []*keyQueue) {
 }
 
 // groups returns the waiters that have places, or may, and notes the heartbeat in each; mu is held.
-func (kq *keyQueue) groups(now clock.Instant) (groups []Group) {
+func (kq *keyQueue) groups(now clock.Instant) (groups []Batch) {
 	kq.sent = now
 	open := make(map[Entry]int)
 	at := -1
@@ -142,7 +142,7 @@ func (kq *keyQueue) groups(now clock.Instant) (groups []Group) {
 			at = open[p.Entry] - 1
 		}
 		if at < 0 || len(groups[at].places) == maxGroup {
-			groups = append(groups, Group{Key: kq.key, Entry: p.Entry})
+			groups = append(groups, Batch{Key: kq.key, Entry: p.Entry})
 			at, open[p.Entry] = len(groups)-1, len(groups)
 		}
 		g := &groups[at]
@@ -161,7 +161,7 @@ func (kq *keyQueue) groups(now clock.Instant) (groups []Group) {
 }
 
 // answered takes in the answer for a group; mu is held. Whatever is amiss, a waiter then asks for itself.
-func (q *Queue) answered(g Group, k Kept, share float64) {
+func (q *Queue) answered(g Batch, k Kept, share float64) {
 	kq := g.places[0].keyQueue
 	for _, i := range k.Missing {
 		g.places[i].wakeUp()
@@ -173,14 +173,14 @@ func (q *Queue) answered(g Group, k Kept, share float64) {
 		}
 	case k.Err != nil:
 		kq.failures++
-		kq.news.Failure = contract.Telling(kq.news.Failure, k.Err)
-		q.failing(kq.key, kq.news.Since, kq.news.Failure)
+		kq.lastSeen.Failure = contract.MoreInformative(kq.lastSeen.Failure, k.Err)
+		q.failing(kq.key, kq.lastSeen.Since, kq.lastSeen.Failure)
 		q.beatBy(kq, clock.Now().Add(schedule.Jitter(kq.failures, schedule.FirstPause, schedule.MaxPause, share)), true)
-	case k.Held != nil && (!k.Group || g.Wants.Exclusive()):
+	case k.Held != nil && (!k.ManyHolders || g.WaitsFor.Exclusive()):
 		q.learn(kq, k.Held, k.First)
 	default: // one call serves the queue; an expired lease in a group is found only by a call to enter it
 		for e := kq.places.Front(); e != nil; e = e.Next() {
-			if p := e.Value.(*Place); !k.Group || !p.Exclusive() {
+			if p := e.Value.(*Place); !k.ManyHolders || !p.Exclusive() {
 				p.wakeUp()
 				break
 			}
@@ -192,7 +192,7 @@ func (q *Queue) answered(g Group, k Kept, share float64) {
 // lease ends, and so finds that a holder is dead.
 func (q *Queue) learn(kq *keyQueue, held *contract.HeldError, first bool) {
 	now := clock.Now()
-	kq.news, kq.failures = contract.News{Held: &contract.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
+	kq.lastSeen, kq.failures = contract.LastSeen{Held: &contract.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
 	if q.contend(kq.key); first && held.TTL > 0 {
 		q.beatBy(kq, now.Add(max(held.TTL, minInterval)), true)
 	}

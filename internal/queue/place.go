@@ -44,7 +44,7 @@ type Place struct {
 
 // Join begins a wait. Nothing is sent until Call. Leave must follow.
 func (q *Queue) Join(w Waiter) *Place {
-	w.Claim, w.Wants = min(w.TTL, MaxClaim), w.Kind
+	w.HandOverTTL, w.WaitsFor = min(w.TTL, MaxHandOverTTL), w.Kind
 	p := &Place{Waiter: w, q: q, ownerArg: w.Owner, wake: make(chan struct{}, 1)}
 	p.wakeUp()
 	q.mu.Lock()
@@ -52,7 +52,7 @@ func (q *Queue) Join(w Waiter) *Place {
 	kq := q.keyQueues[w.Key]
 	if kq == nil {
 		kq = &keyQueue{key: w.Key, channel: q.server.Subscribe(w.Key), window: math.MaxInt64, due: math.MaxInt64}
-		kq.news.Since = clock.Early()
+		kq.lastSeen.Since = clock.Early()
 		q.keyQueues[w.Key] = kq
 		q.beats.Add(kq)
 	}
@@ -102,7 +102,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	if !p.admitted {
 		c.MaxWaiters = p.MaxWaiters
 	}
-	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.news.Failure == nil
+	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil
 	q.mu.Unlock()
 	var a Answer
 	if err := refusal.Contain(func() error { a = q.server.Wait(ctx, c); return nil }); err != nil {
@@ -130,7 +130,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 
 // Leave ends the wait, as far as this process goes, and returns what was last heard of the lock. The
 // place at the server stays until a release for its owner, or the end of its window.
-func (p *Place) Leave() contract.News {
+func (p *Place) Leave() contract.LastSeen {
 	q, kq := p.q, p.keyQueue
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -141,10 +141,10 @@ func (p *Place) Leave() contract.News {
 		q.beats.Remove(kq)
 		q.server.Unsubscribe(kq.channel)
 	}
-	news := kq.news
-	news.Calls = p.heartbeats
-	news.Silent = kq.flights > 1 || kq.flights == 1 && clock.Now() > kq.sent.Add(schedule.MaxPause)
-	return news
+	seen := kq.lastSeen
+	seen.Calls = p.heartbeats
+	seen.Silent = kq.flights > 1 || kq.flights == 1 && clock.Now() > kq.sent.Add(schedule.MaxPause)
+	return seen
 }
 
 func (p *Place) latestCall() Call { return Call{Lease: p.Lease, Entry: p.Entry, N: p.calls.Made()} }

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// MaxClaim is how long a hand-over keeps the lock for a waiter, which may be dead.
-	MaxClaim = 2 * time.Second
+	// MaxHandOverTTL is how long a hand-over keeps the lock for a waiter, which may be dead.
+	MaxHandOverTTL = 2 * time.Second
 
 	// minWindow is the least time that a place is kept without a heartbeat, however short the lease.
 	// There are three heartbeats in a window.
@@ -35,7 +35,7 @@ type Server interface {
 	// Wait makes one call of a waiter, and returns when ctx ends.
 	Wait(ctx context.Context, c Call) Answer
 	// Keep keeps the places of groups of waiters, and returns when ctx ends.
-	Keep(ctx context.Context, groups []Group) []Kept
+	Keep(ctx context.Context, groups []Batch) []Kept
 	// Subscribe listens for the hand-overs of key on a channel, until Unsubscribe.
 	Subscribe(key string) (channel string)
 	Unsubscribe(channel string)
@@ -47,17 +47,17 @@ type Server interface {
 
 // Entry is what the server knows of a waiter besides its owner value.
 type Entry struct {
-	Claim      time.Duration // the lease of a hand-over
-	Fencing    bool
-	ClockFloor bool
-	Wants      contract.Kind
-	Holds      string // the locks that its flow holds, encoded
+	HandOverTTL time.Duration // the lease of a hand-over
+	Fencing     bool
+	ClockFloor  bool
+	WaitsFor    contract.Kind
+	Holds       string // the locks that its flow holds, encoded
 }
 
-// Window is how long a place is kept without a heartbeat. It should not be above the claim, so that of
+// Window is how long a place is kept without a heartbeat. It should not exceed HandOverTTL, so that of
 // waiters that died together only one costs the others time. For very short leases it is: they then
-// cost at most the window, one claim and one heartbeat together.
-func (e Entry) Window() time.Duration { return max(e.Claim, minWindow) }
+// cost at most the window, one hand-over and one heartbeat together.
+func (e Entry) Window() time.Duration { return max(e.HandOverTTL, minWindow) }
 
 // Call is one call of a waiter: it takes the lock, or a place.
 type Call struct {
@@ -99,7 +99,7 @@ type keyQueue struct {
 	places       list.List // of *Place, in the order in which they came
 	queued       int       // how many of them have a place at the server
 	window       time.Duration
-	news         contract.News
+	lastSeen     contract.LastSeen
 
 	due      clock.Instant // of the next heartbeat
 	index    schedule.Index

@@ -16,16 +16,16 @@ func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 	if p == nil {
 		return
 	}
-	sent, believed := p.Terms.Told(&p.calls, n, p.Claim, clock.Early())
+	sent, believed := p.Terms.Told(&p.calls, n, p.HandOverTTL, clock.Early())
 	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
-		g.Left = p.Claim
+		g.Left = p.HandOverTTL
 		p.handed, p.grant = sent, g
-		p.keyQueue.news = contract.News{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
+		p.keyQueue.lastSeen = contract.LastSeen{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
 	}
 	p.wakeUp()
 }
 
-// Recheck sends a heartbeat for key now, because the news of a hand-over may have been lost.
+// Recheck sends a heartbeat for key now, because the message of a hand-over may have been lost.
 func (q *Queue) Recheck(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

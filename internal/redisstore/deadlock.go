@@ -52,7 +52,7 @@ func (s *Store) Unnote(ctx context.Context, id string, records []deadlock.Record
 	var errs []error
 	for _, r := range records {
 		if waits, ok := waitsKey(r.Key); ok {
-			errs = append(errs, s.grade(aside(ctx, s, s.Client.Pipeline().HDel(ctx, waits, id+r.Owner)).Err()))
+			errs = append(errs, s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().HDel(ctx, waits, id+r.Owner)).Err()))
 		}
 	}
 	return errors.Join(errs...)
@@ -60,7 +60,7 @@ func (s *Store) Unnote(ctx context.Context, id string, records []deadlock.Record
 
 // Look implements [deadlock.Graph].
 func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadlock.Record, error) {
-	value, err := s.value(ctx, aside(ctx, s, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
+	value, err := s.value(ctx, viaPipelinePool(ctx, s, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
 	if err != nil && !errors.Is(err, redis.Nil) {
 		return deadlock.State{}, nil, s.grade(err)
 	}
@@ -70,7 +70,7 @@ func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadloc
 	if len(holders) == 0 || !ok {
 		return state, nil, err
 	}
-	all, err := aside(ctx, s, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
+	all, err := viaPipelinePool(ctx, s, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
 	if err != nil {
 		return state, nil, s.grade(err)
 	}
@@ -97,7 +97,7 @@ func (s *Store) Queued(ctx context.Context, r deadlock.Record) (bool, error) {
 	if !ok || r.Place == "" {
 		return true, nil // it polls, or is of another version: nobody knows better
 	}
-	err := aside(ctx, s, s.Client.Pipeline().ZScore(ctx, c.Queue, r.Place)).Err()
+	err := viaPipelinePool(ctx, s, s.Client.Pipeline().ZScore(ctx, c.Queue, r.Place)).Err()
 	if errors.Is(err, redis.Nil) {
 		return false, nil
 	}
@@ -110,9 +110,9 @@ func (s *Store) TellBroken(ctx context.Context, r deadlock.Record) error {
 	case r.Channel == "":
 		return nil // it hears of it with its next renewal
 	case r.Verb == "SPUBLISH":
-		return s.grade(aside(ctx, s, s.Client.Pipeline().SPublish(ctx, r.Channel, brokenText(r.Owner))).Err())
+		return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().SPublish(ctx, r.Channel, brokenText(r.Owner))).Err())
 	}
-	return s.grade(aside(ctx, s, s.Client.Pipeline().Publish(ctx, r.Channel, brokenText(r.Owner))).Err())
+	return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().Publish(ctx, r.Channel, brokenText(r.Owner))).Err())
 }
 
 // Deadlocks returns the cycles of waits among the locks with a prefix.
@@ -132,8 +132,8 @@ func (s *Store) Deadlocks(ctx context.Context, prefix string) ([][]deadlock.Edge
 	})
 }
 
-// aside sends a command, which a pipeline has only made, also while the client's pool is used up.
-func aside[C redis.Cmder](ctx context.Context, s *Store, cmd C) C {
+// viaPipelinePool sends a command, which a pipeline has only made, also while the client's pool is used up.
+func viaPipelinePool[C redis.Cmder](ctx context.Context, s *Store, cmd C) C {
 	_ = clients.Send(ctx, s.Client, true, cmd) // it has its error
 	return cmd
 }

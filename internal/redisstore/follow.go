@@ -27,8 +27,8 @@ import (
 // databases. Any other message says that the lead may have changed.
 
 const (
-	unheardLook = 10 * time.Second // how often a follower looks at a holder that says nothing
-	deafLook    = time.Second      // or while it has no subscription
+	pollSilentHolder = 10 * time.Second // how often a follower looks at a holder that says nothing
+	pollUnsubscribed = time.Second      // or while it has no subscription
 )
 
 // Follower follows the lock of one key.
@@ -83,17 +83,17 @@ func (f *Follower) Await(ctx context.Context, last error) error {
 		}
 	} else {
 		f.failures++
-		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, deafLook))
+		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, pollUnsubscribed))
 	}
 	return context.Cause(ctx)
 }
 
 // askLeader returns the owner value of the holder, which a refusal does not tell; "" if it is not known.
 func (f *Follower) askLeader(ctx context.Context) (owner string) {
-	if !f.s.listener.Hears(f.channel) {
+	if !f.s.listener.IsSubscribed(f.channel) {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, deafLook)
+	ctx, cancel := context.WithTimeout(ctx, pollUnsubscribed)
 	defer cancel()
 	_ = refusal.Contain(func() error { // then it looks again when the lease ends
 		h, err := f.s.Holder(ctx, f.key)
@@ -104,7 +104,7 @@ func (f *Follower) askLeader(ctx context.Context) (owner string) {
 }
 
 // Leave ends a candidate's wait, in which it has heard nothing but by its own attempts.
-func (f *Follower) Leave() contract.News { return contract.News{} }
+func (f *Follower) Leave() contract.LastSeen { return contract.LastSeen{} }
 
 // AwaitChange returns when the lock may have changed hands, or ctx ends. leader is its owner value, and left
 // what its lease had just now; 0 or less: not known.
@@ -113,14 +113,14 @@ func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Dur
 	f.leader = leader
 	f.lasts.Store(0)
 	f.s.followers.mu.Unlock()
-	if left <= 0 || left > unheardLook {
-		left = unheardLook
+	if left <= 0 || left > pollSilentHolder {
+		left = pollSilentHolder
 	}
 	end := clock.Now().Add(left + time.Millisecond)
 	for ; left > 0; left = cmp.Or(clock.Instant(f.lasts.Load()), end).Sub(clock.Now()) {
 		select {
-		case <-time.After(min(left, deafLook)):
-			if !f.s.listener.Hears(f.channel) {
+		case <-time.After(min(left, pollUnsubscribed)):
+			if !f.s.listener.IsSubscribed(f.channel) {
 				return
 			}
 		case <-f.changed:
@@ -132,13 +132,13 @@ func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Dur
 	// The subscription may be to an old primary. A holder that is no leader is silent too, so once is enough.
 	if leader != "" && (leader != f.silent || f.lasts.Load() != 0) {
 		f.silent = leader
-		f.s.listener.Doubt()
+		f.s.listener.ResubscribeIfSilent()
 	}
 }
 
-// Proclaim tells the followers of key how long the leader's lease lasts, or with 0 that the lead has
+// PublishLease tells the followers of key how long the leader's lease lasts, or with 0 that the lead has
 // changed. Followers that do not hear it look for themselves.
-func (s *Store) Proclaim(ctx context.Context, key, owner string, lasts time.Duration) {
+func (s *Store) PublishLease(ctx context.Context, key, owner string, lasts time.Duration) {
 	verb := "publish"
 	if s.shardedChannels() {
 		verb = "spublish"

@@ -56,7 +56,7 @@ func (s *Store) runGroup(ctx context.Context, to script.Processor, sc *script.Sc
 // enter makes an attempt without a place in the queue.
 func (s *Store) enter(ctx context.Context, to script.Processor, r contract.Request, mode int) (contract.Grant, error) {
 	owner := &ownerArg{owner: r.Owner}
-	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, Wants: r.Kind})
+	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, WaitsFor: r.Kind})
 	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
 	g, err := grant(r.Key, r.Fencing, reply, err)
 	g.Slots, g.Repeated = parseSlots(script.Field[string](reply, 3)), owner.repeated()
@@ -144,7 +144,7 @@ func (s *Store) members(ctx context.Context, key string) (all []Holder, err erro
 	return all, nil
 }
 
-// holdersOf returns the holders of a lock, of which its key tells whole.
+// holdersOf returns the members of a group, or else whole, the holder that was read from the lock's key.
 func (s *Store) holdersOf(ctx context.Context, key string, whole Holder) ([]Holder, error) {
 	if whole.Owner == "" {
 		return nil, nil

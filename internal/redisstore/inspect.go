@@ -182,7 +182,7 @@ func readWaiter(owner string, ticket float64, text string, now time.Time) (w dea
 	w.Waits = max(0, now.Sub(time.UnixMilli(int64(ticket))))
 	left, longest := time.UnixMilli(deadline).Sub(now.Truncate(time.Millisecond)), time.Minute // as alive in queue.lua
 	if int64(ticket) > now.UnixMilli() {
-		longest = queue.MaxClaim
+		longest = queue.MaxHandOverTTL
 	}
 	return w, err == nil && left >= 0 && left <= longest
 }

@@ -18,7 +18,8 @@ func (s *Store) Renew(ctx context.Context, leases []contract.Lease) []error {
 // RenewAndMeasure is Renew, and also returns the indexes of the leases that have more left than their TTL.
 //
 // Leases that may share a script do. A proxy may send that to the server of its first key, which
-// knows nothing of the others: so a loss is only believed of a key that was asked for alone.
+// knows nothing of the others: so a loss is believed only of a script's first key. The others are
+// asked for again, each alone.
 func (s *Store) RenewAndMeasure(ctx context.Context, leases []contract.Lease) (results []error, overlong []int) {
 	results = make([]error, len(leases))
 	type together struct{ slot, group string }

@@ -75,16 +75,16 @@ func appendLease(b []byte, e queue.Entry) []byte {
 			token = '2'
 		}
 	}
-	b = append(strconv.AppendInt(b, clock.Millis(e.Claim), 10), ' ', token)
-	if !e.Wants.Exclusive() {
-		b = strconv.AppendInt(append(b, '+'), int64(e.Wants.Limit), 10)
-		b = strconv.AppendInt(append(b, '+'), int64(e.Wants.Places), 10)
+	b = append(strconv.AppendInt(b, clock.Millis(e.HandOverTTL), 10), ' ', token)
+	if !e.WaitsFor.Exclusive() {
+		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Limit), 10)
+		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Places), 10)
 	}
 	return b
 }
 
 // Keep implements [queue.Server].
-func (s *Store) Keep(ctx context.Context, groups []queue.Group) []queue.Kept {
+func (s *Store) Keep(ctx context.Context, groups []queue.Batch) []queue.Kept {
 	type together struct {
 		slot string
 		part int
@@ -131,7 +131,7 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 		if pttl := script.Field[int64](reply, 1); pttl != -2 {
 			k.Held = &contract.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
 		}
-		k.First, k.Group = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
+		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
 		for _, j := range fields[3:] {
 			if j, _ := j.(int64); j >= 1 && j <= int64(n) {
 				k.Missing = append(k.Missing, int(j-1))

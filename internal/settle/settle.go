@@ -25,8 +25,8 @@ const (
 	firstPause = 20 * time.Millisecond
 	maxPause   = time.Second
 
-	// lookAgain is when a key is looked at once more, and then after twice the time each, maxLooks times
-	// in all. An abandoned command can still run after its clean-up: a server that was stopped and goes
+	// lookAgain is when a key is looked at once more after the first answer, and then after twice the time
+	// each, maxLooks times. An abandoned command can still run after its clean-up: a server that was stopped and goes
 	// on may execute what a closed connection had sent after what came on another one.
 	lookAgain = time.Second
 	maxLooks  = 3

@@ -24,22 +24,22 @@ type Turns struct {
 	// Watch, if not nil, makes the store call wake when key may have become free, until stop.
 	Watch func(key string, wake func()) (stop func())
 
-	mu    sync.Mutex
-	lines map[string]*line
+	mu     sync.Mutex
+	queues map[string]*keyQueue
 }
 
-// line is the waiters for one key. It is the turn of waiters[0], and of no other.
-type line struct {
-	key     string
-	waiters []*Turn
-	stop    func() // ends the store's watch; nil: there is none
-	news    contract.News
+// keyQueue is the waiters for one key. It is the turn of waiters[0], and of no other.
+type keyQueue struct {
+	key      string
+	waiters  []*Turn
+	stop     func() // ends the store's watch; nil: there is none
+	lastSeen contract.LastSeen
 }
 
 // Turn is one wait. Its methods are for the waiter's goroutine.
 type Turn struct {
 	turns *Turns
-	line  *line
+	queue *keyQueue
 	first chan struct{} // closed when its turn has come
 	wake  chan struct{} // one element: ask now
 
@@ -50,30 +50,30 @@ type Turn struct {
 func (s *Turns) Contended(key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.lines[key] != nil
+	return s.queues[key] != nil
 }
 
 // Join begins a wait, which Leave must end. It returns nil if maxWaiters, unless that is 0, wait already.
 func (s *Turns) Join(key string, maxWaiters int) *Turn {
 	t := &Turn{turns: s, first: make(chan struct{}), wake: make(chan struct{}, 1)}
 	s.mu.Lock()
-	if t.line = s.lines[key]; t.line != nil {
+	if t.queue = s.queues[key]; t.queue != nil {
 		defer s.mu.Unlock()
-		if maxWaiters > 0 && len(t.line.waiters) >= maxWaiters {
+		if maxWaiters > 0 && len(t.queue.waiters) >= maxWaiters {
 			return nil
 		}
-		t.line.waiters = append(t.line.waiters, t)
+		t.queue.waiters = append(t.queue.waiters, t)
 		return t
 	}
-	if s.lines == nil {
-		s.lines = make(map[string]*line)
+	if s.queues == nil {
+		s.queues = make(map[string]*keyQueue)
 	}
-	t.line = &line{key: key, waiters: []*Turn{t}}
-	s.lines[key] = t.line
+	t.queue = &keyQueue{key: key, waiters: []*Turn{t}}
+	s.queues[key] = t.queue
 	s.mu.Unlock()
 	if close(t.first); s.Watch != nil {
 		// stop is read after t has left. Without a watch the waiter still polls.
-		_ = refusal.Contain(func() error { t.line.stop = s.Watch(key, func() { s.Wake(key) }); return nil })
+		_ = refusal.Contain(func() error { t.queue.stop = s.Watch(key, func() { s.Wake(key) }); return nil })
 	}
 	return t
 }
@@ -82,9 +82,9 @@ func (s *Turns) Join(key string, maxWaiters int) *Turn {
 func (s *Turns) Wake(key string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if ln := s.lines[key]; ln != nil {
+	if q := s.queues[key]; q != nil {
 		select {
-		case ln.waiters[0].wake <- struct{}{}:
+		case q.waiters[0].wake <- struct{}{}:
 		default:
 		}
 	}
@@ -95,7 +95,7 @@ func (s *Turns) Wake(key string) {
 func (t *Turn) Await(ctx context.Context, last error) error {
 	if last != nil && ctx.Err() == nil { // else the end of the wait may have cut it short
 		t.turns.mu.Lock()
-		t.line.news.Learn(last)
+		t.queue.lastSeen.Record(last)
 		t.turns.mu.Unlock()
 	}
 	select {
@@ -117,37 +117,37 @@ func (t *Turn) Await(ctx context.Context, last error) error {
 func (t *Turn) pause(last error) time.Duration {
 	t.tries++
 	t.quickTries++
-	var wish interface{ RetryAfter() time.Duration }
-	if errors.As(last, &wish) && t.quickTries <= MaxQuickTries {
-		if d := wish.RetryAfter(); d > 0 && d <= schedule.MaxPause {
+	var hint interface{ RetryAfter() time.Duration }
+	if errors.As(last, &hint) && t.quickTries <= MaxQuickTries {
+		if d := hint.RetryAfter(); d > 0 && d <= schedule.MaxPause {
 			return d
 		}
 	}
 	d := schedule.Pause(t.tries)
 	t.turns.mu.Lock()
 	defer t.turns.mu.Unlock()
-	if n := t.line.news; n.Held != nil && n.Failure == nil && n.Held.TTL > 0 {
+	if n := t.queue.lastSeen; n.Held != nil && n.Failure == nil && n.Held.TTL > 0 {
 		d = min(d, n.Held.TTL-clock.Now().Sub(n.Since))
 	}
 	return max(d, time.Millisecond)
 }
 
 // Leave passes the turn on, and returns what was last heard of the lock.
-func (t *Turn) Leave() contract.News {
-	s, ln := t.turns, t.line
+func (t *Turn) Leave() contract.LastSeen {
+	s, q := t.turns, t.queue
 	s.mu.Lock()
-	i := slices.Index(ln.waiters, t)
-	ln.waiters = slices.Delete(ln.waiters, i, i+1)
-	news, last := ln.news, len(ln.waiters) == 0
+	i := slices.Index(q.waiters, t)
+	q.waiters = slices.Delete(q.waiters, i, i+1)
+	seen, last := q.lastSeen, len(q.waiters) == 0
 	if last {
-		delete(s.lines, ln.key)
+		delete(s.queues, q.key)
 	} else if i == 0 {
-		close(ln.waiters[0].first)
+		close(q.waiters[0].first)
 	}
 	s.mu.Unlock()
-	if last && ln.stop != nil {
-		_ = refusal.Contain(func() error { ln.stop(); return nil })
+	if last && q.stop != nil {
+		_ = refusal.Contain(func() error { q.stop(); return nil })
 	}
-	news.Silent = true // the first polls all the time
-	return news
+	seen.Silent = true // the first polls all the time
+	return seen
 }

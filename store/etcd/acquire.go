@@ -27,9 +27,9 @@ type attempt struct {
 	begun clock.Instant
 }
 
-// attempt runs fn, and runs it again if the lease that it relied on had ended: then the key of the
+// withLeaseRetry runs fn, and runs it again if the lease that it relied on had ended: then the key of the
 // owner is gone, and none can be put with that lease any more.
-func (s *store) attempt(r holdfast.Request, fn func(*attempt) error) error {
+func (s *store) withLeaseRetry(r holdfast.Request, fn func(*attempt) error) error {
 	x := &attempt{store: s, names: namesOf(r.Lease), Request: r, begun: clock.Now()}
 	for tries := 1; ; tries++ {
 		err := fn(x)
@@ -47,7 +47,7 @@ func (x *attempt) covers(l lease) bool { return l.until >= x.begun.Add(x.TTL) }
 
 // Acquire puts the key of r.Owner if the lock has none, or finds that it is the first.
 func (s *store) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
-	err = s.attempt(r, func(x *attempt) error {
+	err = s.withLeaseRetry(r, func(x *attempt) error {
 		g, err = x.acquire(ctx)
 		return err
 	})
@@ -141,7 +141,7 @@ func (x *attempt) outcome(ctx context.Context, first, own *mvccpb.KeyValue, rene
 		return holdfast.Grant{}, x.held(ctx, first)
 	}
 	if id := clientv3.LeaseID(own.Lease); id != renewed { // of a try that was given up
-		x.leases.change(x.Owner, func(c *claim) {
+		x.leases.change(x.Owner, func(c *ownerState) {
 			c.lease, c.others = lease{id: id, secs: c.secs}, append(slices.Clip(c.others), c.id)
 		})
 	}
@@ -163,7 +163,7 @@ func (x *attempt) granted(ctx context.Context, revision int64, e queue.Entry) (g
 		}
 	}
 	g = e.Grant(x.Request)
-	x.leases.change(x.Owner, func(c *claim) {
+	x.leases.change(x.Owner, func(c *ownerState) {
 		// A lease that was not granted or renewed by this call counts with what is left of it.
 		if !x.covers(c.lease) {
 			g.Left = max(1, c.until.Sub(clock.Now()))

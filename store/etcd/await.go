@@ -28,7 +28,7 @@ const (
 // It watches the one directly before it alone: a release wakes one waiter, however many there are.
 // Only the first waiter for a place of a limit watches all.
 func (s *store) Await(ctx context.Context, r holdfast.Request) error {
-	return s.attempt(r, func(x *attempt) error { return x.await(ctx) })
+	return s.withLeaseRetry(r, func(x *attempt) error { return x.await(ctx) })
 }
 
 func (x *attempt) await(ctx context.Context) error {
@@ -52,14 +52,14 @@ func (x *attempt) await(ctx context.Context) error {
 		if err == nil && renewing != nil {
 			renewed := <-renewing
 			err = renewed.err
-			x.leases.change(x.Owner, func(c *claim) { c.alive = renewed.until })
+			x.leases.change(x.Owner, func(c *ownerState) { c.alive = renewed.until })
 		}
 		if err != nil {
 			return err
 		}
 		if c.place = p.own; p.before == "" {
 			if x.Exclusive() { // nothing will ever be before it
-				x.leases.change(x.Owner, func(c *claim) { c.first, c.seen = p.token, p.seen })
+				x.leases.change(x.Owner, func(c *ownerState) { c.first, c.seen = p.token, p.seen })
 			}
 			return nil
 		}
@@ -87,7 +87,7 @@ type place struct {
 }
 
 // findPlace finds the place of the owner, or takes one. w watched the key before it.
-func (x *attempt) findPlace(ctx context.Context, c claim, w *watch) (place, error) {
+func (x *attempt) findPlace(ctx context.Context, c ownerState, w *watch) (place, error) {
 	if c.place == 0 {
 		return x.join(ctx, c)
 	}
@@ -122,7 +122,7 @@ func (x *attempt) findPlace(ctx context.Context, c claim, w *watch) (place, erro
 }
 
 // join puts the key behind those that are there, unless as many wait as may.
-func (x *attempt) join(ctx context.Context, c claim) (place, error) {
+func (x *attempt) join(ctx context.Context, c ownerState) (place, error) {
 	others := clientv3.OpGet(x.lock, clientv3.WithPrefix(), clientv3.WithLimit(2),
 		clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortDescend))
 	whole := !x.Exclusive() || x.MaxWaiters > 0 // it matters how many hold
@@ -140,7 +140,7 @@ func (x *attempt) join(ctx context.Context, c claim) (place, error) {
 	if !resp.Succeeded { // an earlier try has done it
 		p.own = firstKey(resp, 0).CreateRevision
 	}
-	x.leases.change(x.Owner, func(c *claim) { c.place, c.seen = p.own, p.seen })
+	x.leases.change(x.Owner, func(c *ownerState) { c.place, c.seen = p.own, p.seen })
 	if !resp.Succeeded {
 		c.place, c.seen = p.own, p.seen
 		return x.findPlace(ctx, c, &watch{})

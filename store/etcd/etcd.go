@@ -66,7 +66,7 @@ type store struct {
 func newStore(client *clientv3.Client) *store {
 	s := &store{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
 	s.base, s.cancel = context.WithCancel(client.Ctx())
-	s.leases.claims = make(map[string]*claim)
+	s.leases.owners = make(map[string]*ownerState)
 	for i := range s.renewers {
 		s.renewers[i].store = s
 	}

@@ -34,7 +34,7 @@ var errMoved = errors.New("the lock has just got another lease")
 // neither shortens what the holder trusts in, nor brings back a key that was given up.
 func (s *store) replaceLease(ctx context.Context, l holdfast.Lease, x lease, condition clientv3.Cmp) error {
 	s.leases.add(l.Owner, x) // if it was forgotten
-	s.leases.change(l.Owner, func(c *claim) {
+	s.leases.change(l.Owner, func(c *ownerState) {
 		if c.id != x.id {
 			c.others = append(slices.Clip(c.others), x.id)
 		}
@@ -57,7 +57,7 @@ func (s *store) replaceLease(ctx context.Context, l holdfast.Lease, x lease, con
 		}
 	}
 	var free []clientv3.LeaseID
-	s.leases.change(l.Owner, func(c *claim) {
+	s.leases.change(l.Owner, func(c *ownerState) {
 		if c.unanswered--; errors.Is(err, errMoved) { // then no copy of the command gives the key this lease
 			c.others, free = slices.DeleteFunc(slices.Clone(c.others), func(id clientv3.LeaseID) bool { return id == x.id }), []clientv3.LeaseID{x.id}
 		}

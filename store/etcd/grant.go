@@ -12,7 +12,7 @@ import (
 )
 
 // leaseFor returns the lease that r's key is to be put with.
-func (s *store) leaseFor(ctx context.Context, r holdfast.Request) (claim, error) {
+func (s *store) leaseFor(ctx context.Context, r holdfast.Request) (ownerState, error) {
 	if c, known := s.leases.of(r.Owner); known {
 		return c, nil
 	}
@@ -21,7 +21,7 @@ func (s *store) leaseFor(ctx context.Context, r holdfast.Request) (claim, error)
 	if !ok {
 		var err error
 		if x, err = s.grant(ctx, secs); err != nil {
-			return claim{}, err
+			return ownerState{}, err
 		}
 	}
 	c, added := s.leases.add(r.Owner, x)

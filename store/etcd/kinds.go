@@ -15,7 +15,7 @@ import (
 func (s *store) KeepsKinds() {}
 
 // acquireBeside is acquire for a reader or a place of a limit, which hold beside others.
-func (x *attempt) acquireBeside(ctx context.Context, c claim) (holdfast.Grant, error) {
+func (x *attempt) acquireBeside(ctx context.Context, c ownerState) (holdfast.Grant, error) {
 	v, err := viewOf(x.whileRenewing(ctx, c.lease, func() (*clientv3.TxnResponse, error) { return x.read(ctx, 0, x.all()) }))
 	for tries := 0; err == nil; tries++ {
 		switch i := v.Index(x.own); {

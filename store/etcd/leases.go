@@ -21,18 +21,18 @@ const (
 )
 
 // lease is a lease of etcd.
+//
+// Only the leader knows of renewals. One that was stopped for a while, and has been deposed, ends leases that its
+// successor has renewed, before it learns of that one (as of etcd 3.7.4). And what it renews itself then, nobody
+// else knows of.
+//
+// Invariant: until is not later than secs after the lease was granted, or renewed in the term in which it was
+// granted. So no past or present leader ends it earlier.
 type lease struct {
 	id    clientv3.LeaseID
 	secs  int64         // its TTL
 	until clock.Instant // it lives at least until then, unless it is revoked
 	term  uint64        // the raft term that was known when it was granted; 0: none
-
-	// Only the leader knows of renewals. One that was stopped for a while, and has been deposed, ends leases that its
-	// successor has renewed, before it learns of that one (as of etcd 3.7.4). And what it renews itself then, nobody
-	// else knows of.
-	//
-	// Invariant: until is not later than secs after the lease was granted, or renewed in the term in which it was
-	// granted. So no leader there has been ends it before, neither of that term nor of another.
 }
 
 // mostlyLeft reports whether most of its time is left: then the lock is taken with that, and not kept
@@ -54,14 +54,14 @@ func expiry(sent clock.Instant, secs int64) clock.Instant {
 // It is a help, not the truth: which lease a key has is read from the key.
 type leases struct {
 	mu      sync.Mutex
-	claims  map[string]*claim // by owner
-	sweepAt int               // number of claims at which those are dropped whose lease has long ended
-	spares  []lease           // without keys
-	closed  bool              // no more of those are wanted
+	owners  map[string]*ownerState // by owner
+	sweepAt int                    // number of claims at which those are dropped whose lease has long ended
+	spares  []lease                // without keys
+	closed  bool                   // no more of those are wanted
 }
 
-// claim is what is known of one acquisition.
-type claim struct {
+// ownerState is what is known of one acquisition.
+type ownerState struct {
 	lease
 	unanswered int           // commands that put its key with this lease, and whose answer has not come
 	place      int64         // the create revision of its key, if it waits in the queue
@@ -79,27 +79,27 @@ type claim struct {
 }
 
 // of returns a copy of what is known of owner.
-func (l *leases) of(owner string) (c claim, known bool) {
+func (l *leases) of(owner string) (c ownerState, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.claims[owner]; p != nil {
+	if p := l.owners[owner]; p != nil {
 		return *p, true
 	}
-	return claim{}, false
+	return ownerState{}, false
 }
 
 // change lets fn change what is known of owner, if anything is.
-func (l *leases) change(owner string, fn func(*claim)) {
+func (l *leases) change(owner string, fn func(*ownerState)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c := l.claims[owner]; c != nil {
+	if c := l.owners[owner]; c != nil {
 		fn(c)
 	}
 }
 
 // raise notes until when the lease of an owner lives, unless it has another one by now.
 func (l *leases) raise(owner string, x lease) {
-	l.change(owner, func(c *claim) {
+	l.change(owner, func(c *ownerState) {
 		if c.id == x.id {
 			c.until = max(c.until, x.until)
 		}
@@ -108,32 +108,32 @@ func (l *leases) raise(owner string, x lease) {
 
 // add notes the lease of an owner, unless there is one: a call that was given up may have
 // added it meanwhile. It returns what counts.
-func (l *leases) add(owner string, x lease) (c claim, added bool) {
+func (l *leases) add(owner string, x lease) (c ownerState, added bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c := l.claims[owner]; c != nil {
+	if c := l.owners[owner]; c != nil {
 		return *c, false
 	}
-	if len(l.claims) >= max(l.sweepAt, minSweep) {
+	if len(l.owners) >= max(l.sweepAt, minSweep) {
 		now := clock.Now()
-		maps.DeleteFunc(l.claims, func(_ string, c *claim) bool {
+		maps.DeleteFunc(l.owners, func(_ string, c *ownerState) bool {
 			return max(c.until, c.alive).Add(time.Duration(c.secs)*time.Second+time.Minute) < now
 		})
-		l.sweepAt = 2 * len(l.claims)
+		l.sweepAt = 2 * len(l.owners)
 	}
-	l.claims[owner] = &claim{lease: x}
-	return claim{lease: x}, true
+	l.owners[owner] = &ownerState{lease: x}
+	return ownerState{lease: x}, true
 }
 
 // drop forgets an owner, and returns what was known.
-func (l *leases) drop(owner string) (c claim, known bool) {
+func (l *leases) drop(owner string) (c ownerState, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.claims[owner]
+	p := l.owners[owner]
 	if p == nil {
-		return claim{}, false
+		return ownerState{}, false
 	}
-	delete(l.claims, owner)
+	delete(l.owners, owner)
 	return *p, true
 }
 

@@ -137,7 +137,7 @@ func (x *renewal) result(ctx context.Context, l holdfast.Lease, i int) error {
 		return errElected
 	}
 	var err error
-	x.leases.change(l.Owner, func(c *claim) {
+	x.leases.change(l.Owner, func(c *ownerState) {
 		c.others = slices.DeleteFunc(slices.Clone(c.others), func(id clientv3.LeaseID) bool {
 			got, asked := x.answers[id]
 			if got.err != nil {
@@ -160,7 +160,7 @@ func (x *renewal) counts(l holdfast.Lease, id clientv3.LeaseID) bool {
 	return true
 }
 
-// resultNow is the result for l, the i-th, whose lease has ended, says somebody who may have been the leader once.
+// resultNow reads the key of l, the i-th, again: a member, perhaps a deposed leader, has reported its lease gone.
 func (x *renewal) resultNow(ctx context.Context, l holdfast.Lease, i int) error {
 	resp, err := x.read(ctx, 0, clientv3.OpGet(namesOf(l).own))
 	if err != nil {

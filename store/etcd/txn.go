@@ -31,13 +31,13 @@ func (s *store) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*clie
 
 // put commits a transaction that puts the key of owner, and counts those without an answer.
 func (s *store) put(owner string, txn clientv3.Txn) (*clientv3.TxnResponse, error) {
-	s.leases.change(owner, func(c *claim) { c.unanswered++ })
+	s.leases.change(owner, func(c *ownerState) { c.unanswered++ })
 	resp, err := txn.Commit()
 	if err == nil {
 		s.noteTerm(resp.Header.RaftTerm)
 	}
 	if err == nil || isRefused(s.classify(err, false)) {
-		s.leases.change(owner, func(c *claim) { c.unanswered-- })
+		s.leases.change(owner, func(c *ownerState) { c.unanswered-- })
 	}
 	return resp, err
 }

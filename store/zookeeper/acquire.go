@@ -16,11 +16,11 @@ import (
 // Await; nobody else gets one.
 func (s *store) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	start := clock.Now()
-	p, err := s.takeTurn(ctx, r.Lease, false)
+	p, err := s.reservePlace(ctx, r.Lease, false)
 	if err != nil {
 		return g, err
 	}
-	defer p.endTurn()
+	defer p.unreserve()
 	p.expireAt(start.Add(r.TTL), true)
 	c, err := s.connected(ctx, r.TTL)
 	if err != nil {
@@ -88,7 +88,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 		return position{}, err
 	}
 	if p.node(c) != "" {
-		return p.stand(c, r)
+		return p.enqueue(c, r)
 	}
 	tickets, free, err := p.admits(c, r)
 	if err == nil && !free {
@@ -99,7 +99,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 	if err != nil || !free {
 		return position{tickets: tickets}, err
 	}
-	return p.stand(c, r)
+	return p.enqueue(c, r)
 }
 
 // position is where an owner stands.
@@ -111,8 +111,8 @@ type position struct {
 	watch   string // else: the node whose change it waits for
 }
 
-// stand joins the queue, and writes the grant of a reader or a place if that is due.
-func (p *place) stand(c *connection, r holdfast.Request) (position, error) {
+// enqueue joins the queue, and writes the grant of a reader or a place if that is due.
+func (p *place) enqueue(c *connection, r holdfast.Request) (position, error) {
 	for at := (position{}); ; {
 		tickets, i, made, err := p.join(c, queue.New(r))
 		if err != nil {
@@ -157,14 +157,14 @@ func (p *place) admits(c *connection, r holdfast.Request) ([]ticket, bool, error
 	return tickets, q.Admits(queue.New(r)), err
 }
 
-// full reports whether most others wait before at.
-func (p *place) full(c *connection, at position, most int) (bool, error) {
-	if most == 0 || at.i <= most {
+// full reports whether maxWaiters others wait before at.
+func (p *place) full(c *connection, at position, maxWaiters int) (bool, error) {
+	if maxWaiters == 0 || at.i <= maxWaiters {
 		return false, nil
 	}
 	if !at.tickets[1].beside() { // then only the first holds
 		return true, nil
 	}
 	q, err := p.entries(c, at.tickets[:at.i], hasWaiter)
-	return at.i-q.Holders() >= most, err
+	return at.i-q.Holders() >= maxWaiters, err
 }

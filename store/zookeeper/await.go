@@ -43,11 +43,11 @@ func (s *store) awaited(l holdfast.Lease) {
 // await returns a channel that tells when it may be the owner's turn, and the connection that
 // this depends on; nil: it is now.
 func (s *store) await(ctx context.Context, r holdfast.Request) (<-chan struct{}, *connection, error) {
-	p, err := s.takeTurn(ctx, r.Lease, false)
+	p, err := s.reservePlace(ctx, r.Lease, false)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer p.endTurn()
+	defer p.unreserve()
 	p.neverExpire()
 	var watched string
 	var changed <-chan struct{}
@@ -56,7 +56,7 @@ func (s *store) await(ctx context.Context, r holdfast.Request) (<-chan struct{},
 		if err != nil {
 			return nil, nil, err
 		}
-		at, err := p.stand(c, r)
+		at, err := p.enqueue(c, r)
 		if err != nil || at.holds {
 			return nil, nil, err
 		}

@@ -16,7 +16,7 @@ func (s *store) KeepsKinds() {}
 
 // Share makes the node of r.Owner that of a reader.
 func (s *store) Share(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
-	p := &place{s: s, key: placeKey{r.Key, r.Owner}}     // it needs no turn: versions guard its writes
+	p := &place{s: s, key: placeKey{r.Key, r.Owner}}     // not reserved: versions guard its writes
 	_, path := s.holds(r.Lease, clock.Now().Add(-r.TTL)) // the lease stays as it is
 	if path == "" {
 		return g, p.lost()

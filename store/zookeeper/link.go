@@ -49,7 +49,7 @@ type linkSettings struct {
 	auths   []auth
 	servers []string
 	dialer  dialer
-	expired func() // is called when a session has
+	expired func() // is called when a session has expired
 }
 
 func newLink() *link {

@@ -15,11 +15,11 @@ import (
 // Requests about it are made in turns. So an owner has one node at most, also when an
 // attempt was given up whose request is still under way.
 type place struct {
-	s    *store
-	key  placeKey
-	turn chan struct{} // one element, which whoever has the turn has taken out
+	s         *store
+	key       placeKey
+	available chan struct{} // a mutex that can be waited for with a context: see reserve
 
-	// What follows is for whoever has the turn.
+	// What follows is for whoever has reserved the place.
 	maybeDeleted bool // the node may have been deleted by a request without an answer
 	noParent     bool // the lock has no node: nobody has had it for a while
 
@@ -40,13 +40,13 @@ type place struct {
 // placeKey names a place.
 type placeKey struct{ key, owner string }
 
-// takeTurn takes the turn to deal with an owner's place; endTurn ends it. search says that a node is to
+// reservePlace reserves an owner's place for the caller, until unreserve. search says that a node is to
 // be looked for although there is no record of one; not that somebody should wait for a server to do that.
-func (s *store) takeTurn(ctx context.Context, l holdfast.Lease, search bool) (*place, error) {
+func (s *store) reservePlace(ctx context.Context, l holdfast.Lease, search bool) (*place, error) {
 	search = search && s.link.ready() != nil
 	for {
 		p := s.record(placeKey{l.Key, l.Owner}, search)
-		if ok, err := p.takeTurn(ctx); ok || err != nil {
+		if ok, err := p.reserve(ctx); ok || err != nil {
 			return p, err
 		}
 	}
@@ -58,17 +58,17 @@ func (s *store) record(k placeKey, search bool) *place {
 	defer s.mu.Unlock()
 	p := s.places[k]
 	if p == nil {
-		p = &place{s: s, key: k, turn: make(chan struct{}, 1), unsure: search}
-		p.turn <- struct{}{}
+		p = &place{s: s, key: k, available: make(chan struct{}, 1), unsure: search}
+		p.available <- struct{}{}
 		s.places[k] = p
 	}
 	return p
 }
 
-// takeTurn takes the turn; false: the place was given up meanwhile.
-func (p *place) takeTurn(ctx context.Context) (bool, error) {
+// reserve waits until nobody else works on the place. It returns false if that was given up meanwhile.
+func (p *place) reserve(ctx context.Context) (bool, error) {
 	select {
-	case <-p.turn:
+	case <-p.available:
 	case <-ctx.Done():
 		return false, unsent(ctx.Err())
 	}
@@ -78,14 +78,14 @@ func (p *place) takeTurn(ctx context.Context) (bool, error) {
 	if known && err == nil {
 		return true, nil
 	}
-	p.endTurn()
+	p.unreserve()
 	if err != nil {
 		err = unsent(err)
 	}
 	return false, err
 }
 
-func (p *place) endTurn() { p.turn <- struct{}{} }
+func (p *place) unreserve() { p.available <- struct{}{} }
 
 // locked runs f with what is guarded by store.mu.
 func (p *place) locked(f func()) {

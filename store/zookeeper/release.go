@@ -13,11 +13,11 @@ import (
 
 // Release deletes the owner's node, wherever in the queue it stands.
 func (s *store) Release(ctx context.Context, l holdfast.Lease) error {
-	p, err := s.takeTurn(ctx, l, true)
+	p, err := s.reservePlace(ctx, l, true)
 	if err != nil {
 		return err
 	}
-	defer p.endTurn()
+	defer p.unreserve()
 	had, err := p.leave(ctx)
 	if err != nil {
 		p.expireIfUnset(clock.Now().Add(s.longest))
@@ -86,7 +86,7 @@ const expirePause = 200 * time.Millisecond
 func (p *place) expire(until clock.Instant) {
 	ctx := p.s.link.ctx
 	for {
-		if known, err := p.takeTurn(ctx); !known || err != nil {
+		if known, err := p.reserve(ctx); !known || err != nil {
 			return
 		}
 		over := false
@@ -99,7 +99,7 @@ func (p *place) expire(until clock.Instant) {
 		if over {
 			_, err = p.leave(ctx)
 		}
-		p.endTurn()
+		p.unreserve()
 		if err == nil || isFinal(err) {
 			return
 		}

@@ -124,6 +124,6 @@ func (s *store) reportExpired() {
 	}
 	s.mu.Unlock()
 	for _, owner := range lost {
-		s.doubt(owner)
+		s.verify(owner)
 	}
 }

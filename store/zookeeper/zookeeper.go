@@ -93,7 +93,7 @@ type store struct {
 	longest time.Duration // TTL
 	acl     []zk.ACL
 	link    *link
-	doubt   func(owner string) // that a lock may be lost
+	verify  func(owner string) // tells the Locker that a lock may be lost
 
 	group group.Group // what goes on in the background
 
@@ -147,7 +147,7 @@ func (s *store) Configure(set holdfast.StoreSettings) error {
 		s.acl = zk.WorldACL(zk.PermAll)
 	}
 	l.asked = l.timeoutFor(min(s.longest, maxSession))
-	s.link, s.doubt = l, set.Doubt
+	s.link, s.verify = l, set.Doubt
 	return nil
 }
 
