@@ -72,12 +72,12 @@ type HeldError = contract.HeldError
 //	Err    error  // what stood behind it, such as the last failed renewal; may be nil
 type LostError = contract.LostError
 
-// LossKind says how a lock was lost. Its String is one word, such as a label of a metric needs. It is 0
-// for a reason of a store's own.
+// LossKind says how a lock was lost. Its String is one word, such as a label of a metric needs.
 type LossKind = contract.LossKind
 
 // The kinds of losses.
 const (
+	LossOther   = contract.LossOther   // a reason of a store's own
 	LossExpired = contract.LossExpired // validity ended without a confirmed renewal
 	LossGone    = contract.LossGone    // the key is gone
 	LossTaken   = contract.LossTaken   // the key carries another value
@@ -85,7 +85,7 @@ const (
 	LossBroken  = contract.LossBroken  // it was broken by force
 )
 
-// The reasons of a LostError, one for each LossKind. Stores set them.
+// The reasons of a LostError, one for each LossKind but LossOther. Stores set them.
 const (
 	LostExpired = contract.LostExpired
 	LostGone    = contract.LostGone
