@@ -109,11 +109,13 @@ func TestUnusableClient(t *testing.T) {
 	for i, change := range []func(o *redis.Options){
 		func(o *redis.Options) { o.Addr = "unknown..invalid:6379" },
 		func(o *redis.Options) { o.Username, o.Password = "nobody", "wrong" },
-		func(o *redis.Options) { o.TLSConfig = &tls.Config{InsecureSkipVerify: true} },
+		func(o *redis.Options) {
+			o.TLSConfig, o.DialTimeout = &tls.Config{InsecureSkipVerify: true}, time.Second/5
+		},
 	} {
 		clients := x.clients()
 		clients[i] = x.servers[i].Client(change)
-		x.live(clients, lasting(WithNodeTimeout(time.Second)))
+		x.live(clients, lasting(WithNodeTimeout(5*time.Second)))
 	}
 }
 
