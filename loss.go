@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -149,11 +150,11 @@ func (k *Lock) knownLost() *LostError {
 	return lost
 }
 
-// ownLoss returns why the grant of k, which is not nested, was lost; nil: it was not, or
+// ownLoss returns why the grant that k stands on was lost; nil: it was not, or
 // nobody knows yet.
 func (k *Lock) ownLoss() error {
 	_ = k.Err() // ends it, if its validity has ended
-	if lost := k.loss.Load(); lost != nil {
+	if lost := cmp.Or(k.root, k).loss.Load(); lost != nil {
 		return lost
 	}
 	return nil

@@ -86,6 +86,20 @@ func TestOneOfAllIsLost(t *testing.T) {
 	}
 }
 
+// The loss of a key during the wait for the next is no contention, also if the flow had that key before.
+func TestOneOfAllIsLostDuringTheWait(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, Reentrant())
+		hold(t, memLocker(t, m), "c")
+		for first, ctx := range map[string]context.Context{"a": t.Context(), "b": hold(t, l, "b").Context()} {
+			time.AfterFunc(time.Second, func() { m.Del(first) })
+			_, err := l.AcquireAll(ctx, []string{first, "c"})
+			require.ErrorIs(t, err, ErrLost, first)
+			require.NotErrorIs(t, err, ErrNotAcquired, first)
+		}
+	})
+}
+
 func TestAcquireAllWhoseReplyIsLost(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
