@@ -2,6 +2,7 @@ package holdfasttest
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"os"
 	"os/exec"
@@ -75,6 +76,14 @@ var faults = map[string]fault{
 	"leases never end":         {"expiry", "Acquire: ", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL = time.Hour }), nil},
 	"released at once": {"min hold", "the lock was free after", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep = 0; return f.store.Release(ctx, l) }
+	}, nil},
+	"cannot keep": {"min hold", "Release with Keep succeeds", func(f *faulty) {
+		f.release = func(ctx context.Context, l holdfast.Lease) error {
+			if l.Keep > 0 && f.as(l).Owner == l.Owner {
+				return errors.New("syntax error")
+			}
+			return f.store.Release(ctx, l)
+		}
 	}, nil},
 	"kept for its owner": {"min hold", "Renew after Release with Keep", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error {

@@ -213,11 +213,22 @@ func least(lease time.Duration) time.Duration { return lease - lease/100 - 2*tim
 func (s *suite) inTime(what string, err error, sent time.Time, lease time.Duration) bool {
 	s.t.Helper()
 	if lived := time.Since(sent); errors.Is(err, holdfast.ErrLost) && lived >= least(lease) {
-		s.t.Logf("not tested: %s, which has come after %v of a lease of %v", what, lived, lease)
+		s.t.Logf("%s has come after %v of a lease of %v", what, lived, lease)
 		return false
 	}
 	s.noError(what, err)
 	return true
+}
+
+// whileHeld takes the lock for a lease, asserts that call succeeds before that ends, and returns when it was made.
+func (p *process) whileHeld(what string, lease time.Duration, call func() error) (sent time.Time) {
+	p.t.Helper()
+	p.usually(what+" succeeds before the lease ends", func() bool {
+		taken, _ := p.takes(lease)
+		sent = time.Now()
+		return p.inTime(what, call(), taken, lease)
+	})
+	return sent
 }
 
 // outlives asserts that a lock whose lease was set by a request at sent is not free before
@@ -244,11 +255,7 @@ func (s *suite) leaseHasEnded(sent time.Time) {
 // renew: it makes what is left of a lease longer, and never shorter.
 func renew(s *suite) {
 	mine, other := s.process(), s.process()
-	taken, _ := mine.takes(s.TTL)
-	sent := time.Now()
-	if !s.inTime("Renew", errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)), taken, s.TTL) {
-		return
-	}
+	sent := mine.whileHeld("Renew", s.TTL, func() error { return errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)) })
 	other.outlives("after Renew", sent, 2*s.TTL)
 	s.lost("Renew of what has ended", mine.renews(s.TTL), true)
 }
@@ -256,10 +263,8 @@ func renew(s *suite) {
 // extend: it sets what is left of a lease, also to less.
 func extend(s *suite) {
 	mine, other := s.process(), s.process()
-	taken, _ := mine.takes(s.TTL / 2)
-	if sent := time.Now(); s.inTime("Extend", mine.extends(3*s.TTL/2), taken, s.TTL/2) {
-		other.outlives("after Extend to more", sent, 3*s.TTL/2)
-	}
+	sent := mine.whileHeld("Extend", s.TTL/2, func() error { return mine.extends(3 * s.TTL / 2) })
+	other.outlives("after Extend to more", sent, 3*s.TTL/2)
 	s.usually("after Extend to less the lock ends sooner", func() bool {
 		first, _ := mine.takes(4 * s.TTL)
 		sent := time.Now()
@@ -291,11 +296,7 @@ func minHold(s *suite) {
 		s.t.Log("WithMinHold is refused")
 		return
 	}
-	taken, _ := mine.takes(s.TTL)
-	sent := time.Now()
-	if !s.inTime("Release with Keep", errors.Join(mine.releases(keep), mine.releases(keep)), taken, s.TTL) {
-		return
-	}
+	sent := mine.whileHeld("Release with Keep", s.TTL, func() error { return errors.Join(mine.releases(keep), mine.releases(keep)) })
 	s.lost("Renew after Release with Keep", mine.renews(4*s.TTL), false)
 	var err error
 	s.eventually("Release after Release with Keep is an error", func() bool { // and no repetition of what is under way yet
