@@ -84,7 +84,7 @@ func TestDeadWaiters(t *testing.T) {
 		require.NoError(t, mortal.Close()) // from now on nothing is sent
 		got := acquiring(t.Context(), memLocker(t, m), "k")
 		time.Sleep(time.Second)
-		passThrough(t, held, queue.MaxHandOverTTL+queue.MaxHandOverTTL/3+slack, got) // one claim, and the next call
+		passThrough(t, held, queue.MaxHandOverTTL+queue.MaxHandOverTTL/3+slack, got) // one hand-over, and the next call
 		cancel()
 		for _, got := range waiting {
 			require.Error(t, (<-got).err)

@@ -82,7 +82,7 @@ func deadWaiters(t *testing.T, l *Locker, key string, n int, entry queue.Entry) 
 }
 
 // Fifty waiters that died together cost the next one no more than one window,
-// one claim and the time to a call, whether the lock is released at once or later, or its holder died as well.
+// one hand-over and the time to a call, whether the lock is released at once or later, or its holder died as well.
 func TestQueueOfDeadWaiters(t *testing.T) {
 	for _, ttl := range []time.Duration{20 * time.Millisecond, 300 * time.Millisecond, 2 * time.Second, 30 * time.Second} {
 		for _, after := range []time.Duration{0, 100 * time.Millisecond, time.Second, 3 * time.Second} {

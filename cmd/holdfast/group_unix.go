@@ -103,7 +103,8 @@ func (g *group) launch() error {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGTTOU)
 	}
 	err := g.cmd.Start()
-	if signal.Ignore(syscall.SIGTTOU); err != nil {
+	signal.Ignore(syscall.SIGTTOU)
+	if err != nil {
 		g.close()
 		return err
 	}

@@ -22,10 +22,10 @@ type Context struct {
 	cancel context.CancelFunc
 }
 
-// New returns a context with the values of values. It ends with owner, which must have no values,
+// New returns a context with the values of values. It ends with parent, which must have no values,
 // when stop is closed, or after limit. stop may be nil. Call End when the call has returned.
-func New(values, owner context.Context, stop <-chan struct{}, limit time.Duration) *Context {
-	return &Context{values: values, parent: owner, stop: stop, deadline: time.Now().Add(limit)}
+func New(values, parent context.Context, stop <-chan struct{}, limit time.Duration) *Context {
+	return &Context{values: values, parent: parent, stop: stop, deadline: time.Now().Add(limit)}
 }
 
 // End ends the context. The caller's context is not used after End has returned.

@@ -39,7 +39,7 @@ type Edge struct {
 func Cycles(keys []string, prefix string, look func(key string) (State, error)) (cycles [][]Edge, err error) {
 	slices.Sort(keys)
 	keys = slices.Compact(keys) // SCAN may name one twice
-	first, err := pictureOf(look, keys)
+	first, err := snapshotOf(look, keys)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func Cycles(keys []string, prefix string, look func(key string) (State, error)) 
 	if len(found) == 0 {
 		return nil, nil
 	}
-	second, err := pictureOf(look, slices.DeleteFunc(keys, func(key string) bool { return len(first.locks[key].Waiters) == 0 }))
+	second, err := snapshotOf(look, slices.DeleteFunc(keys, func(key string) bool { return len(first.locks[key].Waiters) == 0 }))
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ type snapshot struct {
 	at    time.Time
 }
 
-func pictureOf(look func(string) (State, error), keys []string) (snapshot, error) {
+func snapshotOf(look func(string) (State, error), keys []string) (snapshot, error) {
 	p := snapshot{map[string]State{}, time.Now()}
 	for _, key := range keys {
 		info, err := look(key)

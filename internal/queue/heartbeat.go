@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxGroup       = 1000 // owners in a group, which a script passes to one command
+	maxBatch       = 1000 // owners in a batch, which a script passes to one command
 	heartbeatLimit = 5 * time.Second
 	minInterval    = 5 * time.Millisecond // between heartbeats that expect the lease to end
 
@@ -33,7 +33,7 @@ type Batch struct {
 	places []*Place
 }
 
-// Kept is the answer for a Group.
+// Kept is the answer for a Batch.
 type Kept struct {
 	Held        *contract.HeldError // nil: the lock is free, or not known
 	ManyHolders bool                // it has several holders
@@ -104,18 +104,18 @@ func (q *Queue) takeDue() (due []*keyQueue) {
 
 // send makes one heartbeat for some keyQueues.
 func (q *Queue) send(keyQueues []*keyQueue) {
-	var groups []Batch
+	var batches []Batch
 	q.mu.Lock()
 	now := clock.Now()
 	for _, kq := range keyQueues {
-		groups = append(groups, kq.groups(now)...)
+		batches = append(batches, kq.batches(now)...)
 	}
 	q.mu.Unlock()
 	ctx, cancel := context.WithTimeout(q.ctx, heartbeatLimit)
 	defer cancel()
 	var kept []Kept
-	if err := refusal.Contain(func() error { kept = q.server.Keep(ctx, groups); return nil }); err != nil {
-		kept = slices.Repeat([]Kept{{Err: err}}, len(groups))
+	if err := refusal.Contain(func() error { kept = q.server.Keep(ctx, batches); return nil }); err != nil {
+		kept = slices.Repeat([]Kept{{Err: err}}, len(batches))
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -123,13 +123,13 @@ func (q *Queue) send(keyQueues []*keyQueue) {
 		kq.flights--
 	}
 	share := rand.Float64() // one for all, so that they go on sharing calls
-	for i, g := range groups {
-		q.answered(g, kept[i], share)
+	for i, b := range batches {
+		q.answered(b, kept[i], share)
 	}
 }
 
-// groups returns the waiters that have places, or may, and notes the heartbeat in each; mu is held.
-func (kq *keyQueue) groups(now clock.Instant) (groups []Batch) {
+// batches returns the waiters that have places, or may, and notes the heartbeat in each; mu is held.
+func (kq *keyQueue) batches(now clock.Instant) (batches []Batch) {
 	kq.sent = now
 	open := make(map[Entry]int)
 	at := -1
@@ -138,37 +138,37 @@ func (kq *keyQueue) groups(now clock.Instant) (groups []Batch) {
 		if !p.queued && (p.asked == 0 || now.Sub(p.asked) < kq.window/6) {
 			continue
 		}
-		if at < 0 || groups[at].Entry != p.Entry {
+		if at < 0 || batches[at].Entry != p.Entry {
 			at = open[p.Entry] - 1
 		}
-		if at < 0 || len(groups[at].places) == maxGroup {
-			groups = append(groups, Batch{Key: kq.key, Entry: p.Entry})
-			at, open[p.Entry] = len(groups)-1, len(groups)
+		if at < 0 || len(batches[at].places) == maxBatch {
+			batches = append(batches, Batch{Key: kq.key, Entry: p.Entry})
+			at, open[p.Entry] = len(batches)-1, len(batches)
 		}
-		g := &groups[at]
-		g.N, g.places = max(g.N, p.calls.Made()+1), append(g.places, p)
+		b := &batches[at]
+		b.N, b.places = max(b.N, p.calls.Made()+1), append(b.places, p)
 	}
-	for i := range groups {
-		g := &groups[i]
-		g.Owners = make([]any, len(g.places))
-		for j, p := range g.places {
-			g.Owners[j] = p.ownerArg
-			p.calls.AddAs(g.N, now)
+	for i := range batches {
+		b := &batches[i]
+		b.Owners = make([]any, len(b.places))
+		for j, p := range b.places {
+			b.Owners[j] = p.ownerArg
+			p.calls.AddAs(b.N, now)
 			p.heartbeats++
 		}
 	}
-	return groups
+	return batches
 }
 
-// answered takes in the answer for a group; mu is held. Whatever is amiss, a waiter then asks for itself.
-func (q *Queue) answered(g Batch, k Kept, share float64) {
-	kq := g.places[0].keyQueue
+// answered takes in the answer for a batch; mu is held. Whatever is amiss, a waiter then asks for itself.
+func (q *Queue) answered(b Batch, k Kept, share float64) {
+	kq := b.places[0].keyQueue
 	for _, i := range k.Missing {
-		g.places[i].wakeUp()
+		b.places[i].wakeUp()
 	}
 	switch {
 	case refusal.IsFinal(k.Err):
-		for _, p := range g.places {
+		for _, p := range b.places {
 			p.wakeUp()
 		}
 	case k.Err != nil:
@@ -176,7 +176,7 @@ func (q *Queue) answered(g Batch, k Kept, share float64) {
 		kq.lastSeen.Failure = contract.MoreInformative(kq.lastSeen.Failure, k.Err)
 		q.failing(kq.key, kq.lastSeen.Since, kq.lastSeen.Failure)
 		q.beatBy(kq, clock.Now().Add(schedule.Jitter(kq.failures, schedule.FirstPause, schedule.MaxPause, share)), true)
-	case k.Held != nil && (!k.ManyHolders || g.WaitsFor.Exclusive()):
+	case k.Held != nil && (!k.ManyHolders || b.WaitsFor.Exclusive()):
 		q.learn(kq, k.Held, k.First)
 	default: // one call serves the queue; an expired lease in a group is found only by a call to enter it
 		for e := kq.places.Front(); e != nil; e = e.Next() {

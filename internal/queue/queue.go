@@ -34,8 +34,8 @@ const (
 type Server interface {
 	// Wait makes one call of a waiter, and returns when ctx ends.
 	Wait(ctx context.Context, c Call) Answer
-	// Keep keeps the places of groups of waiters, and returns when ctx ends.
-	Keep(ctx context.Context, groups []Batch) []Kept
+	// Keep keeps the places of batches of waiters, and returns when ctx ends.
+	Keep(ctx context.Context, batches []Batch) []Kept
 	// Subscribe listens for the hand-overs of key on a channel, until Unsubscribe.
 	Subscribe(key string) (channel string)
 	Unsubscribe(channel string)

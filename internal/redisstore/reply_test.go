@@ -8,7 +8,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
-	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 func TestReplyErrorsInLists(t *testing.T) {
@@ -36,10 +35,4 @@ func TestSplit(t *testing.T) {
 	require.False(t, isSplit(errors.New("MOVED 7 127.0.0.1:6380")))
 	require.True(t, isSplit(errors.New("TRYAGAIN Multiple keys request during rehashing of slot")))
 	require.True(t, isSplit(errors.New("CROSSSLOT Keys in request don't hash to the same slot")))
-}
-
-func TestLeftOf(t *testing.T) {
-	require.Negative(t, script.Left(-1))
-	require.Positive(t, script.Left(0))
-	require.EqualValues(t, 7e6, script.Left(7))
 }

@@ -17,7 +17,7 @@ import (
 // millisecond or two. An owner weighs 1.
 const (
 	scriptWeight = 1000
-	groupWeight  = 9
+	batchWeight  = 9
 )
 
 // Wait implements [queue.Server].
@@ -84,40 +84,40 @@ func appendLease(b []byte, e queue.Entry) []byte {
 }
 
 // Keep implements [queue.Server].
-func (s *Store) Keep(ctx context.Context, groups []queue.Batch) []queue.Kept {
+func (s *Store) Keep(ctx context.Context, batches []queue.Batch) []queue.Kept {
 	type together struct {
 		slot string
 		part int
 	}
 	weight := 0
-	scripts := groupBy(len(groups), func(i int) together {
+	scripts := groupBy(len(batches), func(i int) together {
 		part := weight / scriptWeight
-		weight += groupWeight + len(groups[i].Owners)
-		return together{s.Client.Slot(groups[i].Key), part}
+		weight += batchWeight + len(batches[i].Owners)
+		return together{s.Client.Slot(batches[i].Key), part}
 	})
-	kept := make([]queue.Kept, len(groups))
+	kept := make([]queue.Kept, len(batches))
 	s.runBatch(ctx, batch{
 		to: s.urgent,
 		args: func(items []int) (_ *script.Script, keys int, args []any) {
 			for _, i := range items {
-				c, _ := s.companions(groups[i].Key)
-				args = append(args, groups[i].Key, c.Queue, c.Waiters)
+				c, _ := s.companions(batches[i].Key)
+				args = append(args, batches[i].Key, c.Queue, c.Waiters)
 			}
 			for _, i := range items {
-				g := &groups[i]
+				g := &batches[i]
 				args = append(append(args, g.N, clock.Millis(g.Window()), s.entry(g.Key, g.Entry), len(g.Owners)), g.Owners...)
 			}
 			return heartbeatScript, 3 * len(items), args
 		},
 		answer: func(i int, reply any, err error, _ bool) bool {
-			kept[i] = readKept(len(groups[i].Owners), reply, err)
+			kept[i] = readKept(len(batches[i].Owners), reply, err)
 			return false // a waiter without a place asks for itself
 		},
 	}, scripts, false)
 	return kept
 }
 
-// readKept reads the answer of the heartbeat script for a group of n owners.
+// readKept reads the answer of the heartbeat script for a batch of n owners.
 func readKept(n int, reply any, err error) (k queue.Kept) {
 	fields, _ := reply.([]any)
 	switch {

@@ -160,3 +160,9 @@ func TestMissing(t *testing.T) {
 	require.True(t, Missing(fmt.Errorf("a hook: %w", errors.New("NOSCRIPT No matching script."))))
 	require.True(t, Missing(errors.New("trace 7: NOSCRIPT No matching script.")))
 }
+
+func TestLeft(t *testing.T) {
+	require.Negative(t, Left(-1))
+	require.Positive(t, Left(0))
+	require.EqualValues(t, 7e6, Left(7))
+}

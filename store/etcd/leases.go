@@ -54,10 +54,10 @@ func expiry(sent clock.Instant, secs int64) clock.Instant {
 // It is a help, not the truth: which lease a key has is read from the key.
 type leases struct {
 	mu      sync.Mutex
-	owners  map[string]*ownerState // by owner
-	sweepAt int                    // number of claims at which those are dropped whose lease has long ended
-	spares  []lease                // without keys
-	closed  bool                   // no more of those are wanted
+	owners  map[string]*ownerState
+	sweepAt int     // number of owners at which those are dropped whose lease has long ended
+	spares  []lease // without keys
+	closed  bool    // no more of those are wanted
 }
 
 // ownerState is what is known of one acquisition.

@@ -12,7 +12,7 @@ import (
 // place is what one owner has, or may have, in the queue of a lock: an ephemeral node with a
 // number. The first in the queue has the lock, and those behind it that have a grant, see package queue.
 //
-// Requests about it are made in turns. So an owner has one node at most, also when an
+// Requests about it are made one at a time. So an owner has one node at most, also when an
 // attempt was given up whose request is still under way.
 type place struct {
 	s         *store
@@ -65,7 +65,7 @@ func (s *store) record(k placeKey, search bool) *place {
 	return p
 }
 
-// reserve waits until nobody else works on the place. It returns false if that was given up meanwhile.
+// reserve waits until nobody else works on the place. It returns false if the place was given up meanwhile.
 func (p *place) reserve(ctx context.Context) (bool, error) {
 	select {
 	case <-p.available:
