@@ -29,10 +29,10 @@ func shipOrder(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err == nil:
 		w.WriteHeader(http.StatusNoContent)
-	case errors.Is(err, holdfast.ErrNotAcquired), errors.Is(err, holdfast.ErrDeadlock): // somebody is in the way
+	case errors.Is(err, holdfast.ErrNotAcquired), errors.Is(err, holdfast.ErrDeadlock): // another caller holds it
 		http.Error(w, "busy", http.StatusConflict)
 	case errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrClosed):
-		// The order may be shipped nevertheless: ship must look before it ships.
+		// The order may have been shipped nevertheless, so ship must be safe to repeat.
 		http.Error(w, "try again", http.StatusServiceUnavailable)
 	default:
 		http.Error(w, "failed", http.StatusInternalServerError)

@@ -21,7 +21,7 @@ func openStock(ctx context.Context, client *s3.Client) (*s3fence.Bucket, error) 
 	if err != nil {
 		return nil, err
 	}
-	// With any store but S3 itself: does it heed conditions? The object stays.
+	// With any store but S3 itself: check that it enforces conditions. The object stays.
 	if err := stock.Verify(ctx, "fencing-test"); err != nil {
 		return nil, err // s3fence.ErrUnconditional: it would let stale writes through
 	}
