@@ -20,7 +20,7 @@ func becomeSubreaper() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 // procStat is a process, as the kernel's table has it.
 type procStat struct {
 	pid, parent, group int
-	ended              bool
+	ended, running     bool
 	start              uint64 // in ticks since the machine has started
 }
 
@@ -32,7 +32,13 @@ func readProcStat(pid int) (r procStat, ok bool) {
 	}
 	number := func(n int) int { v, _ := strconv.Atoi(string(fields[n])); return v }
 	state := fields[0][0]
-	return procStat{pid, number(1), number(2), state == 'Z' || state == 'X', uint64(number(19))}, true
+	return procStat{pid, number(1), number(2), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
+}
+
+// isRunning reports whether a process is on a processor, or waits for one.
+func isRunning(pid int) bool {
+	r, _ := readProcStat(pid)
+	return r.running
 }
 
 // recordStart notes when the command has started. Children that are older are not its, but of the

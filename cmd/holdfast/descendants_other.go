@@ -19,3 +19,6 @@ func (g *group) descendants(bool) []int {
 	}
 	return []int{-g.id}
 }
+
+// isRunning returns false: there is no table of processes that would tell.
+func isRunning(int) bool { return false }

@@ -28,6 +28,9 @@ const (
 
 	// haltLooks bounds the chase after a command that starts processes all the time.
 	haltLooks = 20
+
+	// haltTime bounds the wait for SIGSTOP to take effect.
+	haltTime = 250 * time.Millisecond
 )
 
 var (
@@ -188,12 +191,18 @@ func (g *group) suspend() {
 // and a signal to them reaches each once, and none that they start because of it.
 func (g *group) halt(sameGroup bool) (halted []int) {
 	g.asked.Store(nil) // if the command stops now, it is not for the terminal
+	end := time.Now().Add(haltTime)
 	for range haltLooks {
 		pids := slices.DeleteFunc(g.descendants(sameGroup), func(pid int) bool { return slices.Contains(halted, pid) })
 		if len(pids) == 0 {
 			break
 		}
-		send(pids, syscall.SIGSTOP)
+		refused := send(pids, syscall.SIGSTOP)
+		for _, pid := range pids { // a fork that is under way is completed first, and the next look must see it
+			for isRunning(pid) && !slices.Contains(refused, pid) && time.Now().Before(end) {
+				time.Sleep(time.Millisecond)
+			}
+		}
 		halted = append(halted, pids...)
 	}
 	slices.Reverse(halted)
