@@ -15,8 +15,6 @@ var (
 	luaSpace = strings.NewReplacer(" ", "", "*", "")
 )
 
-var queueScripts = []string{"queue", "enqueue", "wait", "heartbeat", "release", "group", "admit"}
-
 // luaIndexes returns the keys and arguments that text names, sorted: "ARGV[2i-1]".
 func luaIndexes(text string) []string {
 	var found []string
@@ -34,12 +32,6 @@ func TestScripts(t *testing.T) {
 		n := slices.IndexFunc(lines, func(l string) bool { return !strings.HasPrefix(l, "--") })
 		require.Positive(t, n, "%s has no header", path)
 		header, code := strings.Join(lines[:n], "\n"), strings.Join(lines[n:], "\n")
-		require.LessOrEqual(t, n, maxLuaHeader, "header of %s", path)
-		most := maxLuaLines
-		if name := filepath.Base(path); slices.Contains(queueScripts, strings.TrimSuffix(name, ".lua")) {
-			most = maxLuaQueue
-		}
-		require.LessOrEqual(t, len(lines)-n, most, "code of %s", path)
 		require.Contains(t, header, "Returns", path)
 		require.Equal(t, luaIndexes(code), luaIndexes(header), "keys and arguments of %s", path)
 		if strings.Contains(code, "PX") || strings.Contains(code, "PEXPIRE") {

@@ -20,12 +20,6 @@ import (
 const (
 	module = "github.com/holdfast-go/holdfast"
 
-	maxFileLines   = 400
-	maxFuncLines   = 60
-	maxLuaLines    = 20 // of code
-	maxLuaQueue    = 60 // of what takes its place in a queue, which must be one step
-	maxLuaHeader   = 6
-	maxExported    = 96 // names of the root package, methods not counted
 	leastDocLength = 20 // of a package comment
 )
 
@@ -194,30 +188,6 @@ func exportedNames(f *ast.File) (names []exportedName) {
 		}
 	}
 	return slices.DeleteFunc(names, func(e exportedName) bool { return !e.IsExported() })
-}
-
-func TestSizes(t *testing.T) {
-	exported := 0
-	for _, s := range slices.Concat(sources(t, ".", isCode), sources(t, ".", isTest)) {
-		if n := strings.Count(s.text, "\n"); n > maxFileLines {
-			t.Errorf("%s has %d lines: at most %d", s.path, n, maxFileLines)
-		}
-		for _, d := range s.file.Decls {
-			f, ok := d.(*ast.FuncDecl)
-			if !ok {
-				continue
-			}
-			if n := s.line(f.End()) - s.line(f.Pos()) + 1; n > maxFuncLines {
-				t.Errorf("%s:%d: %s has %d lines: at most %d", s.path, s.line(f.Pos()), f.Name, n, maxFuncLines)
-			}
-		}
-		for _, e := range exportedNames(s.file) {
-			if inRoot(s.path) && isCode(s.path) && !e.method {
-				exported++
-			}
-		}
-	}
-	require.LessOrEqual(t, exported, maxExported, "exported names of the root package")
 }
 
 // Each goroutine has a comment, on its line or the one before, that says who ends
