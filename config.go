@@ -106,6 +106,9 @@ func (c *config) with(opts []Option) (*config, error) {
 	if n.namedRenewEvery && n.namedNoRenewal {
 		return nil, invalid("WithRenewEvery and WithoutRenewal contradict each other")
 	}
+	if n.description != "" { // only now is it known whether the lock has a token
+		n.setDescription(parseDescription(n.description))
+	}
 	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))
 }
 
@@ -218,6 +221,7 @@ type description struct {
 	Labels map[string]string `json:"labels,omitempty"`
 
 	Announcement string `json:"announcement,omitempty"`
+	NoToken      bool   `json:"no_token,omitempty"` // the counter beside the lock is not this holder's token
 }
 
 // setLabels makes the text that is written for each lock.

@@ -31,14 +31,17 @@ func (k *Lock) Slots() []int {
 // and its context have the readers' Claim from then on. For a shared lock it does nothing.
 //
 // Errors are those of Extend. After ErrUnavailable the lock may be shared: do not write any more.
-// ErrInvalid also says that the lock is a place of a limit, that other Locks stand on its grant
-// (Reentrant), or that the store has no shared locks.
+// ErrInvalid also says that the lock is a place of a limit or a leader's, that other Locks stand on its
+// grant (Reentrant), or that the store has no shared locks.
 func (k *Lock) Share(ctx context.Context) error {
 	if k == nil || k.l == nil {
 		return ErrNotHeld
 	}
 	if k.config.kind.Shared {
 		return k.heldError("share")
+	}
+	if k.config.leads {
+		return invalid("Share: a leader has an exclusive lock")
 	}
 	cfg, err := k.config.with([]Option{Shared()})
 	if err == nil {

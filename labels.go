@@ -21,6 +21,12 @@ func (c *config) describeLeader() {
 	_ = WithInspect().apply(c) // only labels can be refused
 	a := parseDescription(c.description)
 	a.Announcement = c.announcement
+	c.setDescription(a)
+}
+
+// setDescription stores a, and records in it whether the lock draws a token from the counter beside it.
+func (c *config) setDescription(a description) {
+	a.NoToken = !c.fencing || c.source != nil
 	text, _ := json.Marshal(a) // strings and numbers
 	c.description = string(text)
 }

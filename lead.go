@@ -117,7 +117,9 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	}
 	defer k.Release() // what fails there is logged, and goes on in the background
 	if c.follower != nil {
-		l.group.Start(func() { l.publishLease(k) }) // ends with the lock
+		heartbeats, stop := context.WithCancel(l.open)
+		defer stop()
+		l.group.Start(func() { l.publishHeartbeats(heartbeats, k) }) // ends with this term
 	}
 	switch err := fn(k.Context()); {
 	case k.Err() != nil:
@@ -146,16 +148,22 @@ func (c *candidate) win() (*Lock, error) {
 	}
 }
 
-// publishLease tells the followers that there is a new leader, and then how long its lease lasts, so that they
-// need not ask.
-func (l *Locker) publishLease(k *Lock) {
-	say := func(lasts time.Duration) {
-		ctx, cancel := context.WithTimeout(l.open, attemptLimit)
-		defer cancel()
-		l.redis.PublishLease(ctx, k.key, k.owner, lasts)
-	}
-	ttl := k.config.ttl
-	for say(0); bound.Sleep(k.ctx, ttl/4); {
-		say(k.validUntil().Sub(clock.Now()) + ttl - k.config.validity(ttl))
+// publishHeartbeats notifies the followers of the new leader, and then keeps checking its key and telling them
+// that it is held, so that they need not poll. It returns when ctx is canceled or the key is no longer the leader's.
+func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
+	lease := Lease{Key: k.key, Owner: k.owner}
+	// Stopping does not cancel a command in flight, which would cost its connection.
+	first, cancel := context.WithTimeout(l.open, attemptLimit)
+	l.redis.PublishChange(first, k.key, k.owner)
+	cancel()
+	for bound.Sleep(ctx, min(redisstore.LeaderHeartbeat, k.config.ttl/4)) {
+		call, cancel := context.WithTimeout(l.open, attemptLimit)
+		err := l.redis.PublishHeartbeat(call, lease)
+		cancel()
+		if errors.Is(err, ErrLost) {
+			l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
+			k.publishEnd(attemptLimit)
+			return
+		}
 	}
 }

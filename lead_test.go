@@ -41,7 +41,7 @@ func TestFollowers(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		n.ResetLog()
 		time.Sleep(time.Minute)
-		require.Less(t, len(n.Commands()), 60*pods/8, "200 would send under 25 a second")
+		require.Less(t, len(n.Commands()), 60*3, "only the leader sends anything")
 		require.Empty(t, leads)
 
 		start := time.Now()
@@ -138,6 +138,48 @@ func TestLeadInsideItself(t *testing.T) {
 			defer cancel()
 			assert.NoError(t, l.Lead(ctx, "other", noWork))
 			assert.ErrorIs(t, l.Lead(ctx, "k", noWork), ErrDeadlock)
+			return nil
+		}))
+	})
+}
+
+func TestTermOfAHolderThatDoesNotLead(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts    []Option
+		hasTerm bool
+	}{
+		"plain":                    {nil, false},
+		"with labels":              {[]Option{WithInspect()}, false},
+		"with another source":      {[]Option{WithInspect(), WithFencing(&counting{})}, false},
+		"with labels, then tokens": {[]Option{WithInspect(), WithFencing()}, true},
+		"with tokens, then labels": {[]Option{WithFencing(), WithInspect()}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				l := memLocker(t, m)
+				require.NoError(t, l.Lead(t.Context(), "k", noWork))
+				k := hold(t, l, "k", c.opts...)
+				time.Sleep(slack)
+				var want fencing.Token
+				if c.hasTerm {
+					want = k.Token()
+				}
+				got, err := l.Leader(t.Context(), "k")
+				require.NoError(t, err)
+				require.Equal(t, want, got.Term)
+			})
+		})
+	}
+}
+
+func TestLeaderCannotShare(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		require.NoError(t, l.Lead(t.Context(), "k", func(ctx context.Context) error {
+			assert.ErrorIs(t, LockFrom(ctx).Share(ctx), ErrInvalid)
+			leader, err := l.Leader(ctx, "k")
+			assert.NoError(t, err)
+			assert.True(t, leader.Self)
 			return nil
 		}))
 	})

@@ -18,7 +18,7 @@ const leaderLook = 500 * time.Millisecond
 
 // Leader tells who leads key, see Lead. It needs no other rights than locks do, and returns within 5
 // seconds. The answer may be outdated when it comes: only the context of Lead's function says that
-// one may act as the leader.
+// one may act as the leader. The Term of a holder that has not called Lead may be 0.
 //
 // Errors: ErrNotHeld if nobody leads; ErrUnavailable; ErrInvalid, also for a Store without the method Leader.
 func (l *Locker) Leader(ctx context.Context, key string) (Leader, error) {
@@ -85,7 +85,11 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 			return err
 		}
 		h, err := l.redis.Holder(ctx, full)
-		leader, left = Leader{Owner: h.Owner, Term: h.Token, Announcement: parseDescription(h.About).Announcement}, h.TTL
+		about := parseDescription(h.About)
+		leader, left = Leader{Owner: h.Owner, Announcement: about.Announcement}, h.TTL
+		if h.About != "" && !about.NoToken { // else the counter may be an earlier holder's token
+			leader.Term = h.Token
+		}
 		return err
 	}})
 	switch {

@@ -194,12 +194,12 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 	return unavailable("release", k.Key(), failure)
 }
 
-// publishEnd tells the followers on one Redis that a leader's lock has been released.
+// publishEnd tells the followers on one Redis that a leader's lock has been released or lost.
 func (k *Lock) publishEnd(limit time.Duration) {
 	if k.l.redis != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		k.l.redis.PublishLease(ctx, k.key, k.owner, 0)
+		k.l.redis.PublishChange(ctx, k.key, k.owner)
 	}
 }
 

@@ -171,8 +171,12 @@ func leaders(s *suite) {
 		s.t.Log("Leader is refused")
 		return
 	}
+	var claim fencing.Claim
 	err := l.Lead(s.t.Context(), s.key, func(ctx context.Context) error {
-		claim, _ := fencing.ClaimFrom(ctx)
+		claim, _ = fencing.ClaimFrom(ctx)
+		if err := holdfast.LockFrom(ctx).Share(ctx); !errors.Is(err, holdfast.ErrInvalid) {
+			s.t.Errorf("Share of a leader's lock: %v, want ErrInvalid", err)
+		}
 		for _, asker := range []*holdfast.Locker{l, other} {
 			s.eventually("the leader is seen", func() bool {
 				got, _ := asker.Leader(ctx, s.key)
@@ -186,6 +190,12 @@ func leaders(s *suite) {
 		_, err := other.Leader(s.t.Context(), s.key)
 		return errors.Is(err, holdfast.ErrNotHeld)
 	})
+	k := s.hold(other, s.lasting())
+	got, _ := l.Leader(s.t.Context(), s.key)
+	if got.Term != 0 && got.Term == claim.Token {
+		s.t.Errorf("a holder that has not called Lead has the term %d of the leader before it", got.Term)
+	}
+	s.release(k)
 }
 
 // ticks: a tick runs until it has succeeded, and then neither it nor an older one does.

@@ -46,6 +46,8 @@ var (
 	All = join("read", "token", "others", "all")
 	// Holder tells who holds a lock, with its token and its description.
 	Holder = join("read", "others", "holder")
+	// Lead checks a leader's lock and publishes what is left of its lease.
+	Lead = join("read", "others", "lead")
 	// Tick reads and raises the latest tick of a job.
 	Tick = join("read", "place", "others", "tick")
 

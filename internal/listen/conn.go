@@ -33,6 +33,10 @@ type conn struct {
 	heardAt  clock.Instant
 	probe    string // the channel that was asked for as a sign of life; "": none
 	probedAt clock.Instant
+
+	misses      int // messages missed in a row
+	missedAt    clock.Instant
+	missLimitAt clock.Instant // when there were maxMisses
 }
 
 // change subscribes to a channel, or unsubscribes.
@@ -135,7 +139,7 @@ func (l *Listener) read(c *conn, ps *redis.PubSub) error {
 		case *redis.Message:
 			l.config.Message(m.Channel, m.Payload)
 			l.mu.Lock()
-			c.heardAt, l.misses = clock.Early(), 0
+			c.heardAt, c.misses = clock.Early(), 0
 			l.mu.Unlock()
 		case *redis.Subscription:
 			if l.confirmed(c, m) {
@@ -163,7 +167,7 @@ func (l *Listener) confirmed(c *conn, m *redis.Subscription) (begun bool) {
 		if ch := l.channels[m.Channel]; ch != nil {
 			ch.failures = 0
 		}
-		l.misses = 0
+		c.misses = 0
 		return true
 	}
 	return false

@@ -21,8 +21,8 @@ const (
 	refusedFor = time.Minute            // how long nothing is tried after a final refusal
 	sweepEvery = 100 * time.Millisecond
 
-	// After maxMisses messages in a row were missed, at most missesLast apart, all connections are made
-	// anew if nothing comes for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
+	// After maxMisses messages in a row were missed, at most missesLast apart, their connection is
+	// replaced if nothing comes on it for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
 	// connection is made, and if that ended it there would never be one.
 	maxMisses        = 2
 	missesLast       = 10 * time.Second
@@ -54,14 +54,11 @@ type Listener struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 
-	mu          sync.Mutex
-	channels    map[string]*channel
-	conns       map[Server]*conn
-	sweeping    bool
-	refused     clock.Instant // until then
-	misses      int
-	missedAt    clock.Instant
-	missLimitAt clock.Instant // when there were maxMisses
+	mu       sync.Mutex
+	channels map[string]*channel
+	conns    map[Server]*conn
+	sweeping bool
+	refused  clock.Instant // until then
 }
 
 // channel is a channel that is wanted.
@@ -115,32 +112,30 @@ func (l *Listener) Refused() bool {
 	return l.refused != 0 && clock.Early() < l.refused
 }
 
-// IsSubscribed reports whether the server has confirmed the subscription to a channel that is in use.
-func (l *Listener) IsSubscribed(name string) bool {
+// ResubscribeIfSilent replaces the connection of a channel, unless a message arrives on it soon.
+func (l *Listener) ResubscribeIfSilent(name string) {
+	for range maxMisses {
+		l.Missed(name)
+	}
+}
+
+// Missed reports that a message should have come on a channel and has not. A connection can die without an
+// error, or lead to a former primary.
+func (l *Listener) Missed(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ch := l.channels[name]
-	return ch.conn != nil && ch.failures == 0
-}
-
-// ResubscribeIfSilent has all connections made anew, unless a message comes soon.
-func (l *Listener) ResubscribeIfSilent() {
-	for range maxMisses {
-		l.Missed()
+	if ch == nil || ch.conn == nil {
+		return
 	}
-}
-
-// Missed reports that a message should have come and has not. A connection can die without an error.
-func (l *Listener) Missed() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := clock.Now()
-	if now > l.missedAt.Add(missesLast) {
-		l.misses = 0
+	c, now := ch.conn, clock.Now()
+	if now > c.missedAt.Add(missesLast) {
+		c.misses = 0
 	}
-	l.missedAt = now
-	if l.misses++; l.misses == maxMisses {
-		l.missLimitAt = now
+	c.missedAt = now
+	c.misses++
+	if c.misses == maxMisses {
+		c.missLimitAt = now
 	}
 }
 
@@ -185,10 +180,9 @@ func (l *Listener) sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := clock.Now()
-	silent := l.misses >= maxMisses && now >= l.missLimitAt.Add(resubscribeAfter)
 	for _, c := range l.conns {
-		if silent || c.probe != "" && now >= c.probedAt.Add(probeLimit) {
-			l.misses = 0
+		silent := c.misses >= maxMisses && now >= c.missLimitAt.Add(resubscribeAfter)
+		if silent || (c.probe != "" && now >= c.probedAt.Add(probeLimit)) {
 			l.close(c)
 		}
 	}

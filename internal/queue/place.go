@@ -113,7 +113,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	held, _ := a.Err.(*contract.HeldError) //nolint:errorlint // Server does not wrap it
 	switch {
 	case a.Err == nil && a.Grant.Left > 0 && wasQueued && p.handed == 0:
-		q.server.Missed()
+		q.server.Missed(kq.channel)
 	case held != nil && held.TTL != 0:
 		q.learn(kq, held, a.First)
 	}

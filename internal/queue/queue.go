@@ -39,8 +39,8 @@ type Server interface {
 	// Subscribe listens for the hand-overs of key on a channel, until Unsubscribe.
 	Subscribe(key string) (channel string)
 	Unsubscribe(channel string)
-	// Missed says that a hand-over was found whose message should have come before.
-	Missed()
+	// Missed says that a hand-over was found whose message should have come before on channel.
+	Missed(channel string)
 	// ServerOf returns what stands for the server of key.
 	ServerOf(ctx context.Context, key string) any
 }

@@ -1,14 +1,12 @@
 package redisstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -22,25 +20,37 @@ import (
 )
 
 // Followers of a leader take no places in the queue, whose heartbeats would cost three commands for each
-// of them in two seconds. They listen on a channel of the key. The leader says there for how many
-// milliseconds its lease lasts, and its owner value: a channel is also that of the same key in other
-// databases. Any other message says that the lead may have changed.
+// of them in two seconds. They subscribe to a channel of the key, on which the leader publishes heartbeats:
+// the milliseconds left of its lease, and its owner value, because the same key in other databases has the
+// same channel. Any other message says that the leader may have changed. A follower that gets no heartbeat polls.
 
 const (
-	pollSilentHolder = 10 * time.Second // how often a follower looks at a holder that says nothing
-	pollUnsubscribed = time.Second      // or while it has no subscription
+	// LeaderHeartbeat is the longest interval between the heartbeats of a leader.
+	LeaderHeartbeat = 500 * time.Millisecond
+
+	// pollInterval is how long a follower waits for a heartbeat before it polls.
+	pollInterval = 2 * LeaderHeartbeat
+
+	// The pauses between resubscriptions while heartbeats are missing.
+	firstResubscribePause = 4 * time.Second
+	maxResubscribePause   = time.Minute
 )
 
-// Follower follows the lock of one key.
+// Follower follows the lock of one key. Its methods are for one goroutine.
 type Follower struct {
-	s        *Store
-	key      string
-	channel  string
-	changed  chan struct{} // one element
-	lasts    atomic.Int64  // the clock.Instant until which the leader has said that its lease lasts
-	leader   string        // the owner value that was last seen; guarded by followers.mu
-	silent   string        // the last holder whose silence has cast doubt on the subscription
-	failures int           // of attempts, in a row
+	s         *Store
+	key       string
+	channel   string
+	changed   chan struct{}      // one element
+	heartbeat chan time.Duration // one element: what is left of the leader's lease
+
+	// Guarded by followers.mu.
+	leader string // the owner value that was last seen
+	stale  bool   // a message since then suggests another leader
+
+	failures      int           // of attempts, in a row
+	resubscribes  int           // since heartbeats last came regularly
+	resubscribeAt clock.Instant // the earliest time for the next one
 }
 
 // followers are those of a Store, by channel.
@@ -53,7 +63,7 @@ func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(
 
 // Follow begins to follow the lock of key. Close must end that.
 func (s *Store) Follow(key string) *Follower {
-	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1)}
+	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
 	s.followers.mu.Lock()
 	defer s.followers.mu.Unlock()
 	s.followers.all[f.channel] = append(s.followers.all[f.channel], f)
@@ -77,25 +87,30 @@ func (f *Follower) Await(ctx context.Context, last error) error {
 	if held, ok := errors.AsType[*contract.HeldError](last); ok {
 		f.failures = 0
 		asked := clock.Now()
-		leader := f.askLeader(ctx)
+		leader := f.currentLeader(ctx)
 		if left := held.TTL - clock.Now().Sub(asked); left > 0 || held.TTL <= 0 {
 			f.AwaitChange(ctx, leader, left)
 		}
 	} else {
 		f.failures++
-		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, pollUnsubscribed))
+		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, pollInterval))
 	}
 	return context.Cause(ctx)
 }
 
-// askLeader returns the owner value of the holder, which a refusal does not tell; "" if it is not known.
-func (f *Follower) askLeader(ctx context.Context) (owner string) {
-	if !f.s.listener.IsSubscribed(f.channel) {
-		return ""
+// currentLeader returns the owner value of the holder, which a refused attempt does not report; "" if it is
+// not known. It asks the server only after a message, so that a poll costs one command.
+func (f *Follower) currentLeader(ctx context.Context) (owner string) {
+	f.s.followers.mu.Lock()
+	owner, stale := f.leader, f.stale
+	f.stale = false
+	f.s.followers.mu.Unlock()
+	if !stale {
+		return owner
 	}
-	ctx, cancel := context.WithTimeout(ctx, pollUnsubscribed)
+	ctx, cancel := context.WithTimeout(ctx, pollInterval)
 	defer cancel()
-	_ = refusal.Contain(func() error { // then it looks again when the lease ends
+	_ = refusal.Contain(func() error { // after an error, the next heartbeat sets stale again
 		h, err := f.s.Holder(ctx, f.key)
 		owner = h.Owner
 		return err
@@ -110,60 +125,105 @@ func (f *Follower) Leave() contract.LastSeen { return contract.LastSeen{} }
 // what its lease had just now; 0 or less: not known.
 func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Duration) {
 	f.s.followers.mu.Lock()
-	f.leader = leader
-	f.lasts.Store(0)
-	f.s.followers.mu.Unlock()
-	if left <= 0 || left > pollSilentHolder {
-		left = pollSilentHolder
+	if leader != f.leader {
+		f.leader = leader
+		f.dropHeartbeat()
 	}
-	end := clock.Now().Add(left + time.Millisecond)
-	for ; left > 0; left = cmp.Or(clock.Instant(f.lasts.Load()), end).Sub(clock.Now()) {
+	f.s.followers.mu.Unlock()
+	timer := time.NewTimer(untilPoll(left))
+	defer timer.Stop()
+	for heartbeats := 0; ; {
 		select {
-		case <-time.After(min(left, pollUnsubscribed)):
-			if !f.s.listener.IsSubscribed(f.channel) {
-				return
+		case left := <-f.heartbeat:
+			timer.Reset(untilPoll(left))
+			heartbeats++
+			if heartbeats > 1 { // one is not enough: leaders of earlier releases send one every TTL/4
+				f.resubscribes, f.resubscribeAt = 0, 0
 			}
+		case <-timer.C:
+			if leader != "" {
+				f.resubscribe()
+			}
+			return
 		case <-f.changed:
 			return
 		case <-ctx.Done():
 			return
 		}
 	}
-	// The subscription may be to an old primary. A holder that is no leader is silent too, so once is enough.
-	if leader != "" && (leader != f.silent || f.lasts.Load() != 0) {
-		f.silent = leader
-		f.s.listener.ResubscribeIfSilent()
+}
+
+// untilPoll returns how long to wait for a heartbeat when so much is left of the lease.
+func untilPoll(left time.Duration) time.Duration {
+	if left <= 0 {
+		return pollInterval
+	}
+	return min(left+time.Millisecond, pollInterval)
+}
+
+// resubscribe replaces a subscription that may be to a former primary. It backs off, because a holder
+// that did not call Lead never sends a heartbeat.
+func (f *Follower) resubscribe() {
+	now := clock.Now()
+	if now < f.resubscribeAt {
+		return
+	}
+	f.resubscribes++
+	f.resubscribeAt = now.Add(schedule.Backoff(f.resubscribes, firstResubscribePause, maxResubscribePause))
+	f.s.listener.ResubscribeIfSilent(f.channel)
+}
+
+// dropHeartbeat discards a heartbeat that has not been received; followers.mu is held.
+func (f *Follower) dropHeartbeat() {
+	select {
+	case <-f.heartbeat:
+	default:
 	}
 }
 
-// PublishLease tells the followers of key how long the leader's lease lasts, or with 0 that the lead has
-// changed. Followers that do not hear it look for themselves.
-func (s *Store) PublishLease(ctx context.Context, key, owner string, lasts time.Duration) {
-	verb := "publish"
-	if s.shardedChannels() {
-		verb = "spublish"
-	}
-	cmd := redis.NewCmd(ctx, verb, leadChannel(key), strconv.FormatInt(clock.Millis(lasts), 10)+" "+owner)
+// PublishHeartbeat checks that a leader still holds its lock, and if so notifies its followers, in one command.
+// It returns a [*contract.LostError] if the lock is not the leader's.
+func (s *Store) PublishHeartbeat(ctx context.Context, l contract.Lease) error {
+	return refusal.Contain(func() error {
+		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
+		return s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))
+	})
+}
+
+// PublishChange notifies the followers of key that owner has begun or ceased to lead. Those that miss it poll.
+func (s *Store) PublishChange(ctx context.Context, key, owner string) {
+	cmd := redis.NewCmd(ctx, s.publishCommand(), leadChannel(key), "0 "+owner)
 	cmd.SetFirstKeyPos(1)
 	_ = refusal.Contain(func() error { return s.urgent.Process(ctx, cmd) })
+}
+
+func (s *Store) publishCommand() string {
+	if s.shardedChannels() {
+		return "spublish"
+	}
+	return "publish"
 }
 
 // tell passes a message on to the followers on its channel.
 func (set *followers) tell(channel, text string) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	lasts, owner, _ := strings.Cut(text, " ")
+	number, owner, _ := strings.Cut(text, " ")
+	ms, err := strconv.ParseInt(number, 10, 64)
+	isHeartbeat := err == nil && ms > 0
 	for _, f := range set.all[channel] {
-		if ms, err := strconv.ParseInt(lasts, 10, 32); err == nil && ms > 0 {
-			if owner == f.leader {
-				f.lasts.Store(int64(clock.Now().Add(time.Duration(ms) * time.Millisecond)))
+		switch {
+		case !isHeartbeat:
+			f.stale = true
+			select {
+			case f.changed <- struct{}{}:
+			default:
 			}
-			continue
-		}
-		f.lasts.Store(0)
-		select {
-		case f.changed <- struct{}{}:
+		case owner == f.leader:
+			f.dropHeartbeat()
+			f.heartbeat <- time.Duration(ms) * time.Millisecond
 		default:
+			f.stale = true
 		}
 	}
 }

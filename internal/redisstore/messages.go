@@ -64,7 +64,7 @@ func (s *Store) Subscribe(key string) (channel string) {
 func (s *Store) Unsubscribe(channel string) { s.listener.Leave(channel) }
 
 // Missed implements [queue.Server].
-func (s *Store) Missed() { s.listener.Missed() }
+func (s *Store) Missed(channel string) { s.listener.Missed(channel) }
 
 func (s *Store) locate(ctx context.Context, channel string) (listen.Server, bool, error) {
 	if !s.manyChannels() {

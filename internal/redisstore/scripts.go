@@ -28,6 +28,7 @@ var (
 	labelScript     = script.New(lua.Label)
 	allScript       = script.New(lua.All)
 	holderScript    = script.New(lua.Holder)
+	leadScript      = script.New(lua.Lead)
 	tickScript      = script.New(lua.Tick)
 	noteScript      = script.New(lua.Note)
 	timeScript      = script.New(lua.Time)
