@@ -49,17 +49,20 @@ func (a *acquisition) waitForLock() (err error) {
 	ctx, interrupt, done := a.l.waitContext(a.ctx, a.end)
 	defer done()
 	prober := a.probeForDeadlock(held, interrupt)
+	outage := outage{since: a.start, lastFailure: clock.Early()}
 	for {
 		if err = p.Await(ctx, err); err != nil {
 			a.mergeLastSeen(p.Leave(), err)
 			break
 		}
+		outage.beforeAttempt(a.lastSeen.Failure != nil)
 		if err = a.tryFrom(p); !a.keepsWaiting(err) {
 			a.mergeLastSeen(p.Leave(), err)
 			break
 		}
 		if a.lastSeen.Failure != nil {
-			l.warnOfSilence(a.k.config, key, max(a.start, a.lastSeen.Since), a.lastSeen.Failure)
+			outage.lastFailure = clock.Early()
+			l.warnOfSilence(a.k.config, key, outage.since, a.lastSeen.Failure)
 		}
 	}
 	prober.Stop(err)

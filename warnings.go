@@ -20,6 +20,10 @@ const (
 	// wrong. That is logged, once for all of them.
 	silenceLogged = attemptLimit
 	silenceAgain  = 10 * time.Minute
+
+	// maxRetryGap is the longest wait between two failed attempts that count as one outage. After a longer
+	// one, in a queue, the server may have answered others in the meantime.
+	maxRetryGap = silenceLogged * 3 / 2
 )
 
 func (w *warnings) warn(k *Lock, msg string, err error) {
@@ -42,6 +46,21 @@ func (w *warnings) sumUp(cfg *config, msg string) {
 	w.mu.Unlock()
 	if more > 0 {
 		cfg.guard("", func() { cfg.log().Warn("holdfast: "+msg+": the same for more locks", "count", more) })
+	}
+}
+
+// outage tracks for how long the attempts of one waiter have been failing. Its last answered attempt does not
+// tell that: a waiter makes none while heartbeats or messages show that the lock is held.
+type outage struct {
+	since       clock.Instant // when the first of the failed attempts began
+	lastFailure clock.Instant
+}
+
+// beforeAttempt restarts the count, unless the attempt is a retry of one that has just failed.
+func (o *outage) beforeAttempt(lastFailed bool) {
+	now := clock.Early()
+	if !lastFailed || now.Sub(o.lastFailure) > maxRetryGap {
+		o.since = now
 	}
 }
 
