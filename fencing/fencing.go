@@ -27,9 +27,10 @@ package fencing
 
 import "context"
 
-// Token is a fencing token. Without a source of its own the first grant of a key has token
-// 1; each later grant has a greater one. 0 means that there is none. As an argument of a go-redis
-// command write int64(t).
+// Token is a fencing token: each grant of a key has a greater one than the grants before it. It needs 64
+// bits wherever it is stored. On one Redis it is no lower than the server's clock in microseconds, which has
+// 16 digits; [NewCounter] is a source that counts 1, 2, 3. 0 means that there is none. As an argument of a
+// go-redis command write int64(t).
 type Token int64
 
 // Claim is a token and who drew it. The zero value claims nothing.
