@@ -1,4 +1,4 @@
-// The command has the flags, exit codes and JSON fields of its first release.
+// The command has the flags, exit codes and JSON fields of each release.
 package main
 
 import (

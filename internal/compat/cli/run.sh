@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the command holdfast with the flags of its first release, and looks at its exit codes and the fields of its JSON.
+# Runs the command holdfast with the flags of each release, and looks at its exit codes and the fields of its JSON.
 # It starts and ends its own servers on loopback, and writes temporary files only.
 set -eu
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -46,11 +46,21 @@ says() { tell "$(cat "$tmp/out")" "$1" "output"; }
 
 # await COMMAND...: waits until it succeeds.
 await() {
-	for _ in $(seq 200); do
+	for _ in $(seq 600); do
 		if "$@" >"$tmp/out" 2>"$tmp/err"; then return; fi
 		sleep 0.1
 	done
-	tell 'nothing for 20 s' success "$*"
+	tell 'nothing for a minute' success "$*"
+}
+
+# watch ARGUMENTS...: runs holdfast watch until it has said something. Then SIGINT must end it with 0.
+watch() {
+	: >"$tmp/seen"
+	timeout --foreground --preserve-status 120 holdfast watch "$@" >"$tmp/seen" & # which passes SIGINT on
+	await test -s "$tmp/seen"
+	kill -INT $!
+	code 0 wait $!
+	cp "$tmp/seen" "$tmp/out"
 }
 
 # serve [FLAGS OF redis-server]: sets port.
@@ -83,10 +93,10 @@ code 0 holdfast help run
 code 0 holdfast run -h
 code 2 holdfast
 code 2 holdfast nonsense
-code 2 holdfast guard
 code 2 holdfast ls
 code 2 holdfast ls '*' --nonsense
 code 2 holdfast inspect
+code 2 holdfast guard
 
 # run: the command's own streams, status and environment.
 code 0 holdfast run job -- echo done
@@ -123,9 +133,9 @@ json 'server string' 'key string' 'held bool' 'holder string' 'owner string' 'tt
 	'waiters[].waits_ms number' 'waiters[].holds list'
 code 0 holdfast inspect --json -- -free
 json 'held bool' 'waiters list'
-code 0 timeout --preserve-status -s INT 3 holdfast watch 'order:*' --every 100ms --json
+watch 'order:*' --every 100ms --json
 json 'time string' 'server string' 'key string' 'held bool' 'holder string' 'owner string' 'ttl_ms number' 'waiters number'
-code 0 timeout --preserve-status -s INT 3 holdfast watch order:7
+watch order:7
 code 2 holdfast break order:7
 code 1 holdfast break order:7 --owner web-1/other --json
 json 'server string' 'key string' 'owner string' 'broken bool'
@@ -155,6 +165,66 @@ code 0 holdfast deadlocks --json
 json 'server string' 'cycle list' 'cycle[].holder string' 'cycle[].owner string' 'cycle[].key string' 'cycle[].waits_for string' \
 	'cycle[].since string' 'cycle[].waits_since string'
 
+# Since the second release: places and readers.
+holdfast run api --limit 3 --holder web-1 --label request=17 --fence -- sleep 600 >/dev/null 2>&1 &
+run=$!
+labelled() { holdfast inspect api --json | grep -q request; }
+await labelled
+code 0 holdfast run api --limit 3 --wait 0 -- printenv HOLDFAST_SLOT
+says 1
+code 75 holdfast run api --limit 1 --wait 0 -- true
+code 9 holdfast run api --shared --wait 0 --conflict-exit-code 9 -- true
+code 2 holdfast run api --limit 1001 -- true
+holdfast run api --shared --holder web-2 -- true &
+next=$!
+await waits api web-2
+holdfast run api --limit 3 --holder web-3 -- true &
+last=$!
+await waits api web-3
+group=('limit number' 'places number' 'holders list' 'holders[].holder string' 'holders[].owner string' 'holders[].ttl_ms number'
+	'holders[].limit number' 'holders[].slots list' 'holders[].slots[] number')
+code 0 holdfast ls api --json
+json "${group[@]}"
+watch api --json
+json "${group[@]}"
+code 0 holdfast inspect api --json
+json "${group[@]}" 'holders[].token number' 'holders[].since string' 'holders[].host string' 'holders[].pid number' \
+	'holders[].labels.request string' 'waiters[].shared bool' 'waiters[].limit number' 'waiters[].places number'
+code 0 holdfast break api --owner "$(grep -o 'web-1/[^"]*' "$tmp/out" | head -n 1)"
+code 70 wait "$run"
+code 0 wait "$next"
+code 0 wait "$last"
+code 0 holdfast run book --shared -- holdfast run book --shared --wait 0 -- holdfast ls book --json
+json 'shared bool' 'holders[].owner string'
+
+# Several keys, ticks and leaders.
+code 0 holdfast run to from --fence -- sh -c 'echo $HOLDFAST_KEY $HOLDFAST_KEY_1 $HOLDFAST_KEY_2; test $HOLDFAST_TOKEN_2 -gt 0 &&
+	test $HOLDFAST_TOKEN_1 = $HOLDFAST_TOKEN && test -n "$HOLDFAST_OWNER_2"'
+says 'to to from'
+code 75 holdfast run from -- holdfast run to from --wait 0 -- true
+code 3 holdfast run report --tick 87600h -- sh -c 'exit 3'
+code 0 holdfast run report --tick 87600h -- true
+code 75 holdfast run report --tick 87600h -- true
+code 1 holdfast leader boss
+code 1 holdfast leader boss --json
+json 'server string' 'key string' 'held bool'
+code 0 holdfast lead boss --announce web-1:80 --ttl 1m --grace 1s --holder web-1 --label a=b -- sh -c 'test $HOLDFAST_TOKEN -gt 0 &&
+	test -n "$HOLDFAST_OWNER" && echo $HOLDFAST_KEY; exit 0'
+says boss
+holdfast lead boss --announce web-1:80 -- sh -c 'touch "$0"; exec sleep 600' "$tmp/leads" >/dev/null 2>&1 &
+run=$!
+announced() { test -e "$tmp/leads" && holdfast leader boss | grep -q web-1:80; }
+await announced
+code 0 holdfast leader boss --json
+json 'server string' 'key string' 'held bool' 'holder string' 'owner string' 'term number' 'announcement string'
+kill "$run"
+code 143 wait "$run"
+code 0 holdfast lead boss -- sh -c 'test -e "$0" || { touch "$0"; exit 5; }' "$tmp/failed" # it runs again after a failure
+code 127 holdfast lead boss -- no-such-command
+for url in "127.0.0.1:$main" "$tmp/socket" "valkey://127.0.0.1:$main" "REDIS://127.0.0.1:$main" "\"$REDIS_URL\""; do
+	code 0 holdfast ls '*' --url "$url"
+done
+
 # doctor.
 code 0 holdfast doctor
 code 0 holdfast doctor --fence --json
@@ -171,6 +241,9 @@ for _ in 2 3; do
 done
 code 0 holdfast run job $all --durable --longest-ttl 1m --fence -- sh -c 'test $HOLDFAST_TOKEN -gt 0'
 code 0 holdfast ls '*' $all --json
+code 0 holdfast run api $all --durable --limit 2 -- true
+code 0 holdfast run daily $all --durable --tick 87600h -- true
+code 0 holdfast lead boss $all --durable --longest-ttl 1m -- true
 
 # Other kinds of URLs.
 code 0 holdfast ls '*' --url "unix://$tmp/socket?db=0"

@@ -1,0 +1,300 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+var (
+	writer = Call{Key: "k"}
+	reader = Call{Key: "k", Kind: Kind{Shared: true}}
+	place  = Call{Key: "k", Kind: Kind{Limit: 3, Places: 1}}
+	pair   = Call{Key: "k", Kind: Kind{Limit: 3, Places: 2}}
+	leader = Call{Key: "k", Lead: true}
+	both   = Call{Key: "k", Also: "other"}
+)
+
+// can reports whether the release and the foundation of a process have a call.
+func (p *process) can(c Call) bool {
+	return c == writer || p.name != "release1" && !(p.majority && (c == reader || c == pair))
+}
+
+// TestReleasesShareKeys plays each scene with a release and the checkout, in both roles, on fresh servers.
+func TestReleasesShareKeys(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it compiles the releases")
+	}
+	workers := buildWorkers(t)
+	for _, scene := range []struct {
+		name    string
+		play    func(t *testing.T, a, b *process)
+		since   int
+		servers []int
+	}{
+		{"Exclusion", exclusion, 1, []int{1, 3}},
+		{"Order", order, 1, []int{1}},
+		{"Crowd", crowd(writer, writer, reader, reader, place, place, pair), 1, []int{1, 3}},
+		{"Deadlock", deadlock, 1, []int{1}},
+		{"Candidates", crowd(leader, leader), 2, []int{1, 3}},
+		{"Limit", limit, 2, []int{1, 3}},
+		{"Readers", readers, 2, []int{1}},
+		{"Leader", lead, 2, []int{1, 3}},
+		{"Ticks", ticks, 2, []int{1, 3}},
+		{"Stored", stored, 2, []int{1, 3}},
+	} {
+		for _, release := range []string{"release1", "release2"}[scene.since-1:] {
+			for _, servers := range scene.servers {
+				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
+					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
+						var sockets []string
+						for range servers {
+							sockets = append(sockets, serve(t))
+						}
+						scene.play(t, start(t, workers, roles[0], sockets), start(t, workers, roles[1], sockets))
+					})
+				}
+			}
+		}
+	}
+}
+
+// An exclusive lock and each kind of the other process keep each other out, and tokens grow from one to the next.
+func exclusion(t *testing.T, a, b *process) {
+	for _, c := range []Call{writer, reader, place, pair, leader, both} {
+		if !b.can(c) {
+			continue
+		}
+		first := a.take(writer)
+		b.sees("k", first)
+		if c != leader { // which cannot try
+			b.refused(c)
+		}
+		next := b.ask(c)
+		must(t, errors.Join(first.release(), next.wait()))
+		a.refused(writer)
+		third := a.ask(writer)
+		must(t, errors.Join(next.release(), third.wait(), third.release()))
+		above(t, third, first)
+		if c != both && !(c == place && a.majority) { // whose context has no token; whose tokens are those of its slot
+			above(t, next, first)
+			above(t, third, next)
+		}
+	}
+}
+
+// Waiters of all kinds get the lock in the order in which they came, whichever process hands it on.
+func order(t *testing.T, a, b *process) {
+	var err error
+	for try := range 3 { // a process that stands still for 2 s loses its places, as it should
+		if err = queue(t, fmt.Sprint("k", try), a, b); err == nil {
+			return
+		}
+	}
+	t.Fatal(err)
+}
+
+func queue(t *testing.T, key string, a, b *process) error {
+	last := []*hold{a.take(Call{Key: key})}
+	var waves [][]*hold // of those who hold the lock together
+	var want []Grant
+	for _, calls := range [][]Call{{writer}, {writer}, {reader, reader}, {writer}, {place, pair}, {writer}, {reader}, {place}, {writer}, {writer}} {
+		var wave []*hold
+		for _, c := range calls {
+			p := []*process{b, a}[len(want)%2]
+			if !p.can(c) {
+				p = []*process{a, b}[len(want)%2]
+			}
+			c.Key = key
+			wave, want = append(wave, p.ask(c)), append(want, Grant{Holder: p.name, Kind: c.Kind})
+			until(t, fmt.Sprintf("%s is waiter %d", p.name, len(want)), func() bool { return len(p.inspect(key).Waiters) == len(want) })
+		}
+		waves = append(waves, wave)
+	}
+	for _, p := range []*process{a, b} {
+		same := func(x, y Grant) bool { return x.Holder == y.Holder && (x.Kind == y.Kind || !p.can(reader)) }
+		if got := p.inspect(key).Waiters; !slices.EqualFunc(got, want, same) {
+			return fmt.Errorf("%s reads the queue %v, want %v", p.name, got, want)
+		}
+	}
+	for i, wave := range waves { // nobody else releases, so one who has overtaken keeps the wave out
+		for _, h := range last {
+			must(t, h.release())
+		}
+		for _, h := range wave {
+			if err := h.wait(); err != nil {
+				return fmt.Errorf("wave %d: %w", i, err)
+			}
+			above(t, h, last...)
+		}
+		last = wave
+	}
+	return nil
+}
+
+func crowd(calls ...Call) func(t *testing.T, a, b *process) {
+	return func(t *testing.T, a, b *process) { contend(t, a, b, calls) }
+}
+
+// Both make all calls at once. A lock counts from after its grant until before its release, so an overlap here is one there.
+func contend(t *testing.T, a, b *process, calls []Call) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	inside := map[*hold]bool{}
+	var greatest int64
+	enter := func(h *hold) {
+		mu.Lock()
+		defer mu.Unlock()
+		for other := range inside {
+			meet := slices.ContainsFunc(h.Slots, func(slot int) bool { return slices.Contains(other.Slots, slot) })
+			if h.Kind == (Kind{}) || h.Shared != other.Shared || h.Limit != other.Limit || meet {
+				t.Errorf("%+v is beside %+v", h.Grant, other.Grant)
+			}
+		}
+		if len(h.Slots) != h.Places || slices.ContainsFunc(h.Slots, func(slot int) bool { return slot >= h.Limit }) {
+			t.Errorf("%+v has other places than it has asked for", h.Grant)
+		}
+		if h.Kind == (Kind{}) && h.Token <= greatest {
+			t.Errorf("%+v comes after the token %d", h.Grant, greatest)
+		}
+		if inside[h] = true; h.Limit == 0 || !a.majority {
+			greatest = max(greatest, h.Token)
+		}
+	}
+	for _, p := range []*process{a, b} {
+		for _, c := range calls {
+			wg.Go(func() {
+				for i := 0; i < 20 && p.can(c) && !t.Failed(); i++ {
+					h := p.ask(c)
+					err := h.wait()
+					if err == nil {
+						enter(h)
+						time.Sleep(time.Millisecond)
+						mu.Lock()
+						delete(inside, h)
+						mu.Unlock()
+						err = h.release()
+					}
+					if err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+	}
+	wg.Wait()
+}
+
+// Each has a lock and waits for that of the other, until one is refused and gives its own up.
+func deadlock(t *testing.T, a, b *process) {
+	x, y := a.take(Call{Key: "x"}), b.take(Call{Key: "y"})
+	ended := make(chan error)
+	for outer, inner := range map[*hold]*hold{x: a.ask(Call{Key: "y", Under: x.id}), y: b.ask(Call{Key: "x", Under: y.id})} {
+		go func() {
+			err := inner.wait()
+			if err == nil && inner.Holder != "" {
+				err = inner.release()
+			}
+			ended <- errors.Join(err, outer.release())
+		}()
+	}
+	must(t, errors.Join(<-ended, <-ended))
+}
+
+func limit(t *testing.T, a, b *process) {
+	holds := []*hold{a.take(place), b.take(place)}
+	b.refused(Call{Key: "k", Kind: Kind{Limit: 2, Places: 1}}) // the smallest limit counts
+	holds = append(holds, a.take(place))
+	equal(t, "slots", slices.Sorted(slices.Values(slices.Concat(holds[0].Slots, holds[1].Slots, holds[2].Slots))), []int{0, 1, 2})
+	for _, p := range []*process{a, b} {
+		p.sees("k", holds...)
+		p.refused(place, writer, Call{Key: "k", Kind: Kind{Limit: 9, Places: 1}})
+	}
+	next := b.ask(place)
+	must(t, errors.Join(holds[0].release(), next.wait()))
+	equal(t, "slot of the next", next.Slots, holds[0].Slots)
+	above(t, next, holds[0])
+	must(t, errors.Join(holds[1].release(), holds[2].release(), next.release()))
+	a.take(writer)
+}
+
+// All readers between two writers have the same token.
+func readers(t *testing.T, a, b *process) {
+	first, second := a.take(reader), b.take(reader)
+	a.sees("k", first, second)
+	b.refused(place, writer)
+	must(t, errors.Join(first.release(), second.release()))
+	later := b.take(reader)
+	equal(t, "tokens", []int64{second.Token, later.Token}, []int64{first.Token, first.Token})
+}
+
+func (p *process) follows(h *hold) {
+	p.t.Helper()
+	var got string
+	until(p.t, p.name+" reads who leads", func() bool { return p.send("Leader", "k", &got)() == nil })
+	equal(p.t, "the leader that "+p.name+" reads", got, fmt.Sprintf("%s %[1]s:80 %d", h.Holder, h.Token))
+}
+
+func lead(t *testing.T, a, b *process) {
+	first, next := a.take(leader), b.ask(leader)
+	b.follows(first)
+	must(t, errors.Join(first.release(), next.wait()))
+	a.follows(next)
+	above(t, next, first)
+}
+
+func tick(hour int) Call {
+	return Call{Key: "job", Tick: time.Date(2030, 1, 1, hour, 0, 0, 5e6, time.UTC)}
+}
+
+func ticks(t *testing.T, a, b *process) {
+	for _, c := range []Call{tick(1), tick(2), {Key: "decade", Period: 10 * 365 * 24 * time.Hour}} {
+		running := a.take(c)
+		b.refused(c)
+		must(t, running.release())
+		b.refused(c, tick(0))
+		a, b = b, a
+	}
+	for hour := 3; hour < 23; hour++ { // at the same moment
+		runs := 0
+		for _, h := range []*hold{a.ask(tick(hour)), b.ask(tick(hour))} {
+			if must(t, h.wait()); h.Holder != "" {
+				must(t, h.release())
+				runs++
+			}
+		}
+		if runs > 1 || runs == 0 && !a.majority { // where both may fall short
+			t.Fatalf("tick %d has run %d times", hour, runs)
+		}
+	}
+}
+
+// What a process has stored opens whole when it has gone.
+func stored(t *testing.T, a, b *process) {
+	holds := map[string]*hold{"k": a.take(leader)}
+	for key, c := range map[string]Call{"writer": writer, "reader": reader, "{place}": place, "x{pair}y": pair} {
+		if a.can(c) {
+			c.Key = key
+			holds[key] = a.take(c)
+			b.sees(key, holds[key])
+		}
+	}
+	must(t, a.take(tick(1)).release())
+	a.take(tick(2))
+	a.kill()
+	b.follows(holds["k"])
+	for key, h := range holds {
+		b.sees(key, h)
+		b.refused(Call{Key: key}, Call{Key: key, Kind: Kind{Limit: 1, Places: 1}})
+		if h.Kind != (Kind{}) { // there is room for one more
+			more := b.take(Call{Key: key, Kind: Kind{h.Shared, h.Limit, min(h.Places, 1)}})
+			b.sees(key, h, more)
+			equal(t, "it has a slot of the dead one", h.Limit > 0 && slices.Contains(h.Slots, more.Slots[0]), false)
+		}
+	}
+	b.refused(tick(1), tick(2))
+	b.take(tick(3))
+}
