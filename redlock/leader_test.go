@@ -101,3 +101,25 @@ func leadsAndTicks(t *testing.T, x *fleet, l *holdfast.Locker) {
 	require.NoError(t, err)
 	x.clean(patience)
 }
+
+// A follower and Leaders notice within a second that a key was freed without a message.
+func TestFollowerNoticesAFreeKey(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.foreignLockOn(0, 1, 2)
+		follower, watcher, leads := x.locker(), x.locker(), make(chan struct{})
+		go func() { // ends with the test
+			_ = follower.Lead(t.Context(), "k", func(ctx context.Context) error { close(leads); <-ctx.Done(); return nil })
+		}()
+		var deleted time.Time
+		for leader := range watcher.Leaders(t.Context(), "k") {
+			if leader.Holder != "x" {
+				break
+			}
+			time.Sleep(2100 * time.Millisecond)
+			x.servers.do(t, "del", "k")
+			deleted = time.Now()
+		}
+		<-leads
+		require.Less(t, time.Since(deleted), time.Second)
+	})
+}
