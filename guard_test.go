@@ -83,7 +83,8 @@ func isLibraryCode(path string) bool {
 // The root package stands on the standard library, go-redis, uuid and its own
 // packages; and these on no more.
 func TestImports(t *testing.T) {
-	allowed := []string{"github.com/redis/go-redis/v9", "github.com/redis/go-redis/v9/maintnotifications", "github.com/google/uuid"}
+	const goRedis = "github.com/redis/go-redis/v9"
+	allowed := []string{goRedis, goRedis + "/auth", goRedis + "/maintnotifications", "github.com/google/uuid"}
 	done := map[string]bool{}
 	var visit func(dir string)
 	visit = func(dir string) {

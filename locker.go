@@ -21,8 +21,14 @@ import (
 // caller's: Close does not close it, and it must outlive the Locker. The options are the
 // defaults for all calls.
 //
-// With a client of one address the Locker has a few connections of its own, made with the client's
-// options and hooks, so that nothing else in the program can use them up.
+// The Locker has a few connections of its own to each primary, made with the client's options and
+// hooks, so that nothing else in the program can use them up.
+//
+// That is not possible with a type of yours that wraps a client: locks then go through its methods and
+// the client's pool, and New logs a warning. Pass the client inside, or give the wrapper this method.
+// The Locker then uses the client that it returns, and no other method of the wrapper:
+//
+//	func (w Wrapper) Unwrap() redis.UniversalClient
 //
 // A hook of the client that changes keys must change those of scripts as well as that of SET, else
 // nothing can be acquired; WithPrefix does it better.
@@ -41,13 +47,20 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		return nil, invalid("a MultiDBClient fails over by itself, so two processes can take one lock in different databases; " +
 			"Active-Active replication does not prevent that: use a client of one database, or package redlock on independent ones")
 	}
-	l := newLocker(client)
+	l := newLocker(known.UniversalClient)
 	l.redis = redisstore.New(l.open, known, &l.group, redisstore.Events{
 		Broken:     func(owner string) { l.verifyOwner(owner, true) },
 		Subscribed: l.subscribed,
 		Failing:    func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
 	})
-	return l.useStore(redisStore{l.redis}, opts)
+	l, err := l.useStore(redisStore{l.redis}, opts)
+	if err != nil {
+		return nil, err
+	}
+	if limitation := known.Limitation(); limitation != "" {
+		l.config.guard("", func() { l.config.log().Warn("holdfast: the " + limitation) })
+	}
+	return l, nil
 }
 
 // NewWithStore returns a Locker on any other foundation.

@@ -14,7 +14,7 @@ type redisStore struct{ *redisstore.Store }
 
 // CheckCall refuses WithReplicas for a client whose servers are not known.
 func (s redisStore) CheckCall(c CallSettings) error {
-	if c.Replicas > 0 && s.Client.Kind == clients.Wrapper {
+	if c.Replicas > 0 && s.Client.Pooled() {
 		return invalid("WithReplicas does not know how to use a client of type %T", s.Client.UniversalClient)
 	}
 	return nil

@@ -41,7 +41,7 @@ func (l *Locker) oneServer() bool { return l.redis != nil && !l.redis.Client.Sha
 
 // maxReleases is how many releases in the background may be under way at a time, while they are answered.
 func (l *Locker) maxReleases() int {
-	if l.oneServer() {
+	if l.redis != nil && !l.redis.Client.Pooled() { // they share writes
 		return 512
 	}
 	return 16

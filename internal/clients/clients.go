@@ -35,28 +35,44 @@ func IsNil(client redis.UniversalClient) bool {
 	return !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil()
 }
 
-// Client is a client and its kind.
+// Client is a client and what is known about it.
 type Client struct {
 	redis.UniversalClient
-	Kind Kind
+	Kind  Kind
+	Hooks Hooks
+
+	// Inner tells where the servers are. It is the client that a wrapper embeds, or else the client itself.
+	// Lock commands never bypass a wrapper, which may change them.
+	Inner redis.UniversalClient
 }
 
-// Of finds the kind of a client.
+// Of unwraps a client, if it allows that, and finds its kind.
 func Of(client redis.UniversalClient) Client {
-	kind := Wrapper
+	client = Unwrap(client)
+	c := Client{UniversalClient: client, Kind: kindOf(client), Inner: client}
+	if c.Kind != Wrapper {
+		c.Hooks = HooksOf(client)
+	} else if inner := embedded(reflect.ValueOf(client), 0); inner != nil {
+		c.Inner = inner
+	}
+	return c
+}
+
+func kindOf(client redis.UniversalClient) Kind {
 	switch c := client.(type) {
 	case *redis.Client:
-		if kind = Single; c.Options().Addr == SentinelAddr {
-			kind = Sentinel
+		if c.Options().Addr == SentinelAddr {
+			return Sentinel
 		}
+		return Single
 	case *redis.ClusterClient:
-		kind = Cluster
+		return Cluster
 	case *redis.Ring:
-		kind = Ring
+		return Ring
 	case *redis.MultiDBClient:
-		kind = MultiDB
+		return MultiDB
 	}
-	return Client{client, kind}
+	return Wrapper
 }
 
 // Sharded reports whether two keys may live on different servers.
@@ -75,7 +91,7 @@ func (c Client) Slot(key string) string {
 
 // Server returns the client of the server that has key.
 func (c Client) Server(ctx context.Context, key string) (*redis.Client, error) {
-	switch c := c.UniversalClient.(type) {
+	switch c := c.Inner.(type) {
 	case *redis.Client:
 		return c, nil
 	case *redis.ClusterClient:
@@ -90,7 +106,7 @@ var errUnknown = errors.New("the servers of this client are not known")
 
 // Reload makes a Cluster client ask for the layout of the cluster, in the background.
 func (c Client) Reload() {
-	if cluster, ok := c.UniversalClient.(interface{ ReloadState(context.Context) }); ok {
+	if cluster, ok := c.Inner.(interface{ ReloadState(context.Context) }); ok {
 		cluster.ReloadState(context.Background())
 	}
 }
@@ -103,7 +119,7 @@ func (c Client) EachPrimary(ctx context.Context, fn func(redis.UniversalClient))
 	each := func(_ context.Context, server *redis.Client) error {
 		return refusal.Contain(func() error { fn(server); return nil })
 	}
-	switch c := c.UniversalClient.(type) { // by methods, which wrappers have too
+	switch c := c.Inner.(type) { // by methods, which wrappers may have too
 	case interface {
 		ForEachMaster(context.Context, visit) error
 	}:
@@ -130,7 +146,7 @@ func (c Client) Primaries(ctx context.Context) (all []redis.UniversalClient, err
 
 // Password returns the password in the client's options, if it has one there.
 func (c Client) Password() string {
-	switch c := c.UniversalClient.(type) {
+	switch c := c.Inner.(type) {
 	case interface{ Options() *redis.Options }:
 		return c.Options().Password
 	case interface{ Options() *redis.ClusterOptions }:

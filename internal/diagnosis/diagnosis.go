@@ -19,6 +19,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -68,7 +69,8 @@ func LongestName() string { return (&examination{id: rand.Text()}).keyName(maxKe
 func Run(ctx context.Context, client redis.UniversalClient, settings Settings) ([]Finding, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutError{})
 	defer cancel()
-	x := &examination{client: client, Settings: settings, id: rand.Text()}
+	known := clients.Of(client)
+	x := &examination{client: known.UniversalClient, known: known, Settings: settings, id: rand.Text()}
 	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, x.run(ctx) })
 	return x.result(cmp.Or(context.Cause(ctx), err))
 }
@@ -93,6 +95,7 @@ func (e *unreachableError) Error() string {
 type examination struct {
 	Settings
 	client redis.UniversalClient
+	known  clients.Client
 	id     string // random
 
 	password string // of the client, if it tells it; guarded by mu
@@ -119,12 +122,12 @@ type (
 
 // run finds the servers and looks at each.
 func (x *examination) run(ctx context.Context) error {
-	password := passwordOf(ctx, x.client)
+	password := passwordOf(ctx, x.known.Inner)
 	x.mu.Lock()
 	x.password = password
 	x.mu.Unlock()
 	key := x.Prefix + x.keyName(0)
-	switch c := x.client.(type) {
+	switch c := x.known.Inner.(type) {
 	case clusterLike:
 		err := c.ForEachMaster(ctx, func(ctx context.Context, node *redis.Client) error {
 			x.visit(ctx, &server{c: node, key: x.keyOn(ctx, c, node), cluster: true})

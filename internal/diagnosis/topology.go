@@ -33,9 +33,13 @@ const (
 // countScript returns how many of its keys exist on the server that runs it.
 var countScript = script.New(`local n = 0 for _, k in ipairs(KEYS) do if redis.call('GET', k) then n = n + 1 end end return n`)
 
-// checkClient reports clients that choose among independent servers on their own.
+// checkClient reports clients that choose among independent servers on their own, and those with
+// which a Locker cannot have its own connections.
 func (s *server) checkClient(context.Context) {
-	switch c := s.x.client.(type) {
+	if limitation := s.x.known.Limitation(); limitation != "" {
+		s.add("connections", Warning, "The %s.", limitation)
+	}
+	switch c := s.x.known.Inner.(type) {
 	case redis.MultiDBCtrl:
 		s.add("client", Bad, "The client is a MultiDBClient. Each process fails over on its own, so two can hold the same lock "+
 			"in different databases: use a client of one database, or package redlock.")

@@ -18,25 +18,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/clients"
-	"github.com/holdfast-go/holdfast/internal/link"
 	"github.com/holdfast-go/holdfast/internal/redistest"
-	"github.com/holdfast-go/holdfast/store/group"
 )
-
-// If this fails after an upgrade of go-redis, all Lockers have fallen back to the pools of their clients.
-func TestWhichClientsGetConnections(t *testing.T) {
-	bubble(t, func(t *testing.T, r *rig) {
-		_, client := r.connect()
-		for _, c := range []*redis.Client{client, client.WithTimeout(time.Second)} {
-			require.NotNil(t, clients.StateOf(c))
-			require.False(t, link.New(c, new(group.Group)).Borrows())
-		}
-		sentinel := redis.NewFailoverClient(&redis.FailoverOptions{SentinelAddrs: []string{r.Addr()}, Dialer: r.options.Dialer})
-		require.True(t, link.New(sentinel, new(group.Group)).Borrows())
-		require.NoError(t, sentinel.Close())
-	})
-}
 
 // stream is a provider of credentials that counts its listeners.
 type stream struct{ listeners atomic.Int32 }
@@ -88,7 +71,7 @@ func TestHooks(t *testing.T) {
 		seen, ctx := new(trace), context.WithValue(t.Context(), spanKey{}, " in span")
 		client.AddHook(tracer{seen, "first"})
 		require.NoError(t, send(ctx, &l.Ordinary, "ping"))
-		require.Equal(t, []string{"first ping in span", "first dial", "first hello"}, seen.take())
+		require.Equal(t, []string{"first ping in span", "first dial in span", "first hello in span"}, seen.take())
 
 		r.Slow(time.Millisecond)
 		concurrently(20, 0, func(int) { assert.NoError(t, send(ctx, &l.Ordinary, "ping")) })()

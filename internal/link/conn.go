@@ -5,25 +5,25 @@ import (
 	"context"
 	"errors"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
-// conn is one connection: a go-redis client with the user's options, used by one at a time. So dialers,
-// TLS, credentials and OnConnect work as they do for the user's client.
+// defaultTimeout is the read timeout of go-redis.
+const defaultTimeout = 5 * time.Second
+
+// conn is one connection, used by one goroutine at a time. It dials when it is first used, and again
+// when its session is no longer fit for use.
 type conn struct {
 	link   *Link
-	client func() *redis.Client // made when it is first needed, without Link.mu
-	ctx    context.Context      // its end interrupts a command, which fails with the cause
+	ctx    context.Context // canceling it interrupts a command, which fails with the cause
 	cancel context.CancelCauseFunc
-	unhook atomic.Pointer[func() bool] // of the latest socket from ctx
+	epoch  atomic.Uint32 // [Link.epoch] when it dialed
 
 	// What follows is guarded by Link.mu.
 	requests []*request // under way
@@ -34,83 +34,97 @@ type conn struct {
 
 	// What follows belongs to the goroutine that sends.
 	batch   []redis.Cmder
-	refused bool // it has no socket: the handshake has failed, or nothing was sent
+	session *session // nil: not connected
 }
 
 func (l *Link) newConn() *conn {
 	c := &conn{link: l}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
-	c.client = sync.OnceValue(func() *redis.Client {
-		client := redis.NewClient(c.options())
-		client.AddHook(handshake{c})
-		return client
-	})
+	c.epoch.Store(l.epoch())
 	return c
 }
 
 func (c *conn) abandon() { c.cancel(errAbandoned) }
 
 func (c *conn) close() {
-	if c.abandon(); !c.link.Borrows() {
-		_ = refusal.Contain(func() error { return c.client().Close() }) // it is of no use either way
+	c.abandon()
+	c.disconnect()
+}
+
+func (c *conn) disconnect() {
+	if c.session != nil {
+		c.session.close()
+		c.session = nil
 	}
 }
 
-// options returns the user's options, less all that concerns pools, repetition and caches.
-func (c *conn) options() *redis.Options {
-	o := *c.link.client.Options()
-	o.Dialer = c.dial
-	// Only one is ever used. But after PoolSize failed dials go-redis starts a goroutine that dials again
-	// and outlives Close by a second.
-	o.PoolSize, o.PipelinePoolSize, o.MinIdleConns, o.MaxIdleConns, o.MaxActiveConns = 2, -1, 0, 0, 0
-	o.MaxRetries, o.DialerRetries, o.ContextTimeoutEnabled = -1, 1, false
-	// Under RESP3 go-redis looks for push messages around each command, which costs system calls.
-	o.Protocol, o.PushNotificationProcessor = 2, nil
-	o.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	o.ClientSideCache, o.ClientSideCacheConfig, o.ClientSideCacheable, o.CommandMetadata = nil, nil, nil, nil
-	o.ClientSideCacheTrackingMode = redis.TrackingModePlain
-	o.ReadTimeout, o.WriteTimeout = socketLimit(o.ReadTimeout), socketLimit(o.WriteTimeout)
-	return &o
+// connected reports whether the handshake has succeeded.
+func (c *conn) connected() bool { return c.session != nil && c.session.stage == established }
+
+// connectError is the error of a command that was not sent, because the dial or the handshake failed.
+type connectError struct {
+	error
+	inDial bool
 }
 
-// socketLimit turns a timeout, as Options reports it, into one that NewClient takes. A client
-// without a timeout reports 0, and so its connections here get the default of go-redis.
-func socketLimit(reported time.Duration) time.Duration {
-	const noDeadlines = -2 // for sockets that have none
-	if reported < 0 {
-		return noDeadlines
+func (e *connectError) Unwrap() error { return e.error }
+
+// prepare gives the conn a session that can be used. Dialers and hooks get the values of ctx.
+func (c *conn) prepare(ctx context.Context) error {
+	if c.link.clientClosed() {
+		return redis.ErrClosed
 	}
-	return reported
-}
-
-// dialError is the error of a connection that could not be made.
-type dialError struct{ error }
-
-func (e *dialError) Unwrap() error { return e.error }
-
-// dial connects through the user's hooks and dialer.
-func (c *conn) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	if c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(ctx) {
+		return nil
+	}
+	c.disconnect()
 	if err := c.ctx.Err(); err != nil {
-		return nil, err
+		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(c.ctx, cancel)()
-	dialed, err := chain(c.link.state.Hooks(), redis.Hook.DialHook, c.link.client.Options().Dialer)(ctx, network, addr)
+	epoch, err := c.link.watchPrimary(ctx)
 	if err != nil {
-		return nil, &dialError{err}
+		return &connectError{error: err}
 	}
-	// The socket is closed before the client is: go-redis complains of a client that is closed while it reads.
-	unhook := context.AfterFunc(c.ctx, func() { _ = dialed.Close() })
-	if before := c.unhook.Swap(&unhook); before != nil {
-		(*before)()
+	c.epoch.Store(epoch)
+	socket, err := c.link.dial(ctx)
+	if err != nil {
+		return &connectError{error: err, inDial: true}
 	}
-	local := dialed.LocalAddr()
-	c.link.sockets.Store(local == nil || local.Network() != "pipe")
-	if system, ok := dialed.(systemConn); ok {
-		return &socket{systemConn: system}, nil
+	c.session = c.newSession(newSocket(socket))
+	return nil
+}
+
+// dial connects through the user's hooks and dialer. It returns when ctx is canceled, even if they do not.
+func (l *Link) dial(ctx context.Context) (net.Conn, error) {
+	type result struct {
+		conn net.Conn
+		err  error
 	}
-	return dialed, nil
+	o, done := l.client.Options(), make(chan result)
+	go func() { // ends with the dialer
+		r := result{err: errExited}
+		defer func() {
+			select {
+			case done <- r:
+			case <-ctx.Done():
+				if r.err == nil {
+					_ = r.conn.Close()
+				}
+			}
+		}()
+		limited, cancel := context.WithTimeout(ctx, cmp.Or(o.DialTimeout, defaultTimeout))
+		defer cancel()
+		r.err = refusal.Contain(func() (err error) {
+			r.conn, err = chain(l.hooks.List(), redis.Hook.DialHook, o.Dialer)(limited, o.Network, o.Addr)
+			return err
+		})
+	}()
+	select {
+	case r := <-done:
+		return r.conn, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // fitPipe returns how many commands may be written at a time to a net.Pipe, as tests use it. Replies are
@@ -131,16 +145,17 @@ func fitPipe(cmds []redis.Cmder) int {
 }
 
 // send sends commands once. Each has its reply or its error afterwards. It returns the error that
-// breaks the connection, if there is one.
-func (c *conn) send(ctx context.Context, cmds []redis.Cmder) (broken error) {
+// breaks the connection, if there is one. Of values it uses only the values.
+func (c *conn) send(values context.Context, cmds []redis.Cmder) (broken error) {
+	ctx := context.Context(lent{c.ctx, values})
+	broken = refusal.Contain(func() error { return c.prepare(ctx) })
 	for len(cmds) > 0 {
-		n := len(cmds)
-		if !c.link.sockets.Load() && !c.link.Borrows() && broken == nil {
-			n = fitPipe(cmds)
-		}
-		part, err := cmds[:n], broken
+		part, err := cmds, broken
 		if err == nil {
-			err = refusal.Contain(func() error { return c.write(ctx, part) })
+			if c.session.socket.isPipe() {
+				part = cmds[:fitPipe(cmds)]
+			}
+			err = refusal.Contain(func() error { return c.session.roundTrip(ctx, part) })
 		}
 		_ = clients.Spread(err, part...)
 		for _, cmd := range part {
@@ -151,24 +166,12 @@ func (c *conn) send(ctx context.Context, cmds []redis.Cmder) (broken error) {
 				broken = cmd.Err()
 			}
 		}
-		cmds = cmds[n:]
-	}
-	c.refused = !c.proven && !c.link.Borrows() && c.client().PoolStats().TotalConns == 0
-	return broken
-}
-
-// defaultTimeout is that of go-redis.
-const defaultTimeout = 5 * time.Second
-
-// write is one round trip. Only the hooks of a borrowed client get the values of ctx here.
-func (c *conn) write(ctx context.Context, cmds []redis.Cmder) error {
-	if client := c.link.client; c.link.Borrows() {
-		if client.Options().ReadTimeout == 0 { // none: nothing else would end a read
-			client = client.WithTimeout(defaultTimeout)
+		if !c.connected() {
+			broken = cmp.Or(broken, err)
 		}
-		return clients.Send(lent{c.ctx, ctx}, client, clients.PoolIsFull(client), cmds...)
+		cmds = cmds[len(part):]
 	}
-	return clients.Send(hooked{c}, c.client(), false, cmds...)
+	return broken
 }
 
 // breaksConn reports whether a connection is of no more use after err. One that leads to a replica is

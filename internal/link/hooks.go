@@ -1,14 +1,47 @@
 package link
 
 import (
-	"context"
 	"slices"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 )
 
-// chain wraps next in hooks, as go-redis does.
+// withHooks returns a copy of client that runs the hooks which client has now, and then d in place of
+// its pool. The copy has no Limiter. It shares the pool with client, and so must not be closed.
+func withHooks(client *redis.Client, d divert) *redis.Client {
+	private := client.WithTimeout(client.Options().ReadTimeout) // has its own options and list of hooks
+	o := private.Options()
+	o.Limiter = nil
+	if o.ReadTimeout == 0 { // no limit: nothing would end a read on a borrowed connection
+		o.ReadTimeout = defaultTimeout
+	}
+	private.AddHook(d)
+	return private
+}
+
+// divert is an innermost hook. Its functions are given the way into the client's pool, and may be nil.
+type divert struct {
+	one  func(pool redis.ProcessHook) redis.ProcessHook
+	many func(pool redis.ProcessPipelineHook) redis.ProcessPipelineHook
+}
+
+func (divert) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (d divert) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+	if d.one == nil {
+		return next
+	}
+	return d.one(next)
+}
+
+func (d divert) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	if d.many == nil {
+		return next
+	}
+	return d.many(next)
+}
+
+// chain wraps next in hooks, as go-redis does. It is for the hooks that withHooks cannot run.
 func chain[F redis.DialHook | redis.ProcessHook | redis.ProcessPipelineHook](hooks []redis.Hook, wrap func(redis.Hook, F) F, next F) F {
 	for _, hook := range slices.Backward(hooks) {
 		if wrapped := wrap(hook, next); wrapped != nil {
@@ -16,36 +49,4 @@ func chain[F redis.DialHook | redis.ProcessHook | redis.ProcessPipelineHook](hoo
 		}
 	}
 	return next
-}
-
-// hooked is the context of a connection, for commands that have passed the user's hooks already.
-type hooked struct{ c *conn }
-
-func (hooked) Deadline() (time.Time, bool) { return time.Time{}, false }
-func (h hooked) Done() <-chan struct{}     { return h.c.ctx.Done() }
-func (h hooked) Err() error                { return h.c.ctx.Err() }
-func (h hooked) Value(key any) any         { return h.c.ctx.Value(key) }
-
-// handshake is the hook of a connection. It shows the user's hooks what go-redis sends by itself,
-// such as HELLO.
-type handshake struct{ c *conn }
-
-func (handshake) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-func (h handshake) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if _, passed := ctx.(hooked); passed {
-			return next(h.c.ctx, cmd)
-		}
-		return chain(h.c.link.state.Hooks(), redis.Hook.ProcessHook, next)(ctx, cmd)
-	}
-}
-
-func (h handshake) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		if _, passed := ctx.(hooked); passed {
-			return next(h.c.ctx, cmds)
-		}
-		return chain(h.c.link.state.Hooks(), redis.Hook.ProcessPipelineHook, next)(ctx, cmds)
-	}
 }

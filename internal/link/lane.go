@@ -10,7 +10,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/clients"
-	"github.com/holdfast-go/holdfast/internal/script"
 )
 
 const (
@@ -60,9 +59,6 @@ type request struct {
 // exchange sends commands once, and returns the first error; each has its own.
 func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) error {
 	l, ln := s.link, s.lane
-	if l.clientClosed() {
-		return fail(cmds, redis.ErrClosed)
-	}
 	if ctx.Err() != nil {
 		return errAbandoned
 	}
@@ -75,7 +71,8 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 	}
 	l.monitor.set(lookEvery)
 	// A new connection is left to another goroutine: a provider of credentials cannot be interrupted.
-	if s.direct || !s.joining && !l.Borrows() && len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent) || slices.ContainsFunc(cmds, uncopyable) {
+	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent)
+	if s.direct || (free && !s.joining) || slices.ContainsFunc(cmds, uncopyable) {
 		r.cmds = append(r.cmds, cmds...)
 		ln.prompt++
 		r.conn = l.begin(ln, now)
@@ -84,7 +81,7 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 		return l.sendDirect(ln, r)
 	}
 	for _, cmd := range cmds {
-		r.cmds = append(r.cmds, l.copyOf(ctx, cmd))
+		r.cmds = append(r.cmds, redis.NewCmd(ctx, cmd.Args()...))
 	}
 	if s.urgent {
 		ln.urgent = append(ln.urgent, r)
@@ -124,9 +121,6 @@ func (l *Link) awaitBatch(r *request, cmds []redis.Cmder) error {
 	for i, cmd := range cmds {
 		copyReply(cmd, r.cmds[i])
 	}
-	if l.Borrows() && len(cmds) == 1 && cmds[0].Err() == nil {
-		copy(cmds[0].Args(), r.cmds[0].Args()) // the caller sees what hooks have changed
-	}
 	l.mu.Lock()
 	l.recycle(r)
 	l.mu.Unlock()
@@ -161,8 +155,8 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 		c.fill(&ln.ordinary, room)
 	}
 	ctx := context.Background()
-	if len(c.requests) == 1 {
-		ctx = c.requests[0].ctx
+	if len(c.requests) > 0 {
+		ctx = c.requests[0].ctx // for the handshake, if there is one
 	}
 	l.monitor.set(lookEvery)
 	l.dispatch(ln)
@@ -278,14 +272,6 @@ func uncopyable(cmd redis.Cmder) bool {
 		return false
 	}
 	return true
-}
-
-func (l *Link) copyOf(ctx context.Context, cmd redis.Cmder) redis.Cmder {
-	args := cmd.Args()
-	if l.Borrows() { // its hooks may change them at each try
-		args = slices.Clone(args)
-	}
-	return script.Single{Cmd: redis.NewCmd(ctx, args...)}
 }
 
 func copyReply(to, from redis.Cmder) {

@@ -1,13 +1,10 @@
-// Package link sends commands to one Redis server, on a few connections that nobody else uses.
+// Package link sends commands to Redis servers, on a few connections that nobody else uses. A [Link]
+// leads to one primary. A [Router] has a Link for each primary of a client.
 //
 // A command passes the hooks of the user's client (sender.go). If a connection is free, the caller's
 // goroutine writes it and reads the reply. Otherwise it waits for the next batch, which shares one
 // write (lane.go). A call returns when its context ends, whatever the server and the network do
 // (monitor.go).
-//
-// A Sentinel client has no connections of ours: when the primary changes it closes those of its
-// own pools, and ours would go on writing to the old one. Its commands are batched all the same, and
-// always sent by another goroutine, because a borrowed connection cannot be interrupted.
 package link
 
 import (
@@ -41,18 +38,25 @@ type Link struct {
 	// connection to itself, makes one try, and writes nothing after it has returned.
 	Direct Sender
 
-	client  *redis.Client
-	state   *clients.State // nil: connections are borrowed from the client
-	group   *group.Group
-	pinned  chan struct{} // one element for each connection that Pin has lent
-	needed  atomic.Bool   // see Keep
-	sockets atomic.Bool   // connections have buffers, unlike those of net.Pipe
+	client    *redis.Client
+	hooks     clients.Hooks
+	sentinel  bool   // see sentinel.go
+	onStall   func() // if not nil, it is called again and again while a reply is overdue
+	connector connector
+	group     *group.Group
+	pinned    chan struct{} // one element for each connection that Pin has lent
+	needed    *atomic.Bool  // the last connection stays, however long it is idle; see [Router.Keep]
+	refusedAt atomic.Int64  // a clock.Instant: when the client's pool last had to stand in
+
+	probeMu sync.Mutex
+	probe   *clients.ClosedProbe // nil until it is needed
 
 	mu        sync.Mutex
 	lanes     [2]lane
 	idle      []*conn // the one that was used last is last
 	spare     []*request
 	monitor   alarm
+	stall     alarm
 	reaper    alarm
 	roundTrip time.Duration // of the latest reply, if that was slow; else 0
 	closed    bool
@@ -60,25 +64,20 @@ type Link struct {
 
 // New returns a Link to the server of client. Its goroutines are counted in g.
 func New(client *redis.Client, g *group.Group) *Link {
-	l := &Link{client: client, group: g, pinned: make(chan struct{}, client.Options().PoolSize)}
-	if clients.Of(client).Kind == clients.Single {
-		l.state = clients.StateOf(client)
+	known := clients.Of(client)
+	l := &Link{
+		client: client, hooks: known.Hooks, sentinel: known.Kind == clients.Sentinel,
+		connector: connector{options: client.Options()},
+		needed:    new(atomic.Bool), group: g, pinned: make(chan struct{}, client.Options().PoolSize),
 	}
 	l.Ordinary = Sender{link: l, lane: &l.lanes[0]}
 	l.Urgent = Sender{link: l, lane: &l.lanes[0], urgent: true}
 	l.Renewals = Sender{link: l, lane: &l.lanes[1]}
 	l.Joining = Sender{link: l, lane: &l.lanes[0], joining: true}
 	l.Direct = Sender{link: l, lane: &l.lanes[0], direct: true}
-	l.monitor.ring, l.reaper.ring = l.inspect, l.reap
+	l.monitor.ring, l.stall.ring, l.reaper.ring = l.inspect, l.checkStalled, l.reap
 	return l
 }
-
-// Borrows reports whether the Link has no connections of its own.
-func (l *Link) Borrows() bool { return l.state == nil }
-
-// Keep says whether the last connection is to stay, however long it is idle. A lock that is held must
-// not depend on a new one, which a full server or a changed password may refuse.
-func (l *Link) Keep(needed bool) { l.needed.Store(needed) }
 
 // Close closes the idle connections, and the others when their commands end. The Link still works
 // afterwards, with a new connection for each command.
@@ -91,6 +90,7 @@ func (l *Link) Close() {
 	for _, c := range idle {
 		c.close()
 	}
+	l.connector.close()
 }
 
 // take returns an idle connection, or a new one; mu is held.
@@ -108,7 +108,7 @@ func (l *Link) take() *conn {
 // has failed says nothing of the others, which may be the only ones that work; mu is held.
 func (l *Link) put(c *conn, err error) {
 	switch {
-	case c.ctx.Err() != nil, l.closed, !c.proven && (err != nil || c.refused):
+	case c.ctx.Err() != nil, l.closed, !c.connected(), !c.proven && err != nil:
 		l.discard(c)
 	case err != nil:
 		l.discard(c)
@@ -135,6 +135,10 @@ func (l *Link) discardIdle() {
 
 // reap closes the connections that have had nothing to do for a while.
 func (l *Link) reap() {
+	clientClosed := l.clientClosed()
+	if clientClosed {
+		l.connector.close()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.reaper.armed = false
@@ -143,7 +147,7 @@ func (l *Link) reap() {
 		if len(l.idle) > restConns {
 			keep = spareTime
 		}
-		if (time.Since(l.idle[0].used) < keep || len(l.idle) == 1 && l.needed.Load()) && !l.clientClosed() {
+		if (time.Since(l.idle[0].used) < keep || len(l.idle) == 1 && l.needed.Load()) && !clientClosed {
 			l.reaper.set(spareTime)
 			return
 		}
@@ -153,7 +157,15 @@ func (l *Link) reap() {
 	l.spare = nil
 }
 
-func (l *Link) clientClosed() bool { return l.state != nil && l.state.Closed() }
+// clientClosed reports whether the user's client has been closed.
+func (l *Link) clientClosed() bool {
+	l.probeMu.Lock()
+	defer l.probeMu.Unlock()
+	if l.probe == nil {
+		l.probe = clients.NewClosedProbe(l.client)
+	}
+	return l.probe.Closed()
+}
 
 // alarm is a timer that costs nothing to set while it runs. It is guarded by Link.mu.
 type alarm struct {

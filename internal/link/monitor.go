@@ -21,6 +21,9 @@ const (
 	// command has, within these bounds.
 	minPatience = 200 * time.Millisecond
 	maxPatience = time.Second
+
+	// stallTime is how long a reply may take before the primary is suspected to have changed.
+	stallTime = 250 * time.Millisecond
 )
 
 var errAbandoned = errors.New("nobody waits for the reply")
@@ -39,6 +42,7 @@ func (l *Link) inspect() {
 			if l.isNowSlow(&c.looks) {
 				ln.prompt--
 				l.testLater(c)
+				l.stall.set(stallTime)
 			}
 			l.watchSlow(c.requests)
 		}
@@ -81,9 +85,34 @@ func (l *Link) watch(r *request) {
 	})
 }
 
+// checkStalled looks for another primary while a reply is overdue. A server that has vanished
+// sends no redirect.
+func (l *Link) checkStalled() {
+	epoch, stalled := l.epoch(), false
+	l.mu.Lock()
+	l.stall.armed = false
+	for i := range l.lanes {
+		for _, c := range l.lanes[i].busy {
+			if c.looks < slowLooks {
+				continue
+			}
+			l.stall.set(stallTime)
+			silence := time.Since(c.used)
+			stalled = stalled || silence >= stallTime
+			if silence >= maxPatience && c.epoch.Load() != epoch {
+				c.cancel(errSwitched)
+			}
+		}
+	}
+	l.mu.Unlock()
+	if stalled && l.onStall != nil {
+		l.onStall()
+	}
+}
+
 // testLater has a slow connection tested if it stays silent; mu is held.
 func (l *Link) testLater(c *conn) {
-	if c.endTest = func() {}; l.Borrows() || !c.proven || len(c.requests) == 0 || !c.requests[0].first {
+	if c.endTest = func() {}; !c.proven || len(c.requests) == 0 || !c.requests[0].first {
 		return
 	}
 	patience := maxPatience
@@ -116,7 +145,7 @@ func (l *Link) replace(unanswered context.Context, silent *conn) {
 	l.mu.Unlock()
 	stop := context.AfterFunc(unanswered, c.abandon)
 	ping := redis.NewCmd(c.ctx, "ping")
-	_ = c.send(c.ctx, []redis.Cmder{ping})
+	_ = c.send(context.Background(), []redis.Cmder{ping})
 	if err := ping.Err(); !stop() || err != nil && !refusal.Has(err, "NOPERM") {
 		c.close()
 		return

@@ -31,61 +31,63 @@ type Sender struct {
 
 // entry is a Sender inside the hooks that the client had when it was made.
 type entry struct {
-	hooks int
-	one   redis.ProcessHook
-	many  redis.ProcessPipelineHook
+	hooks  int
+	client *redis.Client
 }
 
 // Process sends a command, and returns its error.
 func (s *Sender) Process(ctx context.Context, cmd redis.Cmder) error {
-	err := s.enter().one(ctx, cmd)
-	cmd.SetErr(err)
-	return err
+	return s.enter().Process(ctx, cmd)
 }
 
 // ProcessAll sends commands in one round trip, and returns the first error. Each has its own.
 func (s *Sender) ProcessAll(ctx context.Context, cmds []redis.Cmder) error {
-	if len(cmds) == 1 {
-		return s.Process(ctx, cmds[0])
-	}
-	return clients.Spread(s.enter().many(ctx, cmds), cmds...)
+	return clients.Send(ctx, s.enter(), false, cmds...)
 }
 
-func (s *Sender) enter() *entry {
-	var hooks []redis.Hook // a borrowed client runs its own
-	if !s.link.Borrows() {
-		hooks = s.link.state.Hooks()
+// enter returns a client that has the user's hooks and sends through s.
+func (s *Sender) enter() *redis.Client {
+	hooks := len(s.link.hooks.List())
+	if e := s.entry.Load(); e != nil && e.hooks == hooks && s.link.hooks.Readable() {
+		return e.client
 	}
-	e := s.entry.Load()
-	if e == nil || e.hooks != len(hooks) {
-		one := func(ctx context.Context, cmd redis.Cmder) error { return s.repeat(ctx, []redis.Cmder{cmd}) }
-		e = &entry{len(hooks), chain(hooks, redis.Hook.ProcessHook, one), chain(hooks, redis.Hook.ProcessPipelineHook, s.repeat)}
-		s.entry.Store(e)
-	}
-	return e
+	client := withHooks(s.link.client, divert{
+		one: func(pool redis.ProcessHook) redis.ProcessHook {
+			borrow := func(ctx context.Context, cmds []redis.Cmder) error { return pool(ctx, cmds[0]) }
+			return func(ctx context.Context, cmd redis.Cmder) error { return s.repeat(ctx, []redis.Cmder{cmd}, borrow) }
+		},
+		many: func(pool redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+			return func(ctx context.Context, cmds []redis.Cmder) error { return s.repeat(ctx, cmds, pool) }
+		},
+	})
+	s.entry.Store(&entry{hooks, client})
+	return client
 }
 
 // repeat sends commands until they are answered, or may not be sent again.
-func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder) error {
+func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder, pool redis.ProcessPipelineHook) error {
 	o := s.link.client.Options()
 	var before error
 	for sends, dials := 0, 0; ; {
-		err := s.exchange(ctx, cmds, before == nil)
+		err := s.try(ctx, cmds, pool, before == nil)
 		if err == nil {
 			return nil
 		}
 		var pause time.Duration
-		_, unsent := errors.AsType[*dialError](err)
+		unsent, _ := errors.AsType[*connectError](err)
 		switch {
 		case errors.Is(err, errAbandoned):
 			return fail(cmds, &unanswered{ctx.Err(), before})
 		case s.direct:
 			return err
-		case unsent:
+		case unsent != nil && unsent.inDial && repeatable(err):
 			if dials++; dials >= o.DialerRetries {
 				return err
 			}
 			pause = o.DialerRetryTimeout
+			if o.DialerRetryBackoff != nil {
+				pause = o.DialerRetryBackoff(dials - 1)
+			}
 		case !repeatable(err) || slices.ContainsFunc(cmds, redis.Cmder.NoRetry):
 			return err
 		case errors.Is(err, ErrSilent): // once, and a connection that works is waiting
@@ -102,12 +104,37 @@ func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder) error {
 	}
 }
 
+// limitedError is the refusal of the client's Limiter.
+type limitedError struct{ error }
+
+func (e *limitedError) Unwrap() error { return e.error }
+
+// try sends commands once, if the client's Limiter allows it. The Limiter is asked here, and not by
+// go-redis, which would report a connection that was closed for a caller who gave up as a failure.
+func (s *Sender) try(ctx context.Context, cmds []redis.Cmder, pool redis.ProcessPipelineHook, first bool) error {
+	limiter := s.link.client.Options().Limiter
+	if limiter == nil {
+		return s.exchangeOrBorrow(ctx, cmds, pool, first)
+	}
+	if err := limiter.Allow(); err != nil {
+		return fail(cmds, &limitedError{err})
+	}
+	err := s.exchangeOrBorrow(ctx, cmds, pool, first)
+	if errors.Is(err, errAbandoned) {
+		limiter.ReportResult(ctx.Err())
+	} else {
+		limiter.ReportResult(err)
+	}
+	return err
+}
+
 // repeatable reports whether another try may end otherwise within a moment.
 func repeatable(err error) bool {
 	if _, answered := refusal.Text(err); answered {
 		return refusal.Passing(err) && !refusal.Has(err, "OOM") && !refusal.Has(err, "MISCONF") && !refusal.Has(err, "BUSY")
 	}
-	return !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
+	_, limited := errors.AsType[*limitedError](err)
+	return !limited && !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
 }
 
 // unanswered is the error of a command whose context has ended. It tells what an earlier try has met,
@@ -130,48 +157,4 @@ func fail(cmds []redis.Cmder, err error) error {
 		cmd.SetErr(err)
 	}
 	return err
-}
-
-// Pin calls fn with one connection that is not replaced if it breaks, for commands that block or
-// depend on each other. Pinned connections delay no others; there are at most as many as the
-// client's pool has. The connection is closed when ctx ends, unless the Link borrows it.
-func (l *Link) Pin(ctx context.Context, fn func(*redis.Conn) error) (err error) {
-	if l.Borrows() {
-		return Borrow(l.client, fn)
-	}
-	if l.clientClosed() {
-		return refusal.Final(redis.ErrClosed)
-	}
-	select {
-	case l.pinned <- struct{}{}:
-		defer func() { <-l.pinned }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	l.mu.Lock()
-	c := l.take()
-	l.mu.Unlock()
-	stop := context.AfterFunc(ctx, c.abandon)
-	defer func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if c.used = time.Now(); stop() {
-			l.put(c, nil) // go-redis has removed the socket if it is broken
-			return
-		}
-		if l.discard(c); c.proven && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			l.discardIdle()
-		}
-		if err != nil {
-			err = ctx.Err()
-		}
-	}()
-	return Borrow(c.client(), fn)
-}
-
-// Borrow calls fn with one connection from the pool of client.
-func Borrow(client *redis.Client, fn func(*redis.Conn) error) error {
-	conn := client.Conn()
-	defer func() { _ = conn.Close() }() // back to the pool
-	return fn(conn)
 }

@@ -2,70 +2,55 @@ package link
 
 import (
 	"net"
-	"syscall"
+	"sync"
 	"time"
 )
 
-// checkEvery is how often a socket that is in constant use is checked, and its deadlines are moved.
-const checkEvery = time.Millisecond
+// deadlineSlack is how far a deadline may be off. To move one for each command costs more than it is worth.
+const deadlineSlack = time.Millisecond
 
-// systemConn is a connection that go-redis checks before each command: it clears the deadlines, peeks by
-// a system call whether the server has closed it, and sets them again.
-type systemConn interface {
-	net.Conn
-	syscall.Conn
-}
-
-// socket leaves that out when it was done a moment ago. A connection that has been closed since then
-// fails as if that had happened during the command. It is used by one goroutine at a time.
+// socket is a connection as it was dialed. Only Close is safe for concurrent use.
 type socket struct {
-	systemConn
-	checked     time.Time
-	recent      bool
+	net.Conn
+	close       func() error
 	read, write time.Time // the deadlines
 }
 
+func newSocket(conn net.Conn) *socket { return &socket{Conn: conn, close: sync.OnceValue(conn.Close)} }
+
+// Close may be called again: both an interruption and go-redis close the socket.
+func (s *socket) Close() error { return s.close() }
+
+// isPipe reports whether the socket is a [net.Pipe], which has no buffers.
+func (s *socket) isPipe() bool {
+	local := s.LocalAddr()
+	return local != nil && local.Network() == "pipe"
+}
+
 func (s *socket) SetDeadline(t time.Time) error {
-	if s.recent = t.IsZero() && time.Since(s.checked) < checkEvery; s.recent {
-		return nil
-	}
-	s.checked, s.read, s.write = time.Now(), t, t
-	return s.systemConn.SetDeadline(t)
+	s.read, s.write = t, t
+	return s.Conn.SetDeadline(t)
 }
 
 func (s *socket) SetReadDeadline(t time.Time) error {
 	if !moves(&s.read, t) {
 		return nil
 	}
-	return s.systemConn.SetReadDeadline(t)
+	return s.Conn.SetReadDeadline(t)
 }
 
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	if !moves(&s.write, t) {
 		return nil
 	}
-	return s.systemConn.SetWriteDeadline(t)
+	return s.Conn.SetWriteDeadline(t)
 }
 
 // moves sets a deadline to t, unless it is nearly that, and reports whether it has.
 func moves(deadline *time.Time, t time.Time) bool {
-	if t.Sub(*deadline).Abs() < checkEvery {
+	if t.Sub(*deadline).Abs() < deadlineSlack {
 		return false
 	}
 	*deadline = t
 	return true
 }
-
-func (s *socket) SyscallConn() (syscall.RawConn, error) {
-	if s.recent {
-		return unchecked{}, nil
-	}
-	return s.systemConn.SyscallConn()
-}
-
-// unchecked finds nothing wrong with a socket.
-type unchecked struct{}
-
-func (unchecked) Control(func(uintptr)) error    { return nil }
-func (unchecked) Read(func(uintptr) bool) error  { return nil }
-func (unchecked) Write(func(uintptr) bool) error { return nil }

@@ -100,7 +100,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hin
 	return bound.Call(ctx, func() (g contract.Grant, err error) {
 		defer s.group.Done()
 		err = refusal.Contain(func() error {
-			return s.pin(ctx, r.Key, func(conn *redis.Conn) (err error) {
+			return s.router.Pin(ctx, func(conn *link.Pinned) (err error) {
 				if g, err = s.take(ctx, conn, r, h); err != nil {
 					return err
 				}
@@ -110,27 +110,15 @@ func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hin
 			})
 		})
 		if err != nil && !errors.Is(err, contract.ErrNotAcquired) {
-			s.Client.Reload() // a pinned connection follows no redirect
+			s.Client.Reload() // the primary may have gone
 		}
 		return g, err
 	})
 }
 
-// pin calls fn with one connection to the server of key.
-func (s *Store) pin(ctx context.Context, key string, fn func(*redis.Conn) error) error {
-	if s.link != nil {
-		return s.link.Pin(ctx, fn)
-	}
-	server, err := s.Client.Server(ctx, key)
-	if err != nil {
-		return s.grade(err)
-	}
-	return link.Borrow(server, fn)
-}
-
 // awaitReplicas waits for the acknowledgements. A lock that an earlier try has taken, perhaps on another
 // connection, is renewed first: that write comes after it, so its acknowledgement covers both.
-func (s *Store) awaitReplicas(ctx context.Context, conn *redis.Conn, r contract.Request, earlier bool) error {
+func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r contract.Request, earlier bool) error {
 	if earlier {
 		sc, keys, args := s.renewArgs([]contract.Lease{r.Lease}, []int{0})
 		reply, err := s.run(ctx, conn, sc, repeatable, keys, args...)
@@ -142,7 +130,7 @@ func (s *Store) awaitReplicas(ctx context.Context, conn *redis.Conn, r contract.
 			return err
 		}
 	}
-	acked, err := conn.Wait(ctx, r.Replicas, r.ReplicaLimit).Result()
+	acked, err := conn.Wait(ctx, r.Replicas, r.ReplicaLimit)
 	if err == nil && acked < int64(r.Replicas) {
 		return refusal.Final(&contract.ReplicaError{Acked: int(acked), Wanted: r.Replicas})
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/link"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -51,7 +52,7 @@ func (s *Store) run(ctx context.Context, to script.Processor, sc *script.Script,
 		cmd := sc.Command(ctx, text, keys, args...)
 		var sent redis.Cmder = cmd
 		if r == once {
-			sent = script.Single{Cmd: cmd}
+			sent = &script.Single{Cmd: cmd} // a pointer, as mocks of go-redis expect
 		}
 		if err := to.Process(ctx, sent); text || !script.Missing(err) {
 			return cmd.Val(), s.grade(err)
@@ -66,7 +67,7 @@ func (s *Store) run(ctx context.Context, to script.Processor, sc *script.Script,
 
 // batch is a script for many items, which answers with a list of one answer for each.
 type batch struct {
-	to   sender
+	to   link.Processor
 	args func(items []int) (sc *script.Script, keys int, args []any)
 
 	// answer takes in the answer for an item. If shared, the script was routed by another item's key,

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
@@ -20,7 +18,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/refusal"
-	"github.com/holdfast-go/holdfast/internal/script"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -37,8 +34,8 @@ type Store struct {
 	Client clients.Client
 	Queue  *queue.Queue
 
-	link                                *link.Link // nil: the client has several servers
-	ordinary, joining, urgent, renewals sender
+	router                              *link.Router
+	ordinary, joining, urgent, renewals link.Processor
 	group                               *group.Group
 	events                              Events
 	listener                            *listen.Listener
@@ -51,23 +48,12 @@ type Store struct {
 	lastBraces    atomic.Bool          // the cluster takes a key's tag from its last braces
 }
 
-// sender sends commands, and returns when the context ends.
-type sender interface {
-	script.Processor
-	ProcessAll(ctx context.Context, cmds []redis.Cmder) error
-}
-
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
 func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
 	s := &Store{Client: client, group: g, events: events, channel: channelPrefix + identity.Random(8)}
-	if server, ok := client.UniversalClient.(*redis.Client); ok {
-		s.link = link.New(server, g)
-		s.ordinary, s.joining, s.urgent, s.renewals = &s.link.Ordinary, &s.link.Joining, &s.link.Urgent, &s.link.Renewals
-	} else {
-		shared := link.Shared{Client: client, Group: g}
-		s.ordinary, s.joining, s.urgent, s.renewals = shared, shared, shared, shared
-	}
+	s.router = link.NewRouter(client, g)
+	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)
 	s.listener = listen.New(listen.Config{Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Group: g})
@@ -77,15 +63,13 @@ func New(ctx context.Context, client clients.Client, g *group.Group, events Even
 
 // Drain closes the Store's connections. It can still be used afterwards.
 func (s *Store) Drain(time.Duration) {
-	if s.link != nil {
-		s.link.Close()
-	}
+	s.router.Close()
 }
 
 // Holding says whether locks are held, for which a connection is kept.
 func (s *Store) Holding(locks bool) {
-	if s != nil && s.link != nil {
-		s.link.Keep(locks)
+	if s != nil {
+		s.router.Keep(locks)
 	}
 }
 

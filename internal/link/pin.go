@@ -1,0 +1,185 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// Pin calls fn with one connection that is not replaced if it breaks, for commands that block or
+// depend on each other. Pinned connections delay no others; there are at most as many as the
+// client's pool has. The connection is closed when ctx ends.
+func (l *Link) Pin(ctx context.Context, fn func(*redis.Conn) error) (err error) {
+	conn, unpin, err := l.pin(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if interrupted := unpin(); interrupted && err != nil {
+			err = ctx.Err()
+		}
+	}()
+	return fn(conn)
+}
+
+// pin returns a connection as [Link.Pin] describes it. unpin gives it back, and reports whether ctx
+// has interrupted it. The client's Limiter counts all that is sent on it as one operation.
+func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interrupted bool), err error) {
+	select {
+	case l.pinned <- struct{}{}:
+	case <-ctx.Done():
+		return nil, nil, ctx.Err()
+	}
+	limiter := l.client.Options().Limiter
+	if limiter != nil {
+		if err := refusal.Contain(limiter.Allow); err != nil {
+			<-l.pinned
+			return nil, nil, &limitedError{err}
+		}
+	}
+	l.mu.Lock()
+	c := l.take()
+	l.mu.Unlock()
+	stop := context.AfterFunc(ctx, c.abandon)
+	failure := refusal.Contain(func() error { return c.prepare(lent{c.ctx, ctx}) })
+	unpin = func() bool {
+		interrupted := !stop()
+		switch {
+		case interrupted:
+			failure = ctx.Err()
+		case failure == nil:
+			failure = c.session.broken
+		}
+		l.putPinned(c, failure)
+		<-l.pinned
+		if limiter != nil {
+			limiter.ReportResult(failure)
+		}
+		return interrupted
+	}
+	if failure != nil {
+		unpin()
+		if errors.Is(failure, redis.ErrClosed) {
+			failure = refusal.Final(failure)
+		}
+		return nil, nil, failure
+	}
+	return c.session.Conn, unpin, nil
+}
+
+// putPinned takes back a pinned connection. That its caller has canceled says nothing about the others.
+func (l *Link) putPinned(c *conn, failure error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.used = time.Now()
+	if failure == nil {
+		l.put(c, nil)
+		return
+	}
+	if c.proven && c.connected() && !errors.Is(failure, context.Canceled) {
+		l.discardIdle()
+	}
+	l.discard(c)
+}
+
+// Pinned is one connection to the primary of the first command's key. It is not safe for concurrent use.
+type Pinned struct {
+	router *Router
+	borrow bool // the connection is one of the client's pool
+
+	link  *Link // nil before the first command
+	conn  *redis.Conn
+	unpin func() bool
+}
+
+// Pin calls fn with a connection as [Link.Pin] does. If the server accepts no new one, it calls fn
+// again with one of the client's pool, which ctx does not interrupt. The client must not be Pooled.
+func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error {
+	p := &Pinned{router: r}
+	err := p.run(ctx, fn)
+	if p.link != nil && p.link.poolMayWork(err) {
+		return (&Pinned{router: r, borrow: true}).run(ctx, fn)
+	}
+	return err
+}
+
+func (p *Pinned) run(ctx context.Context, fn func(*Pinned) error) (err error) {
+	defer func() {
+		if interrupted := p.release(); interrupted && err != nil {
+			err = ctx.Err()
+		}
+	}()
+	return fn(p)
+}
+
+// Process sends a command, and returns its error. It follows the redirects of a cluster, and then
+// stays with the new server.
+func (p *Pinned) Process(ctx context.Context, cmd redis.Cmder) error {
+	err := chain(p.router.outerHooks(), redis.Hook.ProcessHook, p.send)(ctx, cmd)
+	cmd.SetErr(err)
+	return err
+}
+
+// Wait sends WAIT, and returns how many replicas have acknowledged the writes of this connection.
+func (p *Pinned) Wait(ctx context.Context, replicas int, timeout time.Duration) (int64, error) {
+	// Only go-redis can make a command that has a read timeout of its own. A pipeline does so without sending it.
+	cmd := p.conn.Pipeline().(*redis.Pipeline).Wait(ctx, replicas, timeout)
+	err := p.Process(ctx, cmd)
+	return cmd.Val(), err
+}
+
+func (p *Pinned) send(ctx context.Context, cmd redis.Cmder) error {
+	r := p.router
+	if p.conn == nil {
+		l, err := r.linkFor(ctx, firstKey(cmd))
+		if err != nil {
+			return err
+		}
+		if err := p.moveTo(ctx, l); err != nil {
+			return err
+		}
+	}
+	err := p.conn.Process(ctx, cmd)
+	for range r.retries {
+		to, ok := r.redirect(p.link, err)
+		if !ok {
+			break
+		}
+		if err := p.moveTo(ctx, to.link); err != nil {
+			return err
+		}
+		if to.asking {
+			_ = p.conn.Process(ctx, redis.NewCmd(ctx, "asking")) // if it fails, so does cmd
+		}
+		cmd.SetErr(nil)
+		err = p.conn.Process(ctx, cmd)
+	}
+	return err
+}
+
+func (p *Pinned) moveTo(ctx context.Context, l *Link) (err error) {
+	p.release()
+	p.link = l
+	if !p.borrow {
+		p.conn, p.unpin, err = l.pin(ctx)
+		return err
+	}
+	conn := l.client.Conn()
+	p.conn, p.unpin = conn, func() bool {
+		_ = conn.Close() // back to the pool
+		return false
+	}
+	return nil
+}
+
+func (p *Pinned) release() (interrupted bool) {
+	if p.conn == nil {
+		return false
+	}
+	p.conn = nil
+	return p.unpin()
+}
