@@ -94,7 +94,7 @@ func TestClusterPrimaryIsReplaced(t *testing.T) {
 	}
 }
 
-// Blocking reads have used up the pool of a client whose connections the Locker borrows.
+// Blocking reads have used up the pool of the client.
 func TestPoolIsBusy(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes seconds")

@@ -131,3 +131,26 @@ func TestHookEndsItsGoroutine(t *testing.T) {
 		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
 	})
 }
+
+// rotating is a provider of credentials for one connection.
+type rotating struct{ listener auth.CredentialsListener }
+
+func (r *rotating) Subscribe(l auth.CredentialsListener) (auth.Credentials, auth.UnsubscribeFunc, error) {
+	r.listener = l
+	return auth.NewBasicCredentials("me", "old"), func() error { return nil }, nil
+}
+
+func TestRefreshedCredentials(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		tokens := new(rotating)
+		r.options.StreamingCredentialsProvider = tokens
+		r.server.RequireUserAuth("me", "old")
+		l, _ := r.connect()
+		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+		before := r.Count("auth")
+		r.server.RequireUserAuth("me", "new")
+		tokens.listener.OnNext(auth.NewBasicCredentials("me", "new"))
+		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+		require.Equal(t, []int{1, before + 1}, []int{r.Count("hello"), r.Count("auth")})
+	})
+}
