@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -73,4 +74,51 @@ func (t *turns) take() error {
 	t.sent += t.s.wire.sent.Load() - sent
 	t.mallocs = append(t.mallocs, float64(mallocs()-before)/turnCycles)
 	return nil
+}
+
+// sliceTime is how long the workers of one subject run before the next subject has its turn.
+const sliceTime = 200 * time.Millisecond
+
+// runSlices is runAlternate for many goroutines. A subject's rate is the median of its slices.
+func runSlices(j job) *report {
+	all, rates := make([]*opened, len(j.Subjects)), make([][]float64, len(j.Subjects))
+	for i, name := range j.Subjects {
+		j.Subject = name
+		all[i] = j.open(j.Workers)
+	}
+	r := &report{Figures: map[string]figures{}}
+	ready()
+	for range max(1, int(j.Duration/sliceTime)) {
+		for _, i := range rand.Perm(len(all)) {
+			rate, err := slice(all[i], j.Workers)
+			if err != nil {
+				r.fail(fmt.Errorf("%s: %w", j.Subjects[i], err))
+			}
+			rates[i] = append(rates[i], rate)
+		}
+	}
+	for i, name := range j.Subjects {
+		r.Figures[name] = figures{figRate: median(rates[i])}
+	}
+	return r
+}
+
+// slice returns how many cycles a second the workers make, each on a key of its own.
+func slice(s subject, workers int) (rate float64, err error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(stuckLimit, cancel).Stop()
+	var cycles atomic.Int64
+	begin := now()
+	err = parallel(workers, workers, func(i int) error {
+		key := fmt.Sprint("bench:", i)
+		for now() < begin+int64(sliceTime) {
+			if err := cycle(ctx, s, key); err != nil {
+				return err
+			}
+			cycles.Add(1)
+		}
+		return nil
+	})
+	return float64(cycles.Load()) / time.Duration(now()-begin).Seconds(), err
 }

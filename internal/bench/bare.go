@@ -79,12 +79,12 @@ func (emptyHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proce
 type bareGoRedis struct {
 	settings
 
-	client          *redis.Client
+	client          redis.UniversalClient
 	deletes, extend *redis.Script
 }
 
 func openBareGoRedis(s settings) (subject, error) {
-	return &bareGoRedis{s, goRedis(s, s.addrs[0]), redis.NewScript(deleteText), redis.NewScript(extendText)}, nil
+	return &bareGoRedis{s, oneRedis(s), redis.NewScript(deleteText), redis.NewScript(extendText)}, nil
 }
 
 func (b *bareGoRedis) close() { _ = b.client.Close() }
@@ -176,6 +176,7 @@ func (h *bareMajorityHold) release() error {
 func rueidisClient(s settings) rueidis.ClientOption {
 	return rueidis.ClientOption{
 		InitAddress: s.addrs,
+		Sentinel:    rueidis.SentinelOption{MasterSet: s.masterName},
 		DialCtxFn: func(ctx context.Context, addr string, _ *net.Dialer, _ *tls.Config) (net.Conn, error) {
 			return s.wire.dial(ctx, "tcp", addr)
 		},

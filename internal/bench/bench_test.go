@@ -149,8 +149,14 @@ func requireTable(t *testing.T, text string, subjects, want int) {
 // others are no concern of ours.
 func checkWorkload(t *testing.T, id string, d description, values func(figure) float64) {
 	own := d.name == "holdfast"
-	kind, _, _ := strings.Cut(id, "-")
+	kind, rest, _ := strings.Cut(id, "-")
 	switch kind {
+	case "sentinel", "cluster":
+		if rest == "many" {
+			require.Positive(t, values(figRate))
+		} else {
+			checkWorkload(t, rest, d, values)
+		}
 	case "one", "hook":
 		require.Positive(t, values(figCycleMean))
 		if d.bare {

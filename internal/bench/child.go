@@ -15,13 +15,15 @@ import (
 
 // job is what a child is to do.
 type job struct {
-	Kind     string // names one of jobs
-	Subject  string
-	Subjects []string // of an alternate job
-	Hook     bool     // go-redis clients get a hook that does nothing
-	Addrs    []string
-	TTL      time.Duration
-	Limit    time.Duration // after which the child ends itself, whatever it is doing
+	Kind       string // names one of jobs
+	Subject    string
+	Subjects   []string // of an alternate job
+	Hook       bool     // go-redis clients get a hook that does nothing
+	Addrs      []string
+	Topology   topology
+	MasterName string // of a Sentinel set
+	TTL        time.Duration
+	Limit      time.Duration // after which the child ends itself, whatever it is doing
 
 	Workers   int
 	Shared    bool          // all workers want one key
@@ -66,7 +68,7 @@ func (r *report) fail(err error) {
 
 // jobs are the kinds of work that a child can do.
 var jobs = map[string]func(job) *report{
-	"alternate": runAlternate, "cycles": runCycles, "wake": runWake, "held": runHeld, "silent": runSilent, "majority": runMajority,
+	"alternate": runAlternate, "slices": runSlices, "cycles": runCycles, "wake": runWake, "held": runHeld, "silent": runSilent, "majority": runMajority,
 	"leader": runLeader, "followers": runFollowers,
 }
 
@@ -114,13 +116,13 @@ type opened struct {
 // open opens the job's subject, and warms it up for so many goroutines.
 func (j job) open(goroutines int) *opened {
 	list := subjects
-	if len(j.Addrs) > 1 {
+	if len(j.Addrs) > 1 && j.Topology == "" {
 		list = majoritySubjects
 	}
 	d, err := find(list, j.Subject)
 	exitOn(err)
 	o := &opened{wire: &wire{}, goroutines: runtime.NumGoroutine()}
-	o.subject, err = d.open(settings{addrs: j.Addrs, ttl: j.TTL, hook: j.Hook, wire: o.wire})
+	o.subject, err = d.open(settings{addrs: j.Addrs, topology: j.Topology, masterName: j.MasterName, ttl: j.TTL, hook: j.Hook, wire: o.wire})
 	exitOn(err)
 	exitOn(parallel(goroutines, goroutines, func(i int) error { return warm(o, fmt.Sprintf("warm:%d:%d", os.Getpid(), i)) }))
 	return o

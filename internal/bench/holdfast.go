@@ -14,7 +14,7 @@ type holdfastSubject struct {
 }
 
 func openHoldfast(s settings) (subject, error) {
-	all := connect(s)
+	all := clients{oneRedis(s)}
 	locks, err := holdfast.New(all[0], holdfast.WithTTL(s.ttl))
 	return &holdfastSubject{all, locks}, err
 }

@@ -52,7 +52,7 @@ redis.call("ZADD", KEYS[1], now + ARGV[2], ARGV[1])
 return redis.call("PEXPIRE", KEYS[1], ARGV[2])`)
 
 type bareMember struct {
-	client     *redis.Client
+	client     redis.UniversalClient
 	key, token string
 }
 

@@ -20,13 +20,13 @@ const redislockPause = 100 * time.Millisecond
 type redislockSubject struct {
 	settings
 
-	client  *redis.Client
+	client  redis.UniversalClient
 	locks   *redislock.Client
 	options *redislock.Options // without state, so that all calls share them
 }
 
 func openRedislock(s settings) (subject, error) {
-	client := goRedis(s, s.addrs[0])
+	client := oneRedis(s)
 	return &redislockSubject{s, client, redislock.New(client), &redislock.Options{
 		RetryStrategy: redislock.LinearBackoff(redislockPause),
 	}}, nil

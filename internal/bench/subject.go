@@ -34,10 +34,12 @@ type kept interface {
 
 // settings are what a subject is opened with.
 type settings struct {
-	addrs []string // one server, or all of a majority lock
-	ttl   time.Duration
-	hook  bool
-	wire  *wire
+	addrs      []string // one server, the Sentinels, or all of a Cluster or a majority lock
+	topology   topology
+	masterName string
+	ttl        time.Duration
+	hook       bool
+	wire       *wire
 }
 
 // description is a subject by name.

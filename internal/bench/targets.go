@@ -40,6 +40,16 @@ var targets = []target{
 	{"majority-hanging", figKeys, "", atMost, 0},
 	{"majority-killed", figAcquireP50, "redsync fail-fast", atMost, 1},
 	{"majority-killed", figKeys, "", atMost, 0},
+	{"sentinel-one", figCycleMean, "bare go-redis", atMost, 1.15},
+	{"sentinel-one", figCycleMean, "redislock", atMost, 1},
+	{"sentinel-many", figRate, "bare go-redis", atLeast, 2},
+	{"sentinel-many", figRate, "redislock", atLeast, 2},
+	{"sentinel-many", figRate, "bare rueidis", atLeast, 0.9},
+	{"cluster-one", figCycleMean, "bare go-redis", atMost, 1.15},
+	{"cluster-one", figCycleMean, "redislock", atMost, 1},
+	{"cluster-many", figRate, "bare go-redis", atLeast, 2},
+	{"cluster-many", figRate, "redislock", atLeast, 2},
+	{"cluster-many", figRate, "bare rueidis", atLeast, 0.9},
 }
 
 // targeted reports whether a target needs this subject in this workload.

@@ -15,11 +15,12 @@ import (
 type trial struct {
 	testing.TB
 
-	servers  []*redistest.Server
-	addrs    []string // by which children reach the servers
-	children []*harness.Child
-	pids     []int // of servers and children
-	remarks  []string
+	servers    []*redistest.Server
+	addrs      []string // by which children reach the servers
+	masterName string   // of a Sentinel set
+	children   []*harness.Child
+	pids       []int // of servers and children
+	remarks    []string
 }
 
 // addServer starts a server that is roundTrip away from the children.
@@ -35,10 +36,11 @@ func (t *trial) addServer(roundTrip time.Duration) {
 // prepare starts a child for each job, and a server if there is none yet. It returns when all are ready.
 func (t *trial) prepare(jobs ...job) {
 	if len(t.addrs) == 0 {
-		t.addServer(jobs[0].roundTrip)
+		t.addTopology(jobs[0])
 	}
 	for _, j := range jobs {
 		j.Addrs, j.TTL, j.Limit = t.addrs, cmp.Or(j.TTL, cycleTTL), cmp.Or(j.Limit, jobLimit)
+		j.MasterName = t.masterName
 		child := harness.Start(t, "job", j)
 		t.children, t.pids = append(t.children, child), append(t.pids, child.PID())
 	}
@@ -88,18 +90,20 @@ type usage struct {
 // adminCommands are those of this program itself.
 var adminCommands = map[string]bool{"info": true, "dbsize": true, "keys": true, "pttl": true}
 
-// usage asks the first server.
+// usage asks all servers.
 func (t *trial) usage() (u usage) {
-	for name, calls := range t.servers[0].CommandStats() {
-		if !adminCommands[name] {
-			u.commands += calls
+	for _, s := range t.servers {
+		for name, calls := range s.CommandStats() {
+			if !adminCommands[name] {
+				u.commands += calls
+			}
 		}
-	}
-	info := t.servers[0].Admin().InfoMap(t.Context(), "cpu")
-	for _, name := range []string{"used_cpu_sys", "used_cpu_user"} {
-		used, err := time.ParseDuration(info.Item("CPU", name) + "s")
-		harness.Must(t, cmp.Or(info.Err(), err))
-		u.cpu += used
+		info := s.Admin().InfoMap(t.Context(), "cpu")
+		for _, name := range []string{"used_cpu_sys", "used_cpu_user"} {
+			used, err := time.ParseDuration(info.Item("CPU", name) + "s")
+			harness.Must(t, cmp.Or(info.Err(), err))
+			u.cpu += used
+		}
 	}
 	return u
 }

@@ -79,13 +79,8 @@ func (sc scale) workloads() []workload {
 		sc.cycling("rivals-1ms", "16 goroutines, one key, section 1 ms", job{Workers: 16, Shared: true, Hold: ms}),
 		sc.cycling("processes", contending, job{processes: sc.processes, Workers: 1, Shared: true, Hold: ms}),
 		sc.cycling("processes-pause", contending+", pause 2.5–7.5 ms", job{processes: sc.processes, Workers: 1, Shared: true, Hold: ms, Pause: 5 * ms}),
+		sc.waking(), sc.holding(),
 		{
-			id: "wake", title: "a waiter in another process, after 300 to 400 ms", rows: wakeRows, subjects: subjects,
-			measure: measureWake, job: job{Kind: "wake", Keys: sc.wakeKeys, Slots: sc.wakeSlots},
-		}, {
-			id: "held", title: fmt.Sprintf("%d locks held for %v, TTL %v", sc.heldLocks, sc.held, sc.heldTTL), rows: heldRows, subjects: subjects,
-			measure: measureHeld, job: job{Kind: "held", TTL: sc.heldTTL, Keys: sc.heldLocks, Duration: sc.held},
-		}, {
 			id: "heap", title: fmt.Sprintf("%d locks held", sc.heapLocks), rows: []figure{figHeap, figLost}, subjects: own,
 			measure: measureHeld, job: job{Kind: "held", TTL: defaultTTL, Keys: sc.heapLocks, Duration: ms},
 		}, {
@@ -107,7 +102,21 @@ func (sc scale) workloads() []workload {
 		}
 		all = append(all, w)
 	}
-	return append(all, sc.kinds()...)
+	return slices.Concat(all, sc.kinds(), sc.topologies())
+}
+
+func (sc scale) waking() workload {
+	return workload{
+		id: "wake", title: "a waiter in another process, after 300 to 400 ms", rows: wakeRows, subjects: subjects,
+		measure: measureWake, job: job{Kind: "wake", Keys: sc.wakeKeys, Slots: sc.wakeSlots},
+	}
+}
+
+func (sc scale) holding() workload {
+	return workload{
+		id: "held", title: fmt.Sprintf("%d locks held for %v, TTL %v", sc.heldLocks, sc.held, sc.heldTTL), rows: heldRows, subjects: subjects,
+		measure: measureHeld, job: job{Kind: "held", TTL: sc.heldTTL, Keys: sc.heldLocks, Duration: sc.held},
+	}
 }
 
 // kinds returns the workloads of limits, readers and leaders.
