@@ -69,18 +69,19 @@ type connectError struct {
 
 func (e *connectError) Unwrap() error { return e.error }
 
-// prepare gives the conn a session that can be used. Dialers and hooks get the values of ctx.
-func (c *conn) prepare(ctx context.Context) error {
+// prepare gives the conn a session that can be used. Dialers and hooks get the values of caller.
+func (c *conn) prepare(caller context.Context) error {
 	if c.link.clientClosed() {
 		return redis.ErrClosed
 	}
-	if c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(ctx) {
+	if c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx) {
 		return nil
 	}
 	c.disconnect()
 	if err := c.ctx.Err(); err != nil {
 		return err
 	}
+	ctx := lent{c.ctx, caller}
 	epoch, err := c.link.watchPrimary(ctx)
 	if err != nil {
 		return &connectError{error: err}
@@ -145,10 +146,13 @@ func fitPipe(cmds []redis.Cmder) int {
 }
 
 // send sends commands once. Each has its reply or its error afterwards. It returns the error that
-// breaks the connection, if there is one. Of values it uses only the values.
-func (c *conn) send(values context.Context, cmds []redis.Cmder) (broken error) {
-	ctx := context.Context(lent{c.ctx, values})
-	broken = refusal.Contain(func() error { return c.prepare(ctx) })
+// breaks the connection, if there is one. A new connection is made with the values of caller.
+func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
+	broken = refusal.Contain(func() error { return c.prepare(caller) })
+	ctx := c.ctx
+	if !c.connected() { // the handshake is yet to come
+		ctx = lent{c.ctx, caller}
+	}
 	for len(cmds) > 0 {
 		part, err := cmds, broken
 		if err == nil {

@@ -45,7 +45,7 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 	c := l.take()
 	l.mu.Unlock()
 	stop := context.AfterFunc(ctx, c.abandon)
-	failure := refusal.Contain(func() error { return c.prepare(lent{c.ctx, ctx}) })
+	failure := refusal.Contain(func() error { return c.prepare(ctx) })
 	unpin = func() bool {
 		interrupted := !stop()
 		switch {
