@@ -14,6 +14,7 @@ import (
 // among the goroutines of this Locker.) ctx bounds the wait and the hold: when it ends,
 // the context of the lock has ended with it and nothing is renewed any more; the key
 // stays until Release, Close or the end of its TTL, because the work may still be cleaning up.
+// A lock that then runs out is reported as lost. With [WithoutCancel] ctx bounds only the wait.
 //
 // Exactly one of lock and error is not nil. Errors: ErrNotAcquired,
 // ErrUnavailable, ErrDeadlock, ErrInvalid, ErrClosed. One that came because ctx
@@ -63,7 +64,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if cfg.ticks() {
 		return nil, invalid("ForTick, EachTick: only Do can tell whether a tick has succeeded")
 	}
-	a.k = &Lock{l: a.l, config: cfg, key: full, owner: identity.NewOwner(cfg.holder), ttl: cfg.ttl}
+	a.k = &Lock{l: a.l, config: cfg, key: full, owner: identity.NewOwner(cfg.holder), ttl: cfg.ttl, scoped: a.scoped}
 	a.finishing = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated

@@ -95,13 +95,9 @@ func TestAcquireCancelledAtAnyTime(t *testing.T) {
 // A grant that arrives when its validity has ended is refused and settled.
 func TestGrantTooLate(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.inject("acquire", func(c *fakeCall) error {
-			err := c.run()
-			c.grant.Left = 2 * time.Millisecond
-			return err
-		})
+		s.inject("acquire", leftOfLease(2*time.Millisecond))
 		l := fakeLocker(t, s, WithTTL(300*time.Millisecond))
-		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable, errTooLate)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable, errUnconfirmed)
 		synctest.Wait()
 		require.Zero(t, s.server.left("k"))
 		// An answer that does not come in time is not waited for.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/plain"
-	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/internal/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -26,10 +26,15 @@ const (
 // errWaitOver ends a wait by WithWait.
 var errWaitOver = errors.New("wait over")
 
+// errUnconfirmed ends an attempt that has found only the rest of a lease, and could not renew it in time.
+var errUnconfirmed = errors.New("the lease ended before it could be renewed")
+
 // acquisition is one call of Acquire, TryAcquire or Attach. It belongs to its goroutine.
 type acquisition struct {
 	l         *Locker
 	ctx       context.Context
+	parent    context.Context // of the lock's context, if AcquireAll has made one; see lockParent
+	scoped    bool            // see Lock.scoped
 	k         *Lock
 	start     clock.Instant
 	end       clock.Instant        // of WithWait; 0: none
@@ -80,9 +85,9 @@ func (a *acquisition) makeAttempt(c call) error {
 	case err != nil:
 		return a.failed(err)
 	case c.place != nil:
-		return a.accept(g, sent)
+		return a.acceptFromQueue(g, sent)
 	}
-	if err = a.grant(g, sent); err == nil {
+	if err = a.accept(g, sent, false); err == nil {
 		a.described = c.from == nil && g.Left == 0 && !a.queued && c.request.Exclusive()
 		return nil
 	}
@@ -158,36 +163,51 @@ func (a *acquisition) timeIsUp() bool {
 	return a.ctx.Err() != nil || a.end != 0 && clock.Now() >= a.end
 }
 
-// accept takes a lock that the queue has granted. A short lease is enough to start with, unless too
-// little of it is left, nothing would make it longer, or replicas must acknowledge it first.
-func (a *acquisition) accept(g Grant, sent clock.Instant) error {
+// acceptFromQueue is accept for a lock that the queue has granted. Replicas must acknowledge it first, and
+// a lease that nothing renews must not be shortened by the wait.
+func (a *acquisition) acceptFromQueue(g Grant, sent clock.Instant) error {
 	cfg := a.k.config
 	if cfg.replicas > 0 {
 		return a.makeAttempt(call{request: Request{Contended: true}})
 	}
-	if now := clock.Early(); g.Left > 0 && (cfg.noRenewal || !cfg.terms().Enough(sent, g.Left, min(cfg.ttl, queue.MaxHandOverTTL), now)) {
-		c := call{op: opRenew} // not an Extend, which, running late, would undo a longer one
-		if !a.completeCall(&c, now) {
-			return errWaitOver
-		}
-		_, err := a.l.run(&c)
-		if err != nil && !errors.Is(err, ErrLost) {
-			return a.failed(err)
-		}
-		// If the lease has ended in between, this may be a later one with another token.
-		if err != nil || clock.Now() >= sent.Add(g.Left-cfg.driftOf(g.Left)) {
-			return &HeldError{}
-		}
-		g.Left, sent = 0, now
+	err := a.accept(g, sent, cfg.noRenewal)
+	switch {
+	case errors.Is(err, errUnconfirmed): // the next waiter has it, or soon will
+		return &HeldError{}
+	case err != nil && !errors.Is(err, errWaitOver):
+		return a.failed(err)
 	}
-	if err := a.grant(g, sent); err != nil {
-		a.lastSeen.Record(err)
-		return err
-	}
-	return nil
+	return err
 }
 
-// grant makes the lock live: from here on the watchdog cares for it.
+// accept takes the grant of a call that was sent at sent. A lease that began earlier, with a hand-over or with
+// an attempt whose reply was lost, is renewed first: always if exact, and else unless nearly all of it is left.
+func (a *acquisition) accept(g Grant, sent clock.Instant, exact bool) error {
+	if g.Left == 0 {
+		return a.grant(g, sent)
+	}
+	cfg, now := a.k.config, clock.Early()
+	start := lease.Began(sent, g.Left, cfg.ttl)
+	if !exact && cfg.terms().Fresh(start, cfg.ttl, now) {
+		return a.grant(g, start)
+	}
+	c := call{op: opRenew} // not an Extend, which, running late, would undo a longer one
+	if !a.completeCall(&c, now) {
+		return errWaitOver
+	}
+	c.request.Owner = cmp.Or(g.Owner, c.request.Owner)
+	_, err := a.l.run(&c)
+	if err != nil && !errors.Is(err, ErrLost) {
+		return err
+	}
+	// If the lease has ended in between, this may be a later one with another token.
+	if err != nil || clock.Now() >= sent.Add(g.Left-cfg.driftOf(g.Left)) {
+		return errUnconfirmed
+	}
+	return a.grant(g, now)
+}
+
+// grant makes the lock live, with a full lease that began no earlier than sent: from here on the watchdog cares for it.
 //
 // Invariant: a lock is live only if its validity has not ended, its parent
 // context has not ended, the Locker is not closed, and it has the token that was asked for;
@@ -202,17 +222,9 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 	k.ctx, k.cancel = context.WithCancelCause(parent)
 	err = a.ctx.Err() // whose code may be the user's, so not under l.mu
 	now := clock.Now()
-	ttl, renewAt := k.ttl, sent.Add(cfg.renewalOf(k.ttl))
-	if g.Left > 0 {
-		// An earlier try started the lease, or a hand-over, so only what is left counts.
-		// It is renewed to its full length soon, but not at once: many critical sections
-		// are shorter than that, and need no renewal.
-		ttl = min(ttl, g.Left)
-		renewAt = min(renewAt, now.Add(min(maxSleep, ttl/10)))
-	}
 	l.mu.Lock()
 	k.since, k.holdEnd = now, capAt(now, cfg.maxHoldOf(k.ttl))
-	k.until.Store(int64(cfg.validUntil(sent, ttl, k.holdEnd)))
+	k.until.Store(int64(cfg.validUntil(sent, k.ttl, k.holdEnd)))
 	switch {
 	case a.barred():
 		err = ErrClosed
@@ -222,7 +234,7 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 	default:
 		l.acquiring.Remove(k)
 		k.owner, k.stage, k.attemptMayRun = owner, live, k.attemptMayRun || a.unknown
-		l.arm(k, renewAt)
+		l.arm(k, sent.Add(k.renewEvery()))
 	}
 	l.mu.Unlock()
 	if err != nil {
@@ -233,7 +245,7 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 
 // adopt gives the lock the token and the slots of a grant, and returns the parent of its context.
 func (a *acquisition) adopt(g Grant, owner string) (context.Context, error) {
-	k, cfg := a.k, a.k.config
+	k, cfg, parent := a.k, a.k.config, a.lockParent()
 	if cfg.kind.Limit > 0 {
 		if g.Slots == nil || len(*g.Slots) != cfg.kind.Places {
 			return nil, refusal.Final(errors.New("the store has granted places without their slots"))
@@ -242,15 +254,26 @@ func (a *acquisition) adopt(g Grant, owner string) (context.Context, error) {
 	}
 	switch k.token = g.Token; {
 	case !cfg.fencing:
-		return a.ctx, nil
+		return parent, nil
 	case g.Token <= 0:
 		return nil, refusal.Final(errors.New("the store has granted the lock without a fencing token"))
 	case cfg.kind.Shared:
-		return fencing.WithClaim(a.ctx, readersClaim(g.Token)), nil
+		return fencing.WithClaim(parent, readersClaim(g.Token)), nil
 	case a.from != nil:
 		owner = *a.from
 	}
-	return fencing.WithClaim(a.ctx, fencing.Claim{Token: g.Token, Owner: owner}), nil
+	return fencing.WithClaim(parent, fencing.Claim{Token: g.Token, Owner: owner}), nil
+}
+
+// lockParent returns the context that the lock's context is derived from.
+func (a *acquisition) lockParent() context.Context {
+	switch {
+	case a.parent != nil:
+		return a.parent
+	case a.k.config.withoutCancel:
+		return withoutCancel(a.ctx)
+	}
+	return a.ctx
 }
 
 // barred reports whether the Locker gives this caller no lock any more. During Shutdown a holder may still

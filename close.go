@@ -12,7 +12,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/queue"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -105,7 +104,6 @@ func (l *Locker) Close() error {
 func (l *Locker) releaseAfter(margin time.Duration, locks []*Lock, start clock.Instant) {
 	ctx, cancel := context.WithTimeout(context.Background(), min(margin, maxGrace))
 	defer cancel()
-	l.renewForMargin(ctx, locks, start.Add(margin))
 	if l.waitFor(ctx, func() bool {
 		for len(locks) > 0 && locks[0].givenUp() {
 			locks = locks[1:]
@@ -128,21 +126,6 @@ func (l *Locker) releaseAfter(margin time.Duration, locks []*Lock, start clock.I
 		})
 	}
 	wg.Wait()
-}
-
-// renewForMargin renews the locks that still have the short lease of a hand-over, if that ends before end.
-func (l *Locker) renewForMargin(ctx context.Context, locks []*Lock, end clock.Instant) {
-	var short []Lease
-	l.mu.Lock()
-	for _, k := range locks {
-		if l.redis != nil && !k.config.noRenewal && k.validUntil() < min(end, k.holdEnd, k.since.Add(queue.MaxHandOverTTL)) {
-			short = append(short, k.lease())
-		}
-	}
-	l.mu.Unlock()
-	for leases := range slices.Chunk(short, maxBatch) {
-		l.group.Start(func() { l.askRenew(ctx, leases) }) // ends with ctx
-	}
 }
 
 // renewNameLocks keeps the names of ReleaseHolder in use for the margins of the locks, because whoever takes
@@ -191,7 +174,7 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 		if !k.config.internal {
 			l.warnings.warn(k, "Close releases a lock whose holder has not finished", fmt.Errorf("it had %v; WithMargin gives more", now.Sub(start).Round(time.Millisecond)))
 		}
-		// Other errors are noted by the release itself. A short lease may have expired in the margin.
+		// Other errors are noted by the release itself. The lease may have expired in the margin.
 		if err = k.giveUp(opRelease, end, true); !errors.Is(err, ErrLost) || now >= k.validUntil() {
 			return
 		}

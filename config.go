@@ -34,7 +34,7 @@ const (
 
 // Option changes a setting. Those given to New are the defaults of the Locker;
 // those given to a call override them for that call. But Reentrant, WithFencing, WithInspect,
-// WithLabels, WithLimit, Shared and WithDeadlockBreak no call can switch off: make a second Locker on the same client
+// WithLabels, WithLimit, Shared, WithoutCancel and WithDeadlockBreak no call can switch off: make a second Locker on the same client
 // for those that go without. An Option may be used any number of times and by any number of
 // goroutines.
 type Option interface{ apply(*config) error }
@@ -50,6 +50,7 @@ type config struct {
 	wait           time.Duration // negative: until the context ends
 	renewEvery     time.Duration // 0: a third of the TTL
 	noRenewal      bool
+	withoutCancel  bool          // the caller's context limits only the wait
 	maxHold        time.Duration // 0: the default
 	margin         time.Duration // negative: a tenth of the TTL
 	driftShare     float64       // negative: one hundredth of the TTL

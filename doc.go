@@ -17,6 +17,9 @@
 // The TTL (WithTTL, 30 seconds) is how long the lock of a crashed process stays. Work may take
 // longer, up to WithMaxHold (10 minutes). Without WithWait only ctx limits the wait.
 //
+// Canceling ctx cancels the lock's context, unless the call has [WithoutCancel]. A lock from
+// Acquire is then no longer renewed. That of [Locker.Do] is, until its function has returned.
+//
 // # Connections and shutdown
 //
 // With a client of one address a Locker has a few connections of its own, made with the client's
@@ -44,10 +47,8 @@
 //
 // Waiters of all processes queue beside the key, first come first served, and
 // Release hands the lock to the first of them in the same script that else deletes
-// the key. The waiter is told by a published message, and may start on it: the key
-// was set after one of its calls had reached the server, so it lives at least the
-// lease of a hand-over (2 s, or the TTL if that is shorter) from when that call was
-// sent. A message that is read late proves nothing, and is not believed.
+// the key. The waiter is notified by a published message. However a lock was acquired,
+// it starts with its full TTL.
 //
 // # What no lock can promise
 //

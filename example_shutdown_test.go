@@ -68,7 +68,7 @@ func runWorkers(stop context.Context, orders <-chan string) error {
 
 func runLeader(stop context.Context, lead func(context.Context) error) error {
 	err := locker.Lead(stop, "scheduler", lead)
-	if stop.Err() != nil {
+	if stop.Err() != nil && !errors.Is(err, holdfast.ErrLost) {
 		return nil // an ordinary end
 	}
 	return err

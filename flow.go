@@ -16,15 +16,43 @@ func LockFrom(ctx context.Context) *Lock {
 	return k
 }
 
-// flowOf yields the locks in ctx whose contexts last, the innermost first.
+// flowOf yields the locks in ctx that are still in effect, the innermost first.
 func flowOf(ctx context.Context) iter.Seq[*Lock] {
 	return func(yield func(*Lock) bool) {
 		for k := LockFrom(ctx); k != nil; k = LockFrom(k.ctx) {
-			if k.ctx.Err() == nil && !yield(k) {
+			if k.inEffect() && !yield(k) {
 				return
 			}
 		}
 	}
+}
+
+// inEffect reports whether the lock's context has not been canceled, or its function is still finishing.
+func (k *Lock) inEffect() bool {
+	if k.ctx.Err() == nil {
+		return true
+	}
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	return k.held()
+}
+
+// withoutCancel is context.WithoutCancel for the option of that name. Work under such a lock is no background
+// task: it stays part of the caller's flow, see outlives.
+func withoutCancel(ctx context.Context) context.Context {
+	return &flowContext{context.WithoutCancel(ctx), ctx}
+}
+
+type flowContext struct {
+	context.Context
+	caller context.Context
+}
+
+func (c *flowContext) String() string {
+	if described, ok := c.caller.(fmt.Stringer); ok {
+		return described.String()
+	}
+	return fmt.Sprintf("%T", c.caller)
 }
 
 // heldIn returns the locks on resource that ctx's flow holds, the innermost first. Nested

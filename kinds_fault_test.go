@@ -46,7 +46,9 @@ func TestExpiredPlaceBeforeAWriterOfTheSameProcess(t *testing.T) {
 		time.Sleep(slack)
 		got := acquiring(t.Context(), l, "k", WithLimit(2))
 		time.Sleep(slack)
-		require.NoError(t, memClient(t, m).ZPopMin(t.Context(), "{k}:queue").Err()) // the writer queues again
+		c := memClient(t, m)
+		writer, _, _ := entryOf(t, c, "k")
+		require.NoError(t, c.ZIncrBy(t.Context(), "{k}:queue", 1000, writer).Err()) // as if its call had come later
 		granted(t, got, 5*time.Second)
 	})
 }

@@ -25,6 +25,15 @@ func loseReply(c *fakeCall) error {
 	return errors.New("broken pipe")
 }
 
+// leftOfLease says of a grant that an earlier attempt has taken the lock, and that d is left.
+func leftOfLease(d time.Duration) storeFault {
+	return func(c *fakeCall) error {
+		err := c.run()
+		c.grant.Left = d
+		return err
+	}
+}
+
 func delayRequest(d time.Duration) storeFault {
 	return func(c *fakeCall) error {
 		time.Sleep(d)

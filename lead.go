@@ -34,11 +34,13 @@ var ErrStepDown = errors.New("holdfast: step down")
 //   - if fn returned another error, that is logged, and Lead campaigns again after a pause that grows to 30 s;
 //   - if fn returned nil, so does Lead.
 //
-// Otherwise it returns when ctx ends, with its error and cause; with ErrClosed; with ErrInvalid; with ErrDeadlock
+// Canceling ctx cancels the context of fn at once, but the lock is renewed until fn has returned, for at most
+// ten minutes. Lead then returns the error and cause of ctx, joined with the [LostError] if the lock was lost
+// meanwhile. It also returns with ErrClosed; with ErrInvalid; with ErrDeadlock
 // inside its own fn; or with an ErrUnavailable that waiting cannot heal, such as a missing right.
 //
 // There is no cap on the hold unless this call has WithMaxHold. (A loop around Do is deposed after ten
-// minutes.) A dead leader is replaced after its TTL. WithWait and WithMaxWaiters do not count.
+// minutes.) A dead leader is replaced after its TTL. WithWait, WithMaxWaiters and WithoutCancel do not count.
 func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Context) error, opts ...Option) error {
 	cfg, err := l.leadSettings(ctx, key, opts)
 	if err != nil {
@@ -65,7 +67,11 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 			return nil
 		}
 		if !again || !bound.Sleep(waits, pause) {
-			return cmp.Or(bound.Err(ctx), err, ErrClosed)
+			err = cmp.Or(bound.Err(ctx), err, ErrClosed)
+			if c.loss != nil {
+				return errors.Join(err, c.loss)
+			}
+			return err
 		}
 	}
 }
@@ -79,7 +85,7 @@ func (l *Locker) leadSettings(ctx context.Context, key string, opts []Option) (*
 	if !cfg.kind.Exclusive() || cfg.source != nil {
 		return nil, invalid("Lead: a leader has an exclusive lock, and its term is the store's token: no WithLimit, Shared or fencing.Source")
 	}
-	cfg.leads, cfg.wait, cfg.maxWaiters = true, -1, 0
+	cfg.leads, cfg.wait, cfg.maxWaiters, cfg.withoutCancel = true, -1, 0, false
 	if fenced := *cfg; !cfg.fencing {
 		fenced.fencing = true
 		cfg.fencing = l.guarantees(&fenced).Tokens != TokensNone && l.checkCall(&fenced) == nil
@@ -100,11 +106,13 @@ type candidate struct {
 	waits    context.Context      // ends with ctx, and when the Locker ends its waits
 	follower *redisstore.Follower // nil: the store is not one Redis
 	failures int                  // of the function, in a row
+	loss     error                // of the latest term's lock
 }
 
 // term wins one election and runs fn. It reports whether to campaign again, and after what pause.
 func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, again bool, err error) {
 	l, full := c.l, c.cfg.prefix+c.key
+	c.loss = nil
 	turn := l.candidates.Join(full, 0)
 	defer turn.Leave()
 	l.candidates.Wake(full)
@@ -115,7 +123,8 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	if err != nil {
 		return 0, false, err
 	}
-	defer k.Release() // what fails there is logged, and goes on in the background
+	defer func() { c.loss = releaseLead(k) }()
+	defer context.AfterFunc(c.ctx, k.limitDrain)()
 	if c.follower != nil {
 		heartbeats, stop := context.WithCancel(l.open)
 		defer stop()
@@ -137,10 +146,30 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	return 0, false, nil
 }
 
+// limitDrain caps the hold of a leader whose context has been canceled: a function that never returns
+// must not keep the others from leading.
+func (k *Lock) limitDrain() {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	if end := clock.Now().Add(max(defaultMaxHold, k.ttl)); end < k.holdEnd {
+		k.holdEnd, k.extraForWrite().draining = end, true
+		k.warned = true // warnOfLongHold would count the whole term
+	}
+}
+
+// releaseLead releases a leader's lock, and returns its loss, if any. A release that fails is retried in the background.
+func releaseLead(k *Lock) error {
+	lost := k.ownLoss()
+	if err := k.Release(); lost == nil && errors.Is(err, ErrLost) {
+		return err
+	}
+	return lost
+}
+
 // win waits for the lock. Too few replicas are no reason to stop standing.
 func (c *candidate) win() (*Lock, error) {
 	for {
-		a := acquisition{l: c.l, ctx: c.ctx, follower: c.follower}
+		a := acquisition{l: c.l, ctx: c.ctx, follower: c.follower, scoped: true}
 		k, err := a.acquireKey("acquire", c.key, c.cfg, true)
 		if _, unacknowledged := errors.AsType[*ReplicaError](err); !unacknowledged || !bound.Sleep(c.waits, time.Second) {
 			return k, err

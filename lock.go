@@ -74,12 +74,19 @@ func (l *Locker) waitFor(ctx context.Context, done func() bool) bool {
 	return true
 }
 
+// notifyChanged makes the callers of waitFor look again.
+func (l *Locker) notifyChanged() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.changed.Broadcast()
+}
+
 // watchdog is the state of the goroutine that renews locks and ends them; see watchdog.go.
 //
-// Invariant: every live lock is in expiries, and, if it is to be renewed and its parent context
-// has not ended, in renewals; no other lock is in either. While a lock is live, the goroutine runs.
+// Invariant: every live lock is in expiries, and, if it is to be renewed and is held,
+// in renewals; no other lock is in either. While a lock is live, the goroutine runs.
 type watchdog struct {
-	expiries   schedule.Heap[*Lock] // by the end of validity
+	expiries   schedule.Heap[*Lock] // by expiry
 	renewals   schedule.Heap[*Lock] // by the next renewal due
 	running    bool
 	idle       bool          // it had nothing to do when it looked last
@@ -133,6 +140,7 @@ type Lock struct {
 	broken        bool // it was told that somebody has broken it
 	warned        bool // of the cap on the hold
 	unused        bool // it is released without having been given to the caller: WithMinHold does not count
+	scoped        bool // it lasts as long as a function runs, such as that of Do; set before the grant
 	releaseCalled bool // Release was called, on this one of several Locks of a grant
 	release       releaseState
 	extra         *extraState
@@ -184,12 +192,16 @@ type extraState struct {
 	renewalErr error // of the last try
 	releaseErr error // of the last Release that got no answer
 
+	overtime time.Duration // see expiry
+	draining bool          // holdEnd is that of a leader whose context was canceled
+
 	extending bool
 	epoch     int32         // counts Extends: renewals sent before one say nothing
 	longest   time.Duration // of all leases that Extend has asked for
 	ceiling   time.Duration // a lease that an Extend of unknown fate may yet set; 0: none
 
 	nested int         // Locks on this grant that were not released, but for this one
+	scoped int         // how many of them are scoped
 	unhook func() bool // of a nested Lock: it does not end with root any more
 }
 
@@ -221,7 +233,7 @@ const (
 
 // Context returns the context to work under, a child of the one given to
 // Acquire. It ends when ownership can no longer be trusted, and its cause says
-// why: *LostError, ErrReleased, ErrClosed, or the cause of the parent. With
+// why: *LostError, ErrReleased, ErrClosed, or, except with [WithoutCancel], the cause of the parent. With
 // WithoutRenewal it carries the end of validity as its deadline; Extend moves that,
 // so make contexts with deadlines of their own after it, not before.
 //
@@ -305,8 +317,12 @@ func (k *Lock) longestLease() Lease {
 	return Lease{Key: k.key, Owner: k.owner, TTL: max(k.config.ttl, k.extraForRead().longest), Kind: k.kind()}
 }
 
-// held reports whether the lock is live and its parent context has not ended; l.mu is held.
-func (k *Lock) held() bool { return k.stage == live && k.ctx.Err() == nil }
+// held reports whether the lock is live and still wanted: its parent context has not been canceled, or a
+// function still runs under it. l.mu is held.
+func (k *Lock) held() bool { return k.stage == live && (k.ctx.Err() == nil || k.inUse()) }
+
+// inUse reports whether a function of Do, DoAll or Lead runs under the lock's grant; l.mu is held.
+func (k *Lock) inUse() bool { return (k.scoped && !k.releaseCalled) || k.extraForRead().scoped > 0 }
 
 // lockContext is a Lock as a context. It adds the Lock itself to the values, so that nested
 // acquisitions see what their flow holds.

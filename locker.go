@@ -82,7 +82,7 @@ func newLocker(resource any) *Locker {
 		warnings:  warnings{counts: make(map[string]int)},
 		watch: watchdog{
 			wake:     make(chan struct{}, 1),
-			expiries: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return k.validUntil(), &k.index }),
+			expiries: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return k.expiry(), &k.index }),
 			renewals: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return k.renewAt, &k.renewalIndex }),
 		},
 	}
@@ -152,12 +152,13 @@ func (l *Locker) configure() error {
 
 // Do runs fn under the lock and releases it when fn returns or panics. It waits
 // for the lock as Acquire does; if it does not get it, fn is not run. fn gets the
-// lock's context, and Do waits for it also when that has ended. The error is fn's, as it is;
+// lock's context. Canceling ctx cancels that at once, but the lock is renewed until fn has returned, so
+// that nobody else starts while fn cleans up. The error is fn's, as it is;
 // if the release fails too, or the lock was lost or the Locker closed meanwhile, it is joined with what tells of
 // that: then ask by errors.Is and errors.As.
 //
-// For a job that is to run once for each tick see ForTick, and for work without an end Lead: Do ends
-// the context after ten minutes, unless WithMaxHold says otherwise.
+// For a job that is to run once for each tick see ForTick, and for work without an end Lead: Do cancels
+// the context and stops renewing after ten minutes, unless WithMaxHold says otherwise.
 func (l *Locker) Do(ctx context.Context, key string, fn func(ctx context.Context) error, opts ...Option) error {
 	if fn == nil {
 		return invalid("nil function")
@@ -169,7 +170,7 @@ func (l *Locker) Do(ctx context.Context, key string, fn func(ctx context.Context
 	if cfg.ticks() {
 		return l.doTick(ctx, key, fn, cfg)
 	}
-	a := acquisition{l: l, ctx: ctx}
+	a := acquisition{l: l, ctx: ctx, scoped: true}
 	k, err := a.acquireKey("acquire", key, cfg, true)
 	if err != nil {
 		return err

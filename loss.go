@@ -11,7 +11,8 @@ import (
 )
 
 // Err is nil only while the lock is valid now; else it is the cause of the
-// context. It asks nobody: it compares with the local clock, so it is right even
+// context. If the lock was lost after its parent context had been canceled, the error
+// also matches that [LostError]. It asks nobody: it compares with the local clock, so it is right even
 // in a process that was stopped and goes on. Ask it before each write.
 func (k *Lock) Err() error {
 	if k == nil || k.l == nil {
@@ -23,10 +24,14 @@ func (k *Lock) Err() error {
 	} else if clock.Now() >= k.validUntil() {
 		err = k.l.expire(k)
 	}
-	if k.ctx.Err() != nil {
-		return context.Cause(k.ctx)
+	if k.ctx.Err() == nil {
+		return err
 	}
-	return err
+	cause := context.Cause(k.ctx)
+	if lost := k.loss.Load(); lost != nil && !errors.Is(cause, lost) {
+		return &chain{fmt.Sprintf("%v, and then %v", cause, lost), []error{cause, lost}}
+	}
+	return cause
 }
 
 // drop takes a lock out of the watchdog's care, moves it to the next stage, and reports whether it was live.
@@ -43,10 +48,10 @@ func (l *Locker) drop(k *Lock, next stage) bool {
 	return true
 }
 
-// dropLost drops a lock that is held, notes why it was lost, and reports whether it was held. Then
+// dropLost drops a live lock, notes why it was lost, and reports whether it was live. Then
 // tellLoss must follow. l.mu is held.
 func (l *Locker) dropLost(k *Lock, why *LostError) bool {
-	if !k.held() {
+	if k.stage != live {
 		return false
 	}
 	k.loss.Store(why)
@@ -76,7 +81,7 @@ func (l *Locker) expire(k *Lock) error {
 		return nil
 	}
 	err := k.expiredError()
-	ended := l.dropLost(k, err)
+	ended := k.held() && l.dropLost(k, err) // else see expiry
 	l.mu.Unlock()
 	if ended {
 		l.tellLoss(k)
@@ -84,11 +89,21 @@ func (l *Locker) expire(k *Lock) error {
 	return err
 }
 
+// errAbandoned explains the loss of a lock that was neither renewed nor released.
+var errAbandoned = errors.New("its context was canceled, which stops renewal, and Release was not called: " +
+	"release it, or use Do, or WithoutCancel if the context is to limit only the wait")
+
 // expiredError tells why validity has ended; l.mu is held.
 func (k *Lock) expiredError() *LostError {
 	if k.validUntil() >= k.holdEnd {
 		text := fmt.Sprintf("it is %v; WithMaxHold sets another, and holdfast.Unlimited none", k.holdEnd.Sub(k.since))
+		if k.extraForRead().draining {
+			text = "the leader's function has not returned, long after its context was canceled"
+		}
 		return &LostError{Key: k.Key(), Reason: LostMaxHold, Err: &chain{text, []error{ErrMaxHold}}}
+	}
+	if k.stage == live && !k.held() && !k.config.noRenewal {
+		return &LostError{Key: k.Key(), Reason: LostExpired, Err: errAbandoned}
 	}
 	err := k.extraForRead().renewalErr
 	if k.tries > 0 && (err == nil || contract.IsContextEnd(err)) {
@@ -136,7 +151,11 @@ func (l *Locker) tellLoss(k *Lock) {
 	err := k.loss.Load()
 	k.cancel(err)
 	l.notify.tell(&l.group, false, func() {
-		l.warnings.warn(k, "lock lost", err)
+		var logged error = err
+		if k.config.noRenewal && err.Reason == LostExpired {
+			logged = fmt.Errorf("%w: it has WithoutRenewal: call Release or Extend in time", err)
+		}
+		l.warnings.warn(k, "lock lost", logged)
 		k.config.lost(k.Key(), err)
 	})
 }

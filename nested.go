@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -29,7 +28,7 @@ func (a *acquisition) acquireNested(wait bool) (*Lock, error) {
 	covers := has == want || has.Exclusive() && want.Shared
 	switch {
 	case !background && covers && (a.k.config.reentrant || has.Shared): // a reader might else wait behind a writer
-		return nest(a.ctx, root, a.k.config)
+		return a.nest(root)
 	case has.Shared && want.Shared, has.Limit > 0 && places+want.Places <= min(has.Limit, want.Limit):
 		return nil, nil
 	case background:
@@ -59,29 +58,29 @@ func waitsForItself(key string, outer *Lock) error {
 func (a *acquisition) awaitEnd(k *Lock) bool {
 	ctx, _, done := a.l.waitContext(a.ctx, a.end)
 	defer done()
-	var stuck <-chan time.Time
 	if _, limited := a.ctx.Deadline(); !limited && a.end == 0 {
-		stuck = time.After(a.k.config.deadlockAfterOf())
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, a.k.config.deadlockAfterOf())
+		defer cancel()
 	}
-	select {
-	case <-k.ctx.Done():
-		return true
-	case <-ctx.Done():
-	case <-stuck:
-	}
-	return false
+	defer context.AfterFunc(k.ctx, k.l.notifyChanged)()
+	return k.l.waitFor(ctx, func() bool { return !k.held() })
 }
 
 // nest returns a Lock on the grant of root, or nil if that is being given up.
-func nest(ctx context.Context, root *Lock, cfg *config) (*Lock, error) {
+func (a *acquisition) nest(root *Lock) (*Lock, error) {
+	ctx, cfg := a.lockParent(), a.k.config
 	if (cfg.fencing || cfg.source != nil) && root.token == 0 {
 		return nil, invalid("Reentrant: %q is held by the same flow, without a token", root.Key())
 	}
-	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since}
+	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since, scoped: a.scoped}
 	root.l.mu.Lock()
-	live := root.stage == live && (!root.releaseCalled || root.extraForRead().nested > 0)
+	live := root.held() && (!root.releaseCalled || root.extraForRead().nested > 0)
 	if live {
 		root.extraForWrite().nested++
+		if k.scoped {
+			root.extra.scoped++
+		}
 	}
 	root.l.mu.Unlock()
 	if !live {

@@ -56,10 +56,18 @@ func WithoutRenewal() Option {
 	})
 }
 
+// WithoutCancel makes the caller's context limit only the wait for the lock, as in redsync and redislock. The
+// lock's context keeps its values, but neither its cancellation nor its deadline: the lock is renewed until
+// it is released or lost, within [WithMaxHold]. [Locker.Lead] ignores this option.
+func WithoutCancel() Option {
+	return optionFunc(func(c *config) error { c.withoutCancel = true; return nil })
+}
+
 // WithMaxHold caps the total hold, 10 minutes by default (or the TTL, if that is
 // longer): a stuck holder that still renews would keep everybody out for ever.
 // At the cap the context ends with ErrMaxHold and nothing is renewed any more; the
-// key stays until Release or the end of its TTL. Unlimited lifts the cap. Lead has none by default.
+// key stays until Release or the end of its TTL. Unlimited lifts the cap. Lead has none by default,
+// until its context is canceled.
 func WithMaxHold(d time.Duration) Option {
 	return optionFunc(func(c *config) error {
 		if d <= 0 {

@@ -47,7 +47,7 @@ func TestQueueMaxWaiters(t *testing.T) {
 		cancel() // all four, and their places are free
 		allCancelled(t, waiting)
 		time.Sleep(time.Second)
-		deadWaiters(t, a, "k", 4, queue.Entry{HandOverTTL: 2 * time.Second})
+		deadWaiters(t, memLocker(t, m), "k", 4, queue.Entry{HandOverTTL: 2 * time.Second})
 		require.True(t, refused(b, 4))
 		time.Sleep(2*time.Second + slack)
 		require.False(t, refused(b, 1), "the dead do not count")

@@ -54,7 +54,7 @@ func TestHandOverIsOneCommand(t *testing.T) {
 			l := newLocker()
 			wg.Go(func() {
 				k := hold(t, l, "k")
-				require.Greater(t, time.Until(k.ValidUntil()), queue.MaxHandOverTTL/2)
+				require.Greater(t, time.Until(k.ValidUntil()), 25*time.Second)
 				require.NoError(t, k.Release())
 			})
 		}
@@ -118,18 +118,6 @@ func handedTo(t *testing.T, m *miniredis.Miniredis, l *Locker) *Lock {
 	got := acquiring(t.Context(), l, "k")
 	time.Sleep(time.Second)
 	return handOver(t, k, got, patience)
-}
-
-// A handed lock that is held for longer gets its full TTL soon, and keeps it.
-func TestHandedLockIsRenewed(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		k := handedTo(t, m, memLocker(t, m))
-		require.LessOrEqual(t, m.TTL("k"), queue.MaxHandOverTTL)
-		time.Sleep(maxSleep + 10*time.Millisecond)
-		require.Greater(t, m.TTL("k"), 29*time.Second)
-		staysHeld(t, 5*time.Minute, k)
-		require.NoError(t, k.Release())
-	})
 }
 
 func TestMaxWaiters(t *testing.T) {

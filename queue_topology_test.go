@@ -97,7 +97,8 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 		require.Positive(t, stats[verb])
 		require.Zero(t, stats[not])
 	}
-	require.EqualValues(t, 30, told)
+	perHandOver := map[string]int{"spublish": 2, "publish": 3}[verb] // all but one count the receivers
+	requireBetween(t, int(told), 30, 30*perHandOver)
 	for _, s := range servers {
 		subscribedTo(t, s.Admin(), 0)
 		nothingLeft(t, s)
@@ -144,7 +145,7 @@ func TestQueueWithoutShardedChannels(t *testing.T) {
 			require.NoError(t, granted(t, got, patience).Release())
 		}
 		if round > 0 { // the first calls of all told of the channel that is not to be had
-			require.EqualValues(t, 2, s.CommandStats()["publish"])
+			requireBetween(t, s.CommandStats()["publish"], 2, 2*3) // with those that count the receivers
 		}
 		subscribedTo(t, s.Admin(), 0)
 		idle(t, b)

@@ -60,7 +60,7 @@ func runUnder(k handle, fn func(context.Context) error) (err error) {
 		case released != nil:
 			err = errors.Join(err, released)
 		}
-		for _, cause := range [...]error{ErrLost, ErrClosed} {
+		for _, cause := range [...]error{ErrMaxHold, ErrLost, ErrClosed} {
 			if err != nil && errors.Is(ended, cause) && !errors.Is(err, cause) {
 				err = errors.Join(err, ended)
 			}
@@ -327,6 +327,9 @@ func (k *Lock) releaseNested() error {
 	k.releaseCalled = true
 	if !releaseCalled {
 		root.extra.nested--
+		if k.scoped {
+			root.extra.scoped--
+		}
 	}
 	last := root.releaseCalled && root.extra.nested == 0
 	closed := root.release.done               // by Close, which does not wait for us

@@ -71,7 +71,7 @@ func (l *Locker) takeDue(now clock.Instant) (batches [][]renewing) {
 			k.tries++
 		}
 		// The next one, in case no answer comes: one lost reply must not cost the lock. What is left
-		// after a hand-over is much less than a TTL, and must do for several.
+		// of the validity must do for several.
 		k.renewAt = now.Add(max(min(k.renewEvery()/2, left/4), minRenewal))
 		d.renewals.Moved(k)
 	}

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,12 +30,12 @@ type Locks struct {
 // The options are those of Acquire and count for each key, but WithWait bounds the whole call. So are the
 // errors, and ErrLost if a lock is lost while the next is waited for. What was taken before an error is given back.
 func (l *Locker) AcquireAll(ctx context.Context, keys []string, opts ...Option) (*Locks, error) {
-	return l.acquireAll(ctx, keys, opts, true)
+	return l.acquireAll(ctx, keys, opts, waitEach)
 }
 
 // TryAcquireAll is AcquireAll with one attempt for each key, as TryAcquire makes it.
 func (l *Locker) TryAcquireAll(ctx context.Context, keys []string, opts ...Option) (*Locks, error) {
-	return l.acquireAll(ctx, keys, opts, false)
+	return l.acquireAll(ctx, keys, opts, tryEach)
 }
 
 // DoAll is Do under the locks of several keys, see AcquireAll. Work that needs their tokens uses that.
@@ -42,14 +43,24 @@ func (l *Locker) DoAll(ctx context.Context, keys []string, fn func(ctx context.C
 	if fn == nil {
 		return invalid("nil function")
 	}
-	all, err := l.AcquireAll(ctx, keys, opts...)
+	all, err := l.acquireAll(ctx, keys, opts, waitEachScoped)
 	if err != nil {
 		return err
 	}
 	return runUnder(all, fn)
 }
 
-func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, wait bool) (*Locks, error) {
+// allMode is how acquireAll takes each lock.
+type allMode uint8
+
+const (
+	tryEach        allMode = iota
+	waitEach               // as Acquire
+	waitEachScoped         // as Do, see Lock.scoped
+)
+
+func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, mode allMode) (*Locks, error) {
+	wait := mode != tryEach
 	cfg, err := l.settings(ctx, opts)
 	if err == nil && len(keys) == 0 {
 		err = invalid("AcquireAll: no keys")
@@ -64,10 +75,14 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, w
 	start := clock.Early()
 	taken, failure := l.takeAtOnce(ctx, keys, cfg, wait)
 	all := &Locks{}
-	inner, cancel := context.WithCancelCause(ctx)
+	parent := ctx
+	if cfg.withoutCancel {
+		parent = withoutCancel(ctx)
+	}
+	inner, cancel := context.WithCancelCause(parent)
 	all.cancel = cancel
 	for i, key := range keys {
-		a := acquisition{l: l, ctx: inner, start: start}
+		a := acquisition{l: l, ctx: inner, parent: inner, start: start, scoped: mode == waitEachScoped}
 		if wait && cfg.wait > 0 && failure == nil && clock.Now().Sub(start)-briefAttempt > cfg.wait {
 			failure = &contract.NoAnswerError{Limit: cfg.wait} // else each further key would get its first attempt
 		}
@@ -76,7 +91,7 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, w
 		} else if failure != nil {
 			a.taken = &takenLock{err: failure}
 		}
-		k, err := a.acquireKey("acquire", key, cfg, wait)
+		k, err := a.acquireNext(ctx, key, cfg, wait)
 		if err != nil {
 			l.settleTaken(taken[min(i, len(taken)):])
 			return nil, all.abandon(err)
@@ -88,6 +103,19 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, w
 	}
 	all.ctx = &locksContext{inner, all.locks}
 	return all, nil
+}
+
+// acquireNext takes one of several locks, under the context of the one before. With WithoutCancel the caller's
+// context does not cancel that, but must still end the wait.
+func (a *acquisition) acquireNext(caller context.Context, key string, cfg *config, wait bool) (*Lock, error) {
+	if cfg.withoutCancel {
+		parent := a.parent
+		ctx, cancel := context.WithCancelCause(caller)
+		defer cancel(nil)
+		defer context.AfterFunc(parent, func() { cancel(context.Cause(parent)) })()
+		a.ctx = context.WithValue(ctx, lockKey{}, LockFrom(parent))
+	}
+	return a.acquireKey("acquire", key, cfg, wait)
 }
 
 // takeAtOnce takes all locks by one command if it can. If it returns neither locks nor an error, they
@@ -161,12 +189,15 @@ func (s *Locks) Context() context.Context {
 
 // Err is nil only while all locks are valid now, see Lock.Err.
 func (s *Locks) Err() error {
+	var first error
 	for _, k := range s.All() {
-		if err := k.Err(); err != nil {
+		err := k.Err()
+		if errors.Is(err, ErrLost) { // which may have come after a cancellation
 			return err
 		}
+		first = cmp.Or(first, err)
 	}
-	return context.Cause(s.Context())
+	return cmp.Or(first, context.Cause(s.Context()))
 }
 
 // All returns the locks, in the order of their keys. To release one of them ends the context of all.

@@ -96,7 +96,7 @@ func TestShutdownServesOnlyHolders(t *testing.T) {
 	})
 }
 
-// The lease of a hand-over is shorter than the margin until its first renewal.
+// A lock that was handed over lasts for the whole margin.
 func TestCloseJustAfterAHandOver(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		first, l := hold(t, memLocker(t, m), "k"), memLocker(t, m)

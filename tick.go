@@ -40,7 +40,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	one := *cfg
 	one.tick, one.tickEvery, one.reentrant = time.Time{}, 0, false
 	one.counterExpires = one.counterExpires || one.fencing && l.redis != nil // each tick has a counter, which must not stay
-	a := acquisition{l: l, ctx: ctx}
+	a := acquisition{l: l, ctx: ctx, scoped: true}
 	if cfg.wait > 0 {
 		a.end = max(capAt(j.start, cfg.wait), clock.Now().Add(briefAttempt))
 	}

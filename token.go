@@ -23,7 +23,11 @@ const confirmTries = 3
 // the next, but not the renewal.
 func (a *acquisition) drawToken() error {
 	l, k := a.l, a.k
-	ctx := bound.New(k.ctx, l.open, k.ctx.Done(), min(attemptLimit, a.timeLeft(clock.Now(), a.attempts == 1)))
+	stop := k.ctx.Done()
+	if k.config.withoutCancel {
+		stop = a.ctx.Done() // this is still part of the wait
+	}
+	ctx := bound.New(k.ctx, l.open, stop, min(attemptLimit, a.timeLeft(clock.Now(), a.attempts == 1)))
 	defer ctx.End()
 	l.group.Add()
 	token, err := bound.Call(ctx, func() (fencing.Token, error) { // the user's code may panic, or ignore ctx

@@ -107,13 +107,16 @@ func TestValidUntilOfLock(t *testing.T) {
 	})
 }
 
-// What an earlier try of the same owner had taken has less than a TTL left.
+// What an earlier try of the same owner had taken has less than a TTL left. It is renewed unless that is nearly all.
 func TestValidUntilOfRepeatedTry(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		s.inject("acquire", func(c *fakeCall) error { c.grant.Left = time.Second; return nil })
 		l := fakeLocker(t, s, WithTTL(10*time.Second), WithoutRenewal(), WithMargin(0))
-		k := hold(t, l, "k")
-		require.Equal(t, 988*time.Millisecond, time.Until(k.ValidUntil()))
+		s.inject("acquire", leftOfLease(9500*time.Millisecond))
+		require.Equal(t, 9398*time.Millisecond, time.Until(hold(t, l, "a").ValidUntil()))
+		require.Zero(t, s.count("renew"))
+		s.inject("acquire", leftOfLease(8*time.Second))
+		require.Equal(t, 9898*time.Millisecond, time.Until(hold(t, l, "b").ValidUntil()))
+		require.Equal(t, 1, s.count("renew"))
 	})
 }
 

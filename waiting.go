@@ -91,7 +91,7 @@ func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
 		}
 		a.queued = true
 		return l.redis.Queue.Join(queue.Waiter{
-			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(),
+			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), Confirms: cfg.noRenewal || cfg.replicas > 0,
 			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(keys)},
 		})
 	}
@@ -113,7 +113,7 @@ func (a *acquisition) tryFrom(p waitingPlace) error {
 	atServer, _ := p.(*queue.Place)
 	if atServer != nil {
 		if g, sent, ok := atServer.Handed(); ok {
-			return a.accept(g, sent)
+			return a.acceptFromQueue(g, sent)
 		}
 	}
 	return a.makeAttempt(call{place: atServer, request: Request{Contended: true}})

@@ -83,14 +83,20 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	return sleep, more
 }
 
-// takeExpired drops the locks whose validity has ended, and returns those that are lost; l.mu is held.
+// expiry is when the watchdog reports a lock as lost: at the end of its validity. If its parent context has been
+// canceled nobody trusts it any more, and a Release is in time until the end of the lease. l.mu is held.
+func (k *Lock) expiry() clock.Instant { return k.validUntil().Add(k.extraForRead().overtime) }
+
+// takeExpired drops the locks that have expired, and returns them; l.mu is held.
 func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock) {
 	for k, due := l.watch.expiries.Due(now); due; k, due = l.watch.expiries.Due(now) {
-		if l.dropLost(k, k.expiredError()) {
-			lost = append(lost, k)
-		} else {
-			l.drop(k, over) // its parent has ended, and with it the hold: nothing is lost
+		if !k.held() && k.extraForRead().overtime == 0 {
+			k.extraForWrite().overtime = max(k.ttl-k.config.validity(k.ttl), time.Nanosecond)
+			l.watch.expiries.Moved(k)
+			continue
 		}
+		l.dropLost(k, k.expiredError())
+		lost = append(lost, k)
 	}
 	return lost
 }

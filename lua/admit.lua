@@ -42,19 +42,21 @@ end
 local function admit(me, mine)
   local untold = {}
   while true do
-    local owner, rest, n = first(Q, W, now)
-    local ms, fenced, limit, places = string.match(rest or '', '^(%d+) (%d)%+(%d+)%+(%d+)')
+    local owner, rest, n, left = first(Q, W, now)
+    local ms, fenced, limit, places, ttl = string.match(rest or '', '^(%d+) (%d)%+(%d+)%+(%d+)=?(%d*)')
     if not owner or owner == me or value and not (limit and fits(limit, places)) then return owner, untold end
+    if n == '0' and not me then return owner, untold end -- it has just rejoined, see enqueue.lua
     if not limit then
       local handed = hand(K, Q, W, F, mine)
-      if handed then value, untold[1] = handed[2], handed[3] .. ' ' .. handed[4] .. ' ' .. handed[2] end
+      if handed then value, untold[1] = handed[2], message(handed[3], handed[5], handed[4], handed[2]) end
       return owner, untold
     end
     redis.call('ZREM', Q, owner)
     redis.call('HDEL', W, owner)
+    if ttl == '' or not responsive(rest, left, mine) then ttl = nil end
     local token, slots
-    if not holder(owner) then token, slots = add(owner, ms, fenced, limit, places) end
-    local text = token and n .. ' ' .. token .. ':' .. slots .. ' ' .. owner
+    if not holder(owner) then token, slots = add(owner, ttl or ms, fenced, limit, places) end
+    local text = token and message(n, ttl, token .. ':' .. slots, owner)
     if text and not tell(rest, mine, text) then untold[#untold + 1] = text end
   end
 end

@@ -1,8 +1,9 @@
 -- Takes or keeps the caller's place in the queue; put after queue.lua, before wait.lua and enter.lua. K, Q, W as
 -- there; value and left are the holder's, times in ms. ARGV[1] owner value; ARGV[2] its call's number; ARGV[4] ms that
--- the place is kept; ARGV[5] most waiters, 0 any; ARGV[6] the rest of its entry, see place.lua
--- Returns nothing itself. enqueue returns {0, value, left, waiters before it, 1 for any when new} queued;
---         {-1, value, left} the queue is full.
+-- the place is kept; ARGV[5] most waiters, 0 any; ARGV[6] the rest of its entry, see place.lua;
+-- ARGV[8], if given: the ticket of the place that it has had
+-- Returns nothing itself. enqueue returns {0, value, left, waiters before it (1 for any when new), ticket} queued;
+--         {-1, value, left} the queue is full. rejoin returns {4} it has its lost place again, or nil.
 local function full(Q, W, now)
   local over = redis.call('ZCARD', Q) - ARGV[5]
   local all = over >= 0 and redis.call('ZRANGE', Q, 0, -1, 'WITHSCORES') or {}
@@ -20,13 +21,26 @@ local function enqueue(K, Q, W, value, left, now)
     others(K, value)
     return {-1, name, left}
   end
-  local before = redis.call('HSET', W, owner, entry(ARGV[2], now + ARGV[4], ARGV[6])) == 0 and redis.call('ZRANK', Q, owner)
+  local last = redis.call('ZRANGE', Q, '-1', '-1', 'WITHSCORES')
+  local window = tonumber(ARGV[4])
+  if last[1] and now - last[2] > window / 2 then forgiveStall(Q, W, window, now) end
+  local before = redis.call('HSET', W, owner, entry(ARGV[2], now + window, ARGV[6])) == 0 and redis.call('ZRANK', Q, owner)
   redis.call('PEXPIRE', W, '5000')
-  if not before then -- it is new
-    local last = redis.call('ZRANGE', Q, '-1', '-1', 'WITHSCORES')
-    append(Q, owner, last, now)
-    before = last[1] and 1 or 0
+  local ticket = before and redis.call('ZSCORE', Q, owner) or ARGV[8]
+  if not ticket then
+    ticket = append(Q, owner, last, now)
+  elseif not before then
+    redis.call('ZADD', Q, ticket, owner)
   end
   redis.call('PEXPIRE', Q, '5000')
-  return {0, name, left, before}
+  return {0, name, left, before or (last[1] and 1 or 0), tonumber(ticket)}
+end
+-- rejoin grants nothing, even if the lock is free: others may have lost earlier places in the same stall. For
+-- the same reason its entry has call 0, to which a release hands nothing. The waiter calls again after a pause.
+local function rejoin(K, Q, W)
+  if not ARGV[8] or redis.call('ZSCORE', Q, ARGV[1]) then return nil end
+  local now = time()
+  enqueue(K, Q, W, '', 0, now)
+  redis.call('HSET', W, ARGV[1], entry(0, now + ARGV[4], ARGV[6]))
+  return {4}
 end

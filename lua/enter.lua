@@ -1,10 +1,15 @@
 -- Takes a shared lock, or places of a limit, if there is room and nobody waits before. An exclusive lock of the
 -- same owner is converted. Keys as in group.lua. ARGV[1] owner value; ARGV[2] its call's number if it waits, 0 if
--- it does not, -1 if it only converts; ARGV[3] TTL in ms; ARGV[6] and those between as in wait.lua
+-- it does not, -1 if it only converts; ARGV[3] TTL in ms; ARGV[6], ARGV[8] and the others as in wait.lua
 -- Returns {1, token, 0, slots} taken; {2, token, ms left, slots} the owner's already; as wait.lua if it is held,
 --         with the holder whose lease ends first; an error.
 if type(value) == 'table' then return value end
 local owner, fenced, limit, places = ARGV[1], string.match(ARGV[6], '^%d+ (%d)%+(%d+)%+(%d+)')
+local rejoined = ARGV[8] and value ~= owner and not holder(owner) and rejoin(K, Q, W)
+if rejoined then
+  save()
+  return rejoined
+end
 local before = admit(owner)
 local _, token, slots = holder(owner)
 local out = token and {2, token, redis.call('ZSCORE', H, owner) - now, slots}

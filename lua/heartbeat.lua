@@ -7,6 +7,7 @@
 local function keep(K, Q, W, at, now)
   local value = read(K)
   if type(value) == 'table' or redis.call('PEXPIRE', Q, '5000') == 0 then return {} end
+  forgiveStall(Q, W, tonumber(ARGV[at + 1]), now)
   local text, fields, count = entry(ARGV[at], now + ARGV[at + 1], ARGV[at + 2]), {}, tonumber(ARGV[at + 3])
   for j = 1, count do
     fields[2 * j - 1] = ARGV[at + 3 + j]

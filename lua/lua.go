@@ -13,11 +13,11 @@ var (
 	// Acquire takes a free lock, or tells who holds it.
 	Acquire = join("read", "token", "others", "acquire")
 	// Release gives a lock up if it is the caller's: it hands it to the first waiter, or deletes it.
-	Release = join("read", "free", "token", "place", "queue", "others", "release")
+	Release = join("read", "free", "token", "place", "presence", "queue", "others", "release")
 	// Wait takes the lock, or a place in its queue.
-	Wait = join("place", "join", "read", "token", "queue", "others", "enqueue", "wait")
+	Wait = join("place", "join", "read", "token", "presence", "queue", "others", "enqueue", "wait")
 	// Heartbeat keeps the places of many waiters.
-	Heartbeat = join("read", "place", "heartbeat")
+	Heartbeat = join("read", "place", "presence", "heartbeat")
 	// Renew raises what is left of many leases, each if it is the caller's.
 	Renew = join("read", "others", "renew")
 	// Extend sets what is left of one lease, if it is the caller's.
@@ -34,9 +34,9 @@ var (
 	Time = join("time")
 
 	// Enter takes a shared lock or places of a limit, or a place in the queue for them.
-	Enter = join("place", "join", "read", "token", "queue", "others", "enqueue", "group", "admit", "enter")
+	Enter = join("place", "join", "read", "token", "presence", "queue", "others", "enqueue", "group", "admit", "enter")
 	// Leave gives that up.
-	Leave = join("read", "token", "place", "queue", "others", "group", "admit", "leave")
+	Leave = join("read", "token", "place", "presence", "queue", "others", "group", "admit", "leave")
 	// Prolong renews or extends such leases.
 	Prolong = join("read", "place", "others", "group", "prolong")
 	// Label tells more of one.

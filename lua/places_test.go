@@ -14,6 +14,9 @@ const rest = "2000 0 PUBLISH c"
 
 var noon = time.Unix(43200, 0)
 
+// firstTicket is that of a waiter that comes at noon.
+const firstTicket = 43200000
+
 // queued returns a server whose clock stands at noon, with a held lock and these waiters.
 func queued(t *testing.T, owners ...string) *server {
 	s := newServer(t)
@@ -42,10 +45,10 @@ func (s *server) heartbeat(owners ...any) any {
 
 func TestJoin(t *testing.T) {
 	s := queued(t)
-	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.join("c"), "the first makes a full call")
-	for _, owner := range []string{"b", "a", "b"} {
-		require.Equal(t, []any{3}, s.join(owner))
-	}
+	require.Equal(t, []any{0, "holder/0", 10000, 0, firstTicket}, s.join("c"), "the first makes a full call")
+	require.Equal(t, []any{3, firstTicket + 1}, s.join("b"))
+	require.Equal(t, []any{3, firstTicket + 2}, s.join("a"))
+	require.Equal(t, []any{3}, s.join("b"))
 	s.requireQueue("c", "b", "a")
 	require.Equal(t, "1 43202000 "+rest, s.HGet(queueKeys[2], "a"))
 	s.FlushAll()

@@ -1,49 +1,77 @@
--- The queue of waiters, put after token.lua and place.lua. K lock; Q, W as in place.lua; F fence counter; times
--- in ms. A broken counter or full memory must not stop a release, so errors are caught.
--- Returns nothing itself. alive: the call and the rest of a live entry; first: the first live waiter, the dead before
--- it dropped; tell: sends it text unless its channel is mine; hand: gives K to the first live waiter, with a token
--- unless its fencing is 0, and tells it; returns {1, owner, call, token}, or nil (nobody) and perhaps an error.
--- known is a waiter of the caller's own, whose entry need not be read: its call and its rest are given.
+-- The queue of waiters, put after token.lua, place.lua and presence.lua. K lock; Q, W as in place.lua; F fence counter;
+-- mine the caller's channel; times in ms. A broken counter or full memory must not stop a release, so errors are caught.
+-- Returns nothing itself.
+
 local function drop(Q, W, owner)
   redis.pcall('ZREM', Q, owner)
   redis.pcall('HDEL', W, owner)
 end
+
+-- alive returns the call of a live waiter, the rest of its entry, and for how long its place is still kept.
 local function alive(W, owner, ticket, now)
   local text = redis.pcall('HGET', W, owner)
   local n, deadline, rest = string.match(type(text) == 'string' and text or '', '^(%d+) (%d+) (.*)$')
   if not n then return nil end
+  local left = deadline - now
+  if left < 0 and not delayed(deadline, rest, now - idle(W)) then return nil end
   -- A place is kept for 2 s. If it has longer and was taken in the future, or has over a minute, the clock
   -- has been set back since its last call.
-  local left = deadline - now
-  return left >= 0 and left <= (tonumber(ticket) > now and 2000 or 60000) and n, rest
+  if left > (tonumber(ticket) > now and 2000 or 60000) then return nil end
+  return n, rest, left
 end
+
+-- first returns the first live waiter, the rest of its entry, its call and what alive says is left. It drops
+-- the dead before it.
 local function first(Q, W, now)
   while true do
     local head = redis.pcall('ZRANGE', Q, 0, 0, 'WITHSCORES')
     if not head[1] then return nil end
-    local n, rest = alive(W, head[1], head[2], now or time())
-    if n then return head[1], rest, n end
+    local n, rest, left = alive(W, head[1], head[2], now or time())
+    if n then return head[1], rest, n, left end
     redis.call('ZREM', Q, head[1]) -- one that is refused must end this
     redis.pcall('HDEL', W, head[1])
   end
 end
+
+-- tell publishes text to a waiter, unless its channel is mine.
 local function tell(rest, mine, text)
   local verb, channel = string.match(rest, '^%d+ %d%S* (%u*) (.*)$')
   if channel ~= mine and channel ~= '' then return redis.pcall(verb, channel, text) end
 end
+
+-- responsive reports whether a waiter may be given its full lease: it is in the caller's process, or it has missed
+-- no heartbeat and listens. Any other may be dead, and must confirm the short one.
+local function responsive(rest, left, mine)
+  local lease, channel = string.match(rest, '^(%d+) %d%S* %u* (.*)$')
+  return (channel == mine and mine ~= '') or (left > lease / 2 and listens(rest))
+end
+
+-- message returns the text that notifies a waiter of its grant. ttl is given if it has the full lease.
+local function message(n, ttl, token, owner)
+  return n .. (ttl and '=' .. ttl or '') .. ' ' .. token .. ' ' .. owner
+end
+
+-- hand gives K to the first live waiter, with a token unless its fencing is 0, and tells it. known is a waiter of
+-- the caller's own, whose entry need not be read: its call and its rest are given. hand returns
+-- {1, owner, call, token, and the ttl if that is the lease}, or nil (nobody) and perhaps an error.
 local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
   while true do
     local popped = redis.pcall('ZPOPMIN', Q)
-    local owner, n, rest = popped[1], knownCall, knownRest
+    local owner, n, rest, left = popped[1], knownCall, knownRest
     if not owner then return nil, popped.err end
-    if owner ~= known then n, rest = alive(W, owner, popped[2], time()) end
+    if owner ~= known then n, rest, left = alive(W, owner, popped[2], time()) end
+    if n == '0' and mine then -- a release, and this one has just rejoined: see enqueue.lua
+      redis.pcall('ZADD', Q, popped[2], owner)
+      return nil
+    end
     redis.pcall('HDEL', W, owner)
     if n then
-      local lease, fenced = string.match(rest, '^(%d+) (%d)')
+      local lease, fenced, ttl = string.match(rest, '^(%d+) (%d)=?(%d*)') -- no ttl for one that must convert the lock
+      if ttl == '' or (owner ~= known and not responsive(rest, left, mine)) then ttl = nil end
       local token = fenced == '0' and '0' or nextToken(F, fenced == '2')
-      if token and not redis.pcall('SET', K, owner, 'PX', lease).err then
-        if owner ~= known then tell(rest, mine, n .. ' ' .. token .. ' ' .. owner) end
-        return {1, owner, tonumber(n), token}
+      if token and not redis.pcall('SET', K, owner, 'PX', ttl or lease).err then
+        if owner ~= known then tell(rest, mine, message(n, ttl, token, owner)) end
+        return {1, owner, tonumber(n), token, ttl}
       end
     end
   end

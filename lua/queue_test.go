@@ -29,9 +29,9 @@ func TestWaitTakesAFreeLock(t *testing.T) {
 
 func TestWaitQueuesAndReleaseHandsOver(t *testing.T) {
 	s := queued(t)
-	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.wait(mine, 1))
-	require.Equal(t, []any{0, "holder/0", 10000, 1}, s.wait(other, 1))
-	require.Equal(t, []any{0, "holder/0", 10000, 0}, s.wait(mine, 2), "it keeps its place")
+	require.Equal(t, []any{0, "holder/0", 10000, 0, firstTicket}, s.wait(mine, 1))
+	require.Equal(t, []any{0, "holder/0", 10000, 1, firstTicket + 1}, s.wait(other, 1))
+	require.Equal(t, []any{0, "holder/0", 10000, 0, firstTicket}, s.wait(mine, 2), "it keeps its place")
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[1]))
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
 	require.Equal(t, []any{1, mine, 2, "0"}, s.eval(lua.Release, queueKeys, "holder/0", ""))
@@ -57,7 +57,7 @@ func TestWaitAfterExpiry(t *testing.T) {
 	s.wait(mine, 7)
 	s.wait(other, 1)
 	s.Del("k")
-	require.Equal(t, []any{0, mine, 2000, 0}, s.wait(other, 2))
+	require.Equal(t, []any{0, mine, 2000, 0, firstTicket + 1}, s.wait(other, 2))
 	s.requireKey("k", mine, 2*time.Second)
 }
 
@@ -122,7 +122,7 @@ func TestMostWaiters(t *testing.T) {
 	require.Equal(t, 0, s.eval(lua.Wait, queueKeys, place("dead/2", 2, 2, rest)...).([]any)[0],
 		"a waiter keeps its place")
 	s.SetTime(noon.Add(2500 * time.Millisecond)) // the first has died
-	require.Equal(t, []any{0, "holder/0", 10000, 1},
+	require.Equal(t, []any{0, "holder/0", 10000, 1, firstTicket + 2500},
 		s.eval(lua.Wait, queueKeys, place(mine, 1, 2, rest)...))
 }
 

@@ -2,7 +2,7 @@
 -- KEYS[1] lock; then, unless the lock has no queue: KEYS[2] queue, KEYS[3] waiters, KEYS[4] fence counter
 -- ARGV[1] owner value; ARGV[2] the caller's channel, on which it need not be told; ARGV[3], unless '': the lock stays
 --         for so many ms, under a value that is no owner's; ARGV[4], ARGV[5], ARGV[6]: see hand in queue.lua
--- Returns 1 deleted, or left for that time; {1, next owner, its call, token} handed over, or left and
+-- Returns 1 deleted, or left for that time; what hand returns: handed over, or left and
 --         told with call 0; 0 absent; -1 somebody else's (or no lock at all).
 local value = read(KEYS[1])
 if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE', 1, true) then return value end

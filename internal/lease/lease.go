@@ -89,9 +89,13 @@ func (t Terms) Told(c *Calls, n int, ttl time.Duration, now clock.Instant) (sent
 	return sent, known && now < sent.Add(t.Validity(ttl))
 }
 
-// Enough reports whether left, which a call sent at sent was told to be left of a lease,
-// leaves enough to start the work with: half of the ttl of a hand-over. Else the lease is
-// to be renewed before.
-func (t Terms) Enough(sent clock.Instant, left, ttl time.Duration, now clock.Instant) bool {
-	return sent.Add(t.Validity(left)).Sub(now) >= ttl/2
+// Began returns when a lease of length ttl counts from, if a call sent at sent has found left of it.
+func Began(sent clock.Instant, left, ttl time.Duration) clock.Instant {
+	return sent.Add(min(left-ttl, 0))
+}
+
+// Fresh reports whether a lease of length ttl that began at start still has nine tenths of its validity. If
+// not, it must be renewed before the work begins, so that the holder survives as long a stall as any other.
+func (t Terms) Fresh(start clock.Instant, ttl time.Duration, now clock.Instant) bool {
+	return now.Sub(start) <= t.Validity(ttl)/10
 }

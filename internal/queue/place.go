@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -20,6 +21,7 @@ type Waiter struct {
 	Entry
 	MaxWaiters int // 0: any number
 	Terms      lease.Terms
+	Confirms   bool // it sends a command after every hand-over, so the short lease will do
 }
 
 // Place is one wait. Its methods are for the waiter's goroutine.
@@ -38,6 +40,8 @@ type Place struct {
 	queued     bool           // heartbeats keep it
 	asked      clock.Instant  // since when its calls have had no answer, so that it may have a place; 0: they had
 	admitted   bool           // it has had a place, and so is not refused one
+	ticket     int64          // of its place; 0: not known
+	rejoined   bool           // its latest call has only restored a lost place; written by the waiter's goroutine
 	handed     clock.Instant  // when the lease of a hand-over counts from; 0: there is none
 	grant      contract.Grant // of that
 }
@@ -45,6 +49,9 @@ type Place struct {
 // Join begins a wait. Nothing is sent until Call. Leave must follow.
 func (q *Queue) Join(w Waiter) *Place {
 	w.HandOverTTL, w.WaitsFor = min(w.TTL, MaxHandOverTTL), w.Kind
+	if w.TTL > w.HandOverTTL && !w.Confirms {
+		w.FullTTL = w.TTL
+	}
 	p := &Place{Waiter: w, q: q, ownerArg: w.Owner, wake: make(chan struct{}, 1)}
 	p.wakeUp()
 	q.mu.Lock()
@@ -66,6 +73,10 @@ func (q *Queue) Join(w Waiter) *Place {
 
 // Await returns nil when the waiter has been handed the lock or is to call, and else why ctx has ended.
 func (p *Place) Await(ctx context.Context, _ error) error {
+	if p.rejoined { // others may have lost earlier places in the same stall: give them the time to rejoin, too
+		bound.Sleep(ctx, p.Window()/6)
+		return context.Cause(ctx)
+	}
 	var pause <-chan time.Time
 	if p.unqueued > 0 {
 		pause = time.After(schedule.Pause(p.unqueued))
@@ -102,6 +113,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	if !p.admitted {
 		c.MaxWaiters = p.MaxWaiters
 	}
+	c.Ticket = p.ticket
 	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil
 	q.mu.Unlock()
 	var a Answer
@@ -110,6 +122,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	p.rejoined = a.Rejoined
 	held, _ := a.Err.(*contract.HeldError) //nolint:errorlint // Server does not wrap it
 	switch {
 	case a.Err == nil && a.Grant.Left > 0 && wasQueued && p.handed == 0:
@@ -121,6 +134,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 		p.unqueued++ // heartbeats go on keeping a place that it may have
 		return a.Grant, a.Err
 	}
+	p.ticket = cmp.Or(a.Ticket, p.ticket)
 	if p.setQueued(a.Queued); a.Queued && kq.recheck {
 		q.recheck(kq)
 		kq.recheck = false

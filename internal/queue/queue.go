@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// MaxHandOverTTL is how long a hand-over keeps the lock for a waiter, which may be dead.
+	// MaxHandOverTTL is the short lease: how long a hand-over keeps the lock for a waiter that may be dead.
 	MaxHandOverTTL = 2 * time.Second
 
 	// minWindow is the least time that a place is kept without a heartbeat, however short the lease.
@@ -47,7 +47,8 @@ type Server interface {
 
 // Entry is what the server knows of a waiter besides its owner value.
 type Entry struct {
-	HandOverTTL time.Duration // the lease of a hand-over
+	HandOverTTL time.Duration // the lease of a hand-over if the waiter may be dead
+	FullTTL     time.Duration // the lease if it is known to be alive; 0: HandOverTTL
 	Fencing     bool
 	ClockFloor  bool
 	WaitsFor    contract.Kind
@@ -63,9 +64,10 @@ func (e Entry) Window() time.Duration { return max(e.HandOverTTL, minWindow) }
 type Call struct {
 	contract.Lease
 	Entry
-	N          int  // grows with each call and heartbeat of this owner
-	MaxWaiters int  // 0: any number
-	Follows    bool // it is the first call, and others of this process have places in the queue
+	N          int   // grows with each call and heartbeat of this owner
+	MaxWaiters int   // 0: any number
+	Follows    bool  // it is the first call, and others of this process have places in the queue
+	Ticket     int64 // of the place that the waiter has had, and gets back if it was lost; 0: none
 }
 
 // Answer is the answer to a Call.
@@ -74,6 +76,9 @@ type Answer struct {
 	Err    error // a *HeldError if somebody else has the lock; to a call that Follows it may be empty
 	Queued bool  // the waiter has a place
 	First  bool  // and nobody is before it
+
+	Ticket   int64 // of that place; 0: not known
+	Rejoined bool  // the place had been lost; the call has only restored it
 }
 
 // Queue has the waiters of one Locker. It is safe for concurrent use.
@@ -149,12 +154,15 @@ func (q *Queue) contention(key string) *contention {
 	return &q.contended[maphash.String(q.seed, key)%uint64(len(q.contended))]
 }
 
-// Next returns the latest call of the first waiter for key in this process, if there is one.
+// Next returns the latest call of the first waiter for key in this process, if there is one that a
+// release may serve.
 func (q *Queue) Next(key string) (c Call, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if kq := q.keyQueues[key]; kq != nil {
-		return kq.places.Front().Value.(*Place).latestCall(), true
+	kq := q.keyQueues[key]
+	if kq == nil {
+		return c, false
 	}
-	return c, false
+	p := kq.places.Front().Value.(*Place)
+	return p.latestCall(), !p.rejoined
 }

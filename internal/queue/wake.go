@@ -6,9 +6,9 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Handed wakes a waiter: the lock was given to owner after its call n had run. Package lease decides
-// whether that can still be believed; if not, the waiter asks. So does one that was given the exclusive
-// lock and wants another kind.
+// Handed wakes a waiter: the lock was given to owner after its call n had run, for g.Left or, if that is 0,
+// for the short lease. Package lease decides whether that can still be believed; if not, the waiter asks.
+// So does one that was given the exclusive lock and wants another kind.
 func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -16,9 +16,9 @@ func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 	if p == nil {
 		return
 	}
-	sent, believed := p.Terms.Told(&p.calls, n, p.HandOverTTL, clock.Early())
+	g.Left = max(p.HandOverTTL, min(g.Left, p.FullTTL)) // a message may come from anybody
+	sent, believed := p.Terms.Told(&p.calls, n, g.Left, clock.Early())
 	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
-		g.Left = p.HandOverTTL
 		p.handed, p.grant = sent, g
 		p.keyQueue.lastSeen = contract.LastSeen{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
 	}

@@ -17,7 +17,8 @@ import (
 )
 
 // A message is "call token owner": the lock was handed to owner, or, with brokenCall, taken from it. For a
-// holder in a group ":slots" follows the token.
+// holder in a group ":slots" follows the token. "=ttl" follows the call if the lease is not the short one.
+// An empty message only counts the receivers, see presence.lua.
 //
 // Where keys live on several servers that are known (Cluster, Ring) a Locker has a channel for each
 // slot tag, on the server of that tag; on a Cluster these are sharded channels if its servers know them
@@ -92,6 +93,9 @@ func (s *Store) subscriptionFailed(err error, sharded bool) (final bool) {
 
 // message takes in a message, which may come from anybody.
 func (s *Store) message(channel, text string) {
+	if text == "" {
+		return
+	}
 	s.handOverMessage(text)
 	s.followers.tell(channel, text)
 }
@@ -99,6 +103,7 @@ func (s *Store) message(channel, text string) {
 func (s *Store) handOverMessage(text string) {
 	call, rest, _ := strings.Cut(text, " ")
 	number, owner, _ := strings.Cut(rest, " ")
+	call, ttl, _ := strings.Cut(call, "=")
 	number, slots, _ := strings.Cut(number, ":")
 	n, badCall := strconv.Atoi(call)
 	token, badToken := strconv.ParseInt(number, 10, 64)
@@ -107,7 +112,7 @@ func (s *Store) handOverMessage(text string) {
 	case n == brokenCall:
 		s.events.Broken(owner)
 	default:
-		s.Queue.Handed(owner, n, contract.Grant{Token: fencing.Token(token), Slots: parseSlots(slots)})
+		s.Queue.Handed(owner, n, contract.Grant{Token: fencing.Token(token), Slots: parseSlots(slots), Left: parseMillis(ttl)})
 	}
 }
 

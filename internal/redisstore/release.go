@@ -28,8 +28,9 @@ func (s *Store) Release(ctx context.Context, l contract.Lease) error {
 		return s.ownership(reply, err)
 	}
 	token, _ := strconv.ParseInt(script.Field[string](reply, 3), 10, 64)
+	g := contract.Grant{Token: fencing.Token(token), Left: parseMillis(script.Field[string](reply, 4))}
 	s.Queue.Contend(l.Key)
-	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), contract.Grant{Token: fencing.Token(token)}) // the server tells only other processes
+	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), g) // the server tells only other processes
 	return nil
 }
 
@@ -57,7 +58,7 @@ func (s *Store) handOver(ctx context.Context, l contract.Lease) (any, error) {
 	keys := len(args)
 	args = append(args, owner, s.channelOf(l.Key), keepArg(l))
 	if next, ok := s.Queue.Next(l.Key); ok {
-		args = append(args, next.Owner, next.N, string(appendLease(make([]byte, 0, 16), next.Entry)))
+		args = append(args, next.Owner, next.N, string(appendLease(make([]byte, 0, 32), next.Entry)))
 	}
 	reply, err := s.run(ctx, s.urgent, releaseScript, once, keys, args...)
 	return reply, owner.markUnsent(ctx, err)

@@ -50,4 +50,13 @@ func grant(key string, fenced bool, reply any, err error) (contract.Grant, error
 	return contract.Grant{}, unexpected(reply)
 }
 
+// parseMillis reads a number of milliseconds, or returns 0 if text is none.
+func parseMillis(text string) time.Duration {
+	if text == "" {
+		return 0
+	}
+	ms, _ := strconv.ParseInt(text, 10, 40)
+	return time.Duration(ms) * time.Millisecond
+}
+
 func unexpected(reply any) error { return fmt.Errorf("lock script: unexpected answer %v", reply) }

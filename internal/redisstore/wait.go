@@ -36,18 +36,20 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Grant, a.Err = s.take(ctx, s.ordinary, contract.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, Hints{})
 		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
 	case err == nil && code == int64(3):
-		a.Queued, a.Err = true, &contract.HeldError{Key: c.Key}
+		a.Queued, a.Ticket, a.Err = true, script.Field[int64](reply, 1), &contract.HeldError{Key: c.Key}
+	case err == nil && code == int64(4):
+		a.Queued, a.Rejoined, a.Err = true, true, &contract.HeldError{Key: c.Key}
 	default:
 		a.Grant, a.Err = grant(c.Key, c.Fencing, reply, err)
 		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
-		a.Queued = err == nil && code == int64(0)
+		a.Queued, a.Ticket = err == nil && code == int64(0), script.Field[int64](reply, 4)
 		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
 	}
 	return a
 }
 
 func (s *Store) wait(ctx context.Context, c queue.Call, owner *ownerArg) (any, error) {
-	sc, args := waitScript, make([]any, 0, 14)
+	sc, args := waitScript, make([]any, 0, 15)
 	if c.Exclusive() {
 		args = s.appendKeys(args, c.Key)
 	} else {
@@ -58,13 +60,16 @@ func (s *Store) wait(ctx context.Context, c queue.Call, owner *ownerArg) (any, e
 	if c.Follows {
 		return s.run(ctx, s.joining, sc, once, keys, append(args, 1)...)
 	}
+	if c.Ticket != 0 {
+		args = append(args, 0, c.Ticket)
+	}
 	return s.run(ctx, s.ordinary, sc, repeatable, keys, args...)
 }
 
 // entry returns the rest of a waiter's entry, see place.lua.
 func (s *Store) entry(key string, e queue.Entry) string {
 	verb, channel := s.address(key)
-	return string(appendLease(make([]byte, 0, 16), e)) + e.Holds + " " + verb + " " + channel
+	return string(appendLease(make([]byte, 0, 32), e)) + e.Holds + " " + verb + " " + channel
 }
 
 // appendLease appends the part of an entry that a hand-over needs.
@@ -79,6 +84,9 @@ func appendLease(b []byte, e queue.Entry) []byte {
 	if !e.WaitsFor.Exclusive() {
 		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Limit), 10)
 		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Places), 10)
+	}
+	if e.FullTTL > 0 {
+		b = strconv.AppendInt(append(b, '='), clock.Millis(e.FullTTL), 10)
 	}
 	return b
 }

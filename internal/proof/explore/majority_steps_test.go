@@ -13,9 +13,12 @@ const (
 	whole = iota
 	lowToken
 	leftBehind
+	shortLease
 )
 
-var promises = []string{"", "a token is not greater than one that was granted before", "a lock is left that nobody holds"}
+var promises = []string{
+	"", "a token is not greater than one that was granted before", "a lock is left that nobody holds", "work begins on a short lease",
+}
 
 // Broken says which promise s breaks.
 func (x *majority) Broken(s state) string {

@@ -64,7 +64,7 @@ func (x *queue) choices(s queueState, i int, done func(to queueState, what strin
 		for n, heard := range s.stays[i].news {
 			if heard != (news{}) {
 				to = s
-				x.read(&to, k, heard)
+				x.read(&to, i, heard)
 				done(to, "%d: reads that it has the lock, news %d", i, n)
 			}
 		}
@@ -91,21 +91,37 @@ func (x *queue) choices(s queueState, i int, done func(to queueState, what strin
 func (x *queue) ask(s *queueState, k *stay) {
 	k.calls.Add(x.at(s.now))
 	k.flying |= 1 << k.calls.Made()
+	if k.ticket > 0 {
+		k.tickets |= 1 << k.calls.Made()
+	}
 }
 
 func (x *queue) leave(k *stay) {
-	*k = stay{stage: gone, flying: k.flying, dropping: true}
+	*k = stay{stage: gone, flying: k.flying, dropping: true, ticket: k.ticket, tickets: k.tickets}
 }
 
 // runCall runs one call. What it answers may be read any time later.
 func (x *queue) runCall(s *queueState, i int, n uint8) {
 	k := &s.stays[i]
+	a := ask{kind: take, stay: uint8(i), n: n}
+	if k.tickets&(1<<n) != 0 {
+		a.ticket = k.ticket
+	}
 	k.flying &^= 1 << n
-	reply := x.run(s, ask{kind: take, stay: uint8(i), n: n}).([]any)
+	k.tickets &^= 1 << n
+	reply := x.run(s, a).([]any)
+	if x.releases[i] == 1 { // its script serves several waiters
+		reply = reply[0].([]any)
+	}
+	if reply[0] == int64(0) && len(reply) > 4 && k.ticket == 0 && k.calls.Made() < x.calls {
+		k.ticket = int16(reply[4].(int64)-epoch.Milliseconds()) + 1
+	}
 	if kept, _ := reply[0].([]any); len(kept) == 3 {
 		x.tally["a heartbeat keeps a place"]++
 	} else if reply[0] == int64(3) {
 		x.tally["a waiter joins"]++
+	} else if reply[0] == int64(4) {
+		x.tally["a waiter rejoins"]++
 	}
 	if reply[0] != int64(1) && reply[0] != int64(2) {
 		return
@@ -118,7 +134,8 @@ func (x *queue) runCall(s *queueState, i int, n uint8) {
 }
 
 // read takes in a grant, as Queue.Handed and acquisition.accept do.
-func (x *queue) read(s *queueState, k *stay, n news) {
+func (x *queue) read(s *queueState, i int, n news) {
+	k := &s.stays[i]
 	sent, believed := k.calls.Sent(int(n.call))
 	if n.message {
 		sent, believed = terms.Told(&k.calls, int(n.call), ms(n.left), x.at(s.now))
@@ -133,11 +150,16 @@ func (x *queue) read(s *queueState, k *stay, n news) {
 		return
 	}
 	k.sent, k.left, k.token = uint8(sent/x.at(1)), n.left, n.token
-	if ms(n.left) < x.ttl || n.message {
-		if !terms.Enough(sent, ms(n.left), claim, x.at(s.now)) {
-			k.stage, k.renewal = confirming, 1+s.now
-			return
-		}
+	enough := terms.Fresh(lease.Began(sent, ms(n.left), x.ttl), x.ttl, x.at(s.now))
+	if x.releases[i] > 0 { // they start with half of the short lease
+		enough = sent.Add(terms.Validity(ms(n.left))).Sub(x.at(s.now)) >= claim/2
+	}
+	if (ms(n.left) < x.ttl || n.message) && !enough {
+		k.stage, k.renewal = confirming, 1+s.now
+		return
+	}
+	if x.releases[i] == 0 && ms(n.left) < x.ttl*9/10 {
+		s.broken = shortLease
 	}
 	x.grant(s, k, map[bool]string{true: "a message is believed", false: "an answer is believed"}[n.message])
 }
@@ -183,6 +205,9 @@ func (x *queue) runRenewal(s *queueState, i int) {
 func (x *queue) tidy(s *queueState) {
 	for i := range s.stays[:x.stays] {
 		k := &s.stays[i]
+		if k.tickets == 0 && (k.stage == holding || k.stage == gone || k.calls.Made() == x.calls) {
+			k.ticket = 0
+		}
 		if k.stage == holding && !x.believes(s, k) {
 			x.leave(k)
 		}

@@ -8,13 +8,14 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/proof/released"
 	"github.com/holdfast-go/holdfast/internal/proof/server"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 const (
-	claim     = 2 * time.Second // the lease of a hand-over, and how long a place is kept
+	claim     = 2 * time.Second // the short lease of a hand-over, and how long a place is kept
 	mostStays = 3
 	mostNews  = 4
 
@@ -33,6 +34,12 @@ type queue struct {
 	plain bool          // the last one does not queue
 	first []string      // what happens first, by the beginnings of the texts
 
+	// releases has 1 or 2 for those who run that release of the library, and 0 for today's.
+	releases [mostStays]int
+
+	// uncounted says that PUBLISH counts no receiver, though messages arrive: as by way of a replica.
+	uncounted bool
+
 	// together puts all into one process: they join behind each other, each second call is a heartbeat, and
 	// a release names the first waiter, which hears of its grant by the answer.
 	together bool
@@ -41,6 +48,7 @@ type queue struct {
 	fromReading bool // a message counts from when it is read
 	fromLatest  bool // a message counts from the latest call
 	unchecked   bool // a lease that was confirmed may be another one than that which was told
+	assumesFull bool // a message stands for the full lease, whatever it says
 
 	m     *server.Machine
 	keys  []string
@@ -55,6 +63,8 @@ type ask struct {
 	stay uint8
 	n    uint8
 	next known // of a release
+
+	ticket int16 // of a waiter's call, see stay.ticket
 }
 
 // known is the waiter that a release names, and its latest call; 0: none.
@@ -74,6 +84,8 @@ type stay struct {
 	stage    queueStage
 	calls    lease.Calls
 	flying   uint8 // bit n: call n may yet run
+	ticket   int16 // of its place, in ms after epoch, plus 1; 0: it has had none
+	tickets  uint8 // bit n: call n names it
 	dropping bool  // a release may yet run
 	next     known // whom it names
 	renewal  uint8 // 1 + when the renewal under way was sent
@@ -116,6 +128,9 @@ func ms(n int16) time.Duration { return time.Duration(n) * time.Millisecond }
 func (x *queue) Start() queueState {
 	x.m, x.asks, x.facts = server.New(), map[ask]server.Call{}, map[server.State]string{}
 	x.tally = tally{}
+	if !x.uncounted {
+		x.m.Channels = []string{"here", "here-" + owner(0), "here-" + owner(1), "here-" + owner(2)}
+	}
 	c, _ := keyspace.CompanionsOf("k")
 	x.keys = []string{"k", c.Queue, c.Waiters, c.Fence}
 	counter := x.m.Call("return redis.call('SET', KEYS[1], ARGV[1])", x.keys[3:], []string{strconv.FormatInt(firstToken, 10)})
@@ -134,12 +149,20 @@ func (x *queue) call(a ask) server.Call {
 	if !x.together {
 		channel += "-" + who
 	}
-	entry := short + " 1 PUBLISH " + channel
+	release, leases := x.releases[a.stay], short+" 1"
+	if release == 0 && x.ttl > claim {
+		leases += "=" + ttl
+	}
+	entry := leases + " PUBLISH " + channel
 	switch {
 	case a.kind == renew:
 		c = x.m.Call(lua.Renew, x.keys[:1], []string{who, ttl})
+	case a.kind == drop && release > 0:
+		c = x.m.Call([]string{released.FirstRelease, released.SecondRelease}[release-1], x.keys, []string{who, channel})
+	case release > 0:
+		c = x.m.Call([]string{released.FirstWait, released.SecondWait}[release-1], x.keys, []string{who, n, ttl, short, "0", entry})
 	case a.kind == drop && a.next.call > 0:
-		c = x.m.Call(lua.Release, x.keys, []string{who, channel, "", owner(int(a.next.stay)), strconv.Itoa(int(a.next.call)), short + " 1"})
+		c = x.m.Call(lua.Release, x.keys, []string{who, channel, "", owner(int(a.next.stay)), strconv.Itoa(int(a.next.call)), leases})
 	case a.kind == drop:
 		c = x.m.Call(lua.Release, x.keys, []string{who, channel})
 	case !x.queues(int(a.stay)):
@@ -148,6 +171,9 @@ func (x *queue) call(a ask) server.Call {
 		c = x.m.Call(lua.Heartbeat, x.keys[:3], []string{n, short, entry, "1", who})
 	case x.together && a.n == 1:
 		c = x.m.Call(lua.Wait, x.keys, []string{who, n, ttl, short, "0", entry, "1"})
+	case a.ticket > 0:
+		ticket := strconv.FormatInt(epoch.Milliseconds()+int64(a.ticket)-1, 10)
+		c = x.m.Call(lua.Wait, x.keys, []string{who, n, ttl, short, "0", entry, "0", ticket})
 	default:
 		c = x.m.Call(lua.Wait, x.keys, []string{who, n, ttl, short, "0", entry})
 	}
@@ -167,16 +193,24 @@ func (x *queue) run(s *queueState, a ask) any {
 	o := x.m.Run(s.at, epoch+time.Duration(s.now)*x.tick, x.call(a))
 	s.at = o.After
 	for _, text := range o.Told {
-		var n int
-		var token, who string
-		if _, err := fmt.Sscan(text, &n, &token, &who); err != nil {
+		var call, token, who string
+		if _, err := fmt.Sscan(text, &call, &token, &who); err != nil {
 			panic(err)
 		}
-		x.hear(&s.stays[who[0]-'a'], news{call: uint8(n), message: true, token: tokenOf(token), left: int16(claim.Milliseconds())})
+		call, ttl, full := strings.Cut(call, "=")
+		n, err := strconv.Atoi(call)
+		if err != nil || (full && x.releases[who[0]-'a'] > 0) {
+			panic("its receiver cannot read the message " + text)
+		}
+		x.hear(&s.stays[who[0]-'a'], news{call: uint8(n), message: true, token: tokenOf(token), left: x.leaseOf(ttl)})
 	}
 	if handed, ok := o.Reply.([]any); ok && a.kind == drop && x.together {
 		who, n := handed[1].(string)[0]-'a', uint8(handed[2].(int64))
-		x.hear(&s.stays[who], news{call: n, message: true, token: tokenOf(handed[3].(string)), left: int16(claim.Milliseconds())})
+		var ttl string
+		if len(handed) > 4 {
+			ttl = handed[4].(string)
+		}
+		x.hear(&s.stays[who], news{call: n, message: true, token: tokenOf(handed[3].(string)), left: x.leaseOf(ttl)})
 		if a.next == (known{who, n}) {
 			x.tally["a known waiter is served"]++
 		}
@@ -185,6 +219,15 @@ func (x *queue) run(s *queueState, a ask) any {
 		panic(err)
 	}
 	return o.Reply
+}
+
+// leaseOf returns the lease of a hand-over that has named this TTL, or none.
+func (x *queue) leaseOf(ttl string) int16 {
+	if ttl == "" && !x.assumesFull {
+		return int16(claim.Milliseconds())
+	}
+	x.tally["a full lease is handed over"]++
+	return int16(x.ttl.Milliseconds())
 }
 
 func (x *queue) hear(k *stay, n news) {

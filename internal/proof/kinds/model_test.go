@@ -2,7 +2,6 @@ package kinds
 
 import (
 	"cmp"
-	_ "embed"
 	"fmt"
 	"math/bits"
 	"math/rand/v2"
@@ -15,18 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/proof/explore"
+	"github.com/holdfast-go/holdfast/internal/proof/released"
 	"github.com/holdfast-go/holdfast/internal/proof/server"
 	"github.com/holdfast-go/holdfast/lua"
-)
-
-// The scripts of the first release, whose processes may share keys with ours.
-var (
-	//go:embed testdata/acquire.lua
-	releasedAcquire string
-	//go:embed testdata/wait.lua
-	releasedWait string
-	//go:embed testdata/release.lua
-	releasedRelease string
 )
 
 // Times in ms.
@@ -49,7 +39,7 @@ type client struct {
 }
 
 var (
-	writer, released, reader = client{limit: exclusive}, client{limit: exclusive, released: true}, client{limit: shared}
+	writer, firstRelease, reader = client{limit: exclusive}, client{limit: exclusive, released: true}, client{limit: shared}
 	oneOf2, oneOf3, twoOf3   = client{limit: 2, places: 1}, client{limit: 3, places: 1}, client{limit: 3, places: 2}
 )
 
@@ -104,7 +94,7 @@ func (m *model) send(s *state, i int, step string) (reply, told []string) {
 	c, stays, ms := m.clients[i], "", map[string]int{"renew": lease, "extend": short}[step]
 	acquire, wait, release, last := lua.Acquire, lua.Wait, lua.Release, 2
 	if c.released {
-		acquire, wait, release = releasedAcquire, releasedWait, releasedRelease
+		acquire, wait, release = released.FirstAcquire, released.FirstWait, released.FirstRelease
 	}
 	if step == "keep" {
 		stays, last = strconv.Itoa(keep), 3
@@ -241,7 +231,7 @@ func (m *model) hear(s *state, told []string, all []news) {
 func (m *model) play(seed uint64) string {
 	r := rand.New(rand.NewPCG(seed, 0))
 	from := [][]client{
-		{writer, released, reader, reader}, {oneOf2, oneOf3, oneOf3, twoOf3}, {writer, released, reader, oneOf2, oneOf3, twoOf3},
+		{writer, firstRelease, reader, reader}, {oneOf2, oneOf3, oneOf3, twoOf3}, {writer, firstRelease, reader, oneOf2, oneOf3, twoOf3},
 	}[seed%3]
 	m.machine = server.New()
 	for m.clients = nil; len(m.clients) < owners; {
@@ -265,7 +255,7 @@ func TestModelInAllOrders(t *testing.T) {
 	if brief() {
 		most = 3
 	}
-	for _, clients := range [][]client{{oneOf2, oneOf3, twoOf3}, {writer, reader, reader}, {released, reader, oneOf2}} {
+	for _, clients := range [][]client{{oneOf2, oneOf3, twoOf3}, {writer, reader, reader}, {firstRelease, reader, oneOf2}} {
 		report, err := explore.All(&model{machine: server.New(), clients: clients, depth: cmp.Or(*depth, most)}, 1e7)
 		require.NoError(t, err)
 		require.Empty(t, report.Broken, "%v: %v", clients, report)

@@ -8,6 +8,7 @@ package server
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/memredis"
@@ -29,6 +30,9 @@ type Outcome struct {
 
 // Machine runs scripts. It is not safe for concurrent use.
 type Machine struct {
+	// Channels have one receiver each, and others none. Set it before the first call runs.
+	Channels []string
+
 	calls    []call
 	callIDs  map[[2]string]Call
 	states   []memredis.Keyspace
@@ -84,7 +88,12 @@ func (m *Machine) Run(at State, now time.Duration, c Call) Outcome {
 	reply := memredis.Eval(m.calls[c].script, m.calls[c].keys, m.calls[c].args, func(name string, args ...string) any {
 		switch name {
 		case "PUBLISH", "SPUBLISH":
-			told = append(told, args[1])
+			if args[1] != "" { // which only counts the receivers
+				told = append(told, args[1])
+			}
+			if slices.Contains(m.Channels, args[0]) {
+				return int64(1)
+			}
 			return int64(0)
 		case "PUBSUB":
 			return []any{args[1], int64(0)}
