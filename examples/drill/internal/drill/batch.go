@@ -114,10 +114,14 @@ func (b *batch) run() {
 		b.Servers = startServers(b.t, b.Kind, b.TTL, *b.fault)
 	}
 	b.resource = openResource(b.t, b.Trials)
-	b.holder = b.start("holder")
-	await(takeLimit, b.hasAll("holder"))
-	b.rival = b.start("rival")
-	time.Sleep(b.Pace/2 + share(b.rnd, 0, b.Pace/3))
+	if b.fault.handed {
+		b.startHanded()
+	} else {
+		b.holder = b.start("holder")
+		await(takeLimit, b.hasAll("holder"))
+		b.rival = b.start("rival")
+		time.Sleep(b.Pace/2 + share(b.rnd, 0, b.Pace/3))
+	}
 	b.fault.do(b)
 	b.to = history.Now()
 	b.finish()

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 // The program works: promises are kept, controls show their violations, and nothing is left behind. These are some of
 // the trials; the rest is for whoever wants to know how often a lock fails.
 func TestQuick(t *testing.T) {
-	some := regexp.MustCompile("^(single/(lost|step|control-unchecked)|sentinel/failover|majority/(restart|cut-minority))$")
+	some := regexp.MustCompile("^(single/(lost|step|handed-pause|control-unchecked)|sentinel/failover|majority/(restart|cut-minority))$")
 	redistest.Need(t)
 	dir, temporary := t.TempDir(), t.TempDir()
 	t.Setenv("TMPDIR", temporary)

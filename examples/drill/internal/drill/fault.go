@@ -28,6 +28,8 @@ type fault struct {
 	clocks  bool    // the servers have clocks that can be set
 
 	failover bool // the Sentinels are to act
+	handed   bool // it comes just after the holder was handed the lock
+	harmless bool // the holder must keep the lock
 
 	// forgets are the kinds on which the lock itself is lost by it, while its holder knows nothing:
 	// then two may hold it for a moment, which no lock on such servers can prevent.
@@ -48,7 +50,7 @@ var (
 )
 
 // faults are all of them. T is the TTL.
-var faults = slices.Concat(networkFaults, processFaults, serverFaults, memberFaults, clockFaults, useFaults(), controls)
+var faults = slices.Concat(networkFaults, processFaults, handOverFaults, serverFaults, memberFaults, clockFaults, useFaults(), controls)
 
 var networkFaults = []fault{
 	jitter(50*time.Millisecond, true), jitter(500*time.Millisecond, false), jitter(5*time.Second, true),

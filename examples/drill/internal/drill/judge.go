@@ -64,6 +64,9 @@ func (b *batch) judge(i int, events []history.Event) outcome {
 			least = 0 // the margin is what such clocks use up
 		}
 		o.Broken = o.broken(!slices.Contains(b.fault.forgets, b.Kind), least)
+		if b.fault.harmless && o.Lost {
+			o.Broken = append(o.Broken, "the holder lost the lock to a fault of less than half a TTL")
+		}
 	}
 	return o
 }
