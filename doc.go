@@ -22,7 +22,7 @@
 //
 // # Connections and shutdown
 //
-// With a client of one address a Locker has a few connections of its own, made with the client's
+// A Locker has a few connections of its own to each primary, made with the client's
 // options and hooks. Close it before the client. Locker.Close ends the contexts of all locks, gives
 // their holders a moment to stop, and releases the keys; Locker.Shutdown first lets them finish.
 //

@@ -42,10 +42,10 @@ end
 local function admit(me, mine)
   local untold = {}
   while true do
-    local owner, rest, n, left = first(Q, W, now)
+    local owner, rest, n, left, ticket = first(Q, W, now)
     local ms, fenced, limit, places, ttl = string.match(rest or '', '^(%d+) (%d)%+(%d+)%+(%d+)=?(%d*)')
     if not owner or owner == me or value and not (limit and fits(limit, places)) then return owner, untold end
-    if n == '0' and not me then return owner, untold end -- it has just rejoined, see enqueue.lua
+    if not me and rejoining(ticket) then return owner, untold end
     if not limit then
       local handed = hand(K, Q, W, F, mine)
       if handed then value, untold[1] = handed[2], message(handed[3], handed[5], handed[4], handed[2]) end

@@ -26,21 +26,21 @@ local function enqueue(K, Q, W, value, left, now)
   if last[1] and now - last[2] > window / 2 then forgiveStall(Q, W, window, now) end
   local before = redis.call('HSET', W, owner, entry(ARGV[2], now + window, ARGV[6])) == 0 and redis.call('ZRANK', Q, owner)
   redis.call('PEXPIRE', W, '5000')
-  local ticket = before and redis.call('ZSCORE', Q, owner) or ARGV[8]
+  local ticket = tonumber(before and redis.call('ZSCORE', Q, owner) or ARGV[8])
   if not ticket then
     ticket = append(Q, owner, last, now)
-  elseif not before then
+  elseif not before or rejoining(ticket) then
+    ticket = math.floor(ticket)
     redis.call('ZADD', Q, ticket, owner)
   end
   redis.call('PEXPIRE', Q, '5000')
-  return {0, name, left, before or (last[1] and 1 or 0), tonumber(ticket)}
+  return {0, name, left, before or (last[1] and 1 or 0), ticket}
 end
 -- rejoin grants nothing, even if the lock is free: others may have lost earlier places in the same stall. For
--- the same reason its entry has call 0, to which a release hands nothing. The waiter calls again after a pause.
+-- the same reason a release hands it nothing until its next call, which follows after a pause.
 local function rejoin(K, Q, W)
   if not ARGV[8] or redis.call('ZSCORE', Q, ARGV[1]) then return nil end
-  local now = time()
-  enqueue(K, Q, W, '', 0, now)
-  redis.call('HSET', W, ARGV[1], entry(0, now + ARGV[4], ARGV[6]))
+  enqueue(K, Q, W, '', 0, time())
+  redis.call('ZADD', Q, ARGV[8] .. '.5', ARGV[1])
   return {4}
 end

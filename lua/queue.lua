@@ -7,6 +7,12 @@ local function drop(Q, W, owner)
   redis.pcall('HDEL', W, owner)
 end
 
+-- rejoining reports whether a ticket is that of a waiter that has just rejoined, see enqueue.lua. The mark is
+-- a fraction in the ticket, where a late heartbeat cannot overwrite it.
+local function rejoining(ticket)
+  return ticket % 1 ~= 0
+end
+
 -- alive returns the call of a live waiter, the rest of its entry, and for how long its place is still kept.
 local function alive(W, owner, ticket, now)
   local text = redis.pcall('HGET', W, owner)
@@ -20,14 +26,14 @@ local function alive(W, owner, ticket, now)
   return n, rest, left
 end
 
--- first returns the first live waiter, the rest of its entry, its call and what alive says is left. It drops
--- the dead before it.
+-- first returns the first live waiter, the rest of its entry, its call, what alive says is left, and its
+-- ticket. It drops the dead before it.
 local function first(Q, W, now)
   while true do
     local head = redis.pcall('ZRANGE', Q, 0, 0, 'WITHSCORES')
     if not head[1] then return nil end
     local n, rest, left = alive(W, head[1], head[2], now or time())
-    if n then return head[1], rest, n, left end
+    if n then return head[1], rest, n, left, head[2] end
     redis.call('ZREM', Q, head[1]) -- one that is refused must end this
     redis.pcall('HDEL', W, head[1])
   end
@@ -60,7 +66,7 @@ local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
     local owner, n, rest, left = popped[1], knownCall, knownRest
     if not owner then return nil, popped.err end
     if owner ~= known then n, rest, left = alive(W, owner, popped[2], time()) end
-    if n == '0' and mine then -- a release, and this one has just rejoined: see enqueue.lua
+    if n and mine and rejoining(popped[2]) then -- mine is given by a release
       redis.pcall('ZADD', Q, popped[2], owner)
       return nil
     end

@@ -135,9 +135,6 @@ func (kq *keyQueue) batches(now clock.Instant) (batches []Batch) {
 	at := -1
 	for e := kq.places.Front(); e != nil; e = e.Next() {
 		p := e.Value.(*Place)
-		if p.rejoined { // its entry must keep saying so
-			continue
-		}
 		if !p.queued && (p.asked == 0 || now.Sub(p.asked) < kq.window/6) {
 			continue
 		}

@@ -32,6 +32,7 @@ type Place struct {
 	element  *list.Element
 	ownerArg any           // the owner value, converted once for all heartbeats
 	wake     chan struct{} // one element
+	rejoined bool          // its latest call has only restored a lost place
 
 	// What follows is guarded by Queue.mu.
 	calls      lease.Calls
@@ -41,7 +42,6 @@ type Place struct {
 	asked      clock.Instant  // since when its calls have had no answer, so that it may have a place; 0: they had
 	admitted   bool           // it has had a place, and so is not refused one
 	ticket     int64          // of its place; 0: not known
-	rejoined   bool           // its latest call has only restored a lost place; written by the waiter's goroutine
 	handed     clock.Instant  // when the lease of a hand-over counts from; 0: there is none
 	grant      contract.Grant // of that
 }

@@ -154,15 +154,12 @@ func (q *Queue) contention(key string) *contention {
 	return &q.contended[maphash.String(q.seed, key)%uint64(len(q.contended))]
 }
 
-// Next returns the latest call of the first waiter for key in this process, if there is one that a
-// release may serve.
+// Next returns the latest call of the first waiter for key in this process, if there is one.
 func (q *Queue) Next(key string) (c Call, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	kq := q.keyQueues[key]
-	if kq == nil {
-		return c, false
+	if kq := q.keyQueues[key]; kq != nil {
+		return kq.places.Front().Value.(*Place).latestCall(), true
 	}
-	p := kq.places.Front().Value.(*Place)
-	return p.latestCall(), !p.rejoined
+	return c, false
 }
