@@ -48,6 +48,14 @@ func TestTold(t *testing.T) {
 			require.Equal(t, clock.Instant(time.Duration(x.n-1)*time.Second), sent)
 		}
 	}
-	require.True(t, terms.Enough(0, claim, claim, end.Add(-claim/2)))
-	require.False(t, terms.Enough(0, claim, claim, end.Add(-claim/2+1)))
+}
+
+func TestFresh(t *testing.T) {
+	const ttl, sent = 30 * time.Second, clock.Instant(time.Hour)
+	tenth := terms.Validity(ttl) / 10
+	require.True(t, terms.Fresh(Began(sent, ttl, ttl), ttl, sent.Add(tenth)))
+	require.False(t, terms.Fresh(Began(sent, ttl, ttl), ttl, sent.Add(tenth+1)))
+	require.True(t, terms.Fresh(Began(sent, ttl-tenth, ttl), ttl, sent))
+	require.False(t, terms.Fresh(Began(sent, 2*time.Second, ttl), ttl, sent))
+	require.Equal(t, sent, Began(sent, 2*ttl, ttl), "more than the TTL is not trusted")
 }
