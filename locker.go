@@ -25,10 +25,10 @@ import (
 // hooks, so that nothing else in the program can use them up.
 //
 // That is not possible with a type of yours that wraps a client: locks then go through its methods and
-// the client's pool, and New logs a warning. Pass the client inside, or give the wrapper this method.
+// the client's pool, and New logs a warning. Pass the underlying client, or give the wrapper this method.
 // The Locker then uses the client that it returns, and no other method of the wrapper:
 //
-//	func (w Wrapper) Unwrap() redis.UniversalClient
+//	func (w Wrapper) HoldfastClient() redis.UniversalClient
 //
 // A hook of the client that changes keys must change those of scripts as well as that of SET, else
 // nothing can be acquired; WithPrefix does it better.

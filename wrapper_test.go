@@ -18,7 +18,7 @@ type (
 	unwrappingClient struct{ opaqueClient }
 )
 
-func (c unwrappingClient) Unwrap() redis.UniversalClient { return c.UniversalClient }
+func (c unwrappingClient) HoldfastClient() redis.UniversalClient { return c.UniversalClient }
 
 // A wrapper is reported unless it names its client. List finds the locks of all nodes either way.
 func TestWrappedCluster(t *testing.T) {
@@ -27,7 +27,7 @@ func TestWrappedCluster(t *testing.T) {
 	for client, warnings := range map[redis.UniversalClient]int{opaque: 1, unwrappingClient{opaque}: 0} {
 		var log strings.Builder
 		l := newTestLocker(t, client, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
-		require.Equal(t, warnings, strings.Count(log.String(), "Unwrap"))
+		require.Equal(t, warnings, strings.Count(log.String(), "HoldfastClient"))
 		for i := range 10 {
 			hold(t, l, fmt.Sprint("k", i))
 		}

@@ -157,12 +157,6 @@ func (c Client) Password() string {
 	return ""
 }
 
-// PoolIsFull reports whether a command would have to wait for a connection to a server.
-func PoolIsFull(server *redis.Client) bool {
-	stats := server.PoolStats()
-	return stats.IdleConns == 0 && int(stats.TotalConns) >= server.Options().PoolSize
-}
-
 // Send sends one command by itself, and several as a pipeline. With pipelined even one is sent as a
 // pipeline, for which go-redis has a second pool. It returns the first error; each command has its own.
 func Send(ctx context.Context, client redis.UniversalClient, pipelined bool, cmds ...redis.Cmder) error {

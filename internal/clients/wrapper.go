@@ -10,14 +10,15 @@ import (
 // maxDepth bounds the search through wrappers of wrappers, which may form a cycle.
 const maxDepth = 8
 
-// Unwrap follows the Unwrap methods of wrappers, and returns the last client that they lead to.
+// Unwrap follows the HoldfastClient methods of wrappers, and returns the last client that they lead to. The name
+// is one that no wrapper has by chance: to bypass one that changes keys would let in a second holder.
 func Unwrap(client redis.UniversalClient) redis.UniversalClient {
 	for range maxDepth {
-		wrapper, ok := client.(interface{ Unwrap() redis.UniversalClient })
+		wrapper, ok := client.(interface{ HoldfastClient() redis.UniversalClient })
 		if !ok {
 			break
 		}
-		inner := wrapper.Unwrap()
+		inner := wrapper.HoldfastClient()
 		if IsNil(inner) {
 			break
 		}
@@ -64,8 +65,8 @@ func (c Client) Limitation() string {
 	const risk = "so locks use its pool, where busy or dead connections can cost a lock"
 	switch {
 	case c.Kind == Wrapper:
-		return fmt.Sprintf("client is wrapped in %T, %s: pass the client inside, "+
-			"or give the wrapper a method Unwrap() redis.UniversalClient", c.UniversalClient, risk)
+		return fmt.Sprintf("client is wrapped in %T, %s: pass the underlying client, "+
+			"or give the wrapper a method HoldfastClient() redis.UniversalClient", c.UniversalClient, risk)
 	case c.Hooks.Readable(), c.Kind == MultiDB:
 		return ""
 	case c.Pooled():

@@ -46,8 +46,8 @@ type Router struct {
 func NewRouter(client clients.Client, g *group.Group) *Router {
 	r := &Router{client: client, group: g}
 	if client.Pooled() {
-		plain, spilling := shared{client: client, group: g}, shared{client: client, group: g, spills: true}
-		r.Ordinary, r.Joining, r.Urgent, r.Renewals = plain, plain, spilling, spilling
+		pool := shared{client: client, group: g}
+		r.Ordinary, r.Joining, r.Urgent, r.Renewals = pool, pool, pool, pool
 		return r
 	}
 	switch c := client.UniversalClient.(type) {

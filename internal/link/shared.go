@@ -16,10 +16,6 @@ import (
 type shared struct {
 	client clients.Client
 	group  *group.Group
-
-	// spills lets a command use the pool for pipelines while the main pool is exhausted. Acquisitions
-	// must not: a wrapper may treat pipelines differently, and would then grant a lock twice.
-	spills bool
 }
 
 func (s shared) Process(ctx context.Context, cmd redis.Cmder) error {
@@ -36,12 +32,7 @@ func (s shared) send(ctx context.Context, cmds []redis.Cmder) error {
 	if _, ok := s.client.Inner.(*redis.ClusterClient); ok {
 		defer time.AfterFunc(stallTime, s.client.Reload).Stop()
 	}
-	pipelined := false
-	if s.spills {
-		server, err := s.client.Server(ctx, firstKey(cmds[0]))
-		pipelined = err == nil && clients.PoolIsFull(server)
-	}
-	err := clients.Send(ctx, s.client, pipelined, cmds...)
+	err := clients.Send(ctx, s.client, false, cmds...)
 	if slices.ContainsFunc(cmds, func(cmd redis.Cmder) bool { return breaksConn(cmd.Err()) }) {
 		s.client.Reload()
 	}
