@@ -220,6 +220,9 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 		return err
 	}
 	k.ctx, k.cancel = context.WithCancelCause(parent)
+	if cfg.withoutCancel && a.parent == nil {
+		cancelOnOuterLoss(a.ctx, k.ctx, k.cancel)
+	}
 	err = a.ctx.Err() // whose code may be the user's, so not under l.mu
 	now := clock.Now()
 	l.mu.Lock()

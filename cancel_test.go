@@ -247,3 +247,69 @@ func TestWithoutCancelLimitsTheDrawOfAToken(t *testing.T) {
 		cleanedUp(t, m)
 	})
 }
+
+// The function returns nil, and the key is still there; but it has worked beyond what could be trusted.
+func TestCapWhileFunctionFinishes(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		err := memLocker(t, m).Do(cancelledAfter(t, time.Second), "k", func(context.Context) error {
+			time.Sleep(time.Minute + time.Second)
+			return nil
+		}, WithMaxHold(time.Minute))
+		requireError(t, err, ErrMaxHold)
+	})
+}
+
+func TestCloseWhileFunctionFinishes(t *testing.T) {
+	for _, name := range []string{"Do", "DoAll", "Lead"} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			l := memLocker(t, m)
+			time.AfterFunc(2*time.Second, func() { assert.NoError(t, l.Close()) })
+			err := scopedCalls[name](cancelledAfter(t, time.Second), l, func(ctx context.Context) error {
+				time.Sleep(10 * time.Second)
+				requireError(t, LockFrom(ctx).Err(), errCause, ErrClosed)
+				return nil
+			})
+			require.ErrorIs(t, err, ErrClosed, name)
+		})
+	}
+}
+
+func TestExtendWhileFunctionFinishes(t *testing.T) {
+	for _, name := range []string{"Do", "Lead", "Do, on the grant of an Acquire"} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			_ = scopedCalls[name](cancelledAfter(t, time.Second), memLocker(t, m, WithoutRenewal()), func(ctx context.Context) error {
+				<-ctx.Done()
+				k := LockFrom(ctx)
+				require.NoError(t, k.Extend(t.Context(), 2*time.Minute), name)
+				time.Sleep(time.Minute)
+				requireOwner(t, m, k)
+				requireError(t, k.Err(), errCause)
+				time.Sleep(time.Minute)
+				requireError(t, k.Err(), errCause, ErrLost)
+				require.ErrorIs(t, k.Extend(t.Context(), time.Minute), ErrLost)
+				return nil
+			})
+		})
+	}
+}
+
+func TestWithoutCancelUnderAnotherLock(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		outer := hold(t, l, "outer")
+		acquire(outer.Context(), l, "outer", Reentrant(), WithoutCancel()).fails(t, ErrInvalid, "WithoutCancel")
+		inner := holdIn(t, outer.Context(), l, "inner", WithoutCancel())
+		all, err := l.AcquireAll(outer.Context(), []string{"a", "b"}, WithoutCancel())
+		require.NoError(t, err)
+		m.Del("outer")
+		ends(outer)
+		synctest.Wait()
+		require.ErrorIs(t, inner.Err(), ErrLost)
+		require.ErrorIs(t, all.Err(), ErrLost)
+
+		outer = hold(t, l, "outer")
+		inner = holdIn(t, outer.Context(), l, "later", WithoutCancel())
+		require.NoError(t, outer.Release())
+		staysHeld(t, time.Minute, inner)
+	})
+}

@@ -107,7 +107,8 @@ func (c *config) with(opts []Option) (*config, error) {
 	if n.namedRenewEvery && n.namedNoRenewal {
 		return nil, invalid("WithRenewEvery and WithoutRenewal contradict each other")
 	}
-	if n.description != "" { // only now is it known whether the lock has a token
+	changed := n.description != c.description || n.fencing != c.fencing || (n.source == nil) != (c.source == nil)
+	if n.description != "" && changed { // only now is it known whether the lock has a token
 		n.setDescription(parseDescription(n.description))
 	}
 	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,10 +81,20 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 // heldError is nil while the lock is held, else what Extend returns.
 func (k *Lock) heldError(verb string) error {
 	err := k.Err()
-	if err == nil || errors.Is(err, ErrNotHeld) {
+	switch {
+	case err == nil, k.finishing():
+		return nil
+	case errors.Is(err, ErrNotHeld):
 		return err
 	}
 	return &chain{texts: fmt.Sprintf("holdfast: %s %q: %v", verb, k.Key(), err), errs: []error{ErrNotHeld, err}}
+}
+
+// finishing reports whether the lock is still valid and kept for its function, whatever has canceled its context.
+func (k *Lock) finishing() bool {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	return k.inUse() && cmp.Or(k.root, k).held() && clock.Now() < k.validUntil()
 }
 
 // startExtend reports whether an Extend may begin, which endExtend must then end; l.mu is held.
@@ -149,7 +160,7 @@ func (l *Locker) tryExtend(ctx context.Context, k *Lock, ttl time.Duration) erro
 
 // lostInChange ends a lock that a change has found lost, and returns the error of that try.
 func (l *Locker) lostInChange(k *Lock, lost *LostError) error {
-	if lost = l.loseIfHeld(k, lost); lost == nil {
+	if lost = l.loseIfLive(k, lost); lost == nil {
 		return errInterrupted // it has ended meanwhile, and its context says why
 	}
 	return lost
@@ -186,7 +197,9 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 		return errTooLate
 	}
 	l.setLease(k, ttl)
-	k.holdEnd = max(k.holdEnd, capAt(k.since, k.config.maxHoldOf(k.ttl)))
+	if !k.extra.draining {
+		k.holdEnd = max(k.holdEnd, capAt(k.since, k.config.maxHoldOf(k.ttl)))
+	}
 	l.confirm(k, sent, k.ttl)
 	l.wakeWatchdog()
 	return nil

@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"strings"
@@ -41,6 +42,21 @@ func (k *Lock) inEffect() bool {
 // task: it stays part of the caller's flow, see outlives.
 func withoutCancel(ctx context.Context) context.Context {
 	return &flowContext{context.WithoutCancel(ctx), ctx}
+}
+
+// cancelOnOuterLoss cancels ctx, which WithoutCancel has cut off from caller, if the lock that the caller
+// works under is lost: work that needs both locks must stop.
+func cancelOnOuterLoss(caller, ctx context.Context, cancel context.CancelCauseFunc) {
+	outer := LockFrom(caller)
+	if outer == nil || outlives(caller, outer) {
+		return
+	}
+	stop := context.AfterFunc(outer.ctx, func() {
+		if cause := context.Cause(outer.ctx); errors.Is(cause, ErrLost) {
+			cancel(cause)
+		}
+	})
+	context.AfterFunc(ctx, func() { stop() })
 }
 
 type flowContext struct {

@@ -68,7 +68,7 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 		}
 		if !again || !bound.Sleep(waits, pause) {
 			err = cmp.Or(bound.Err(ctx), err, ErrClosed)
-			if c.loss != nil {
+			if c.loss != nil && !errors.Is(err, c.loss) {
 				return errors.Join(err, c.loss)
 			}
 			return err
@@ -157,13 +157,20 @@ func (k *Lock) limitDrain() {
 	}
 }
 
-// releaseLead releases a leader's lock, and returns its loss, if any. A release that fails is retried in the background.
+// releaseLead releases a leader's lock, and returns its loss, or ErrClosed if Close has released it under the
+// function. A release that fails is retried in the background.
 func releaseLead(k *Lock) error {
 	lost := k.ownLoss()
-	if err := k.Release(); lost == nil && errors.Is(err, ErrLost) {
+	err := k.Release()
+	switch {
+	case lost != nil:
+		return lost
+	case errors.Is(err, ErrLost):
 		return err
+	case errors.Is(err, ErrNotHeld) && k.l.open.Err() != nil:
+		return ErrClosed
 	}
-	return lost
+	return nil
 }
 
 // win waits for the lock. Too few replicas are no reason to stop standing.

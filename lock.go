@@ -200,9 +200,9 @@ type extraState struct {
 	longest   time.Duration // of all leases that Extend has asked for
 	ceiling   time.Duration // a lease that an Extend of unknown fate may yet set; 0: none
 
-	nested int         // Locks on this grant that were not released, but for this one
-	scoped int         // how many of them are scoped
-	unhook func() bool // of a nested Lock: it does not end with root any more
+	nested       int         // Locks on this grant that were not released, but for this one
+	nestedScoped int         // how many of them are scoped
+	unhook       func() bool // of a nested Lock: it does not end with root any more
 }
 
 // extraForWrite returns the extra state, to be changed; l.mu is held.
@@ -322,7 +322,9 @@ func (k *Lock) longestLease() Lease {
 func (k *Lock) held() bool { return k.stage == live && (k.ctx.Err() == nil || k.inUse()) }
 
 // inUse reports whether a function of Do, DoAll or Lead runs under the lock's grant; l.mu is held.
-func (k *Lock) inUse() bool { return (k.scoped && !k.releaseCalled) || k.extraForRead().scoped > 0 }
+func (k *Lock) inUse() bool {
+	return (k.scoped && !k.releaseCalled) || k.extraForRead().nestedScoped > 0
+}
 
 // lockContext is a Lock as a context. It adds the Lock itself to the values, so that nested
 // acquisitions see what their flow holds.

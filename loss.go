@@ -10,10 +10,12 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Err is nil only while the lock is valid now; else it is the cause of the
-// context. If the lock was lost after its parent context had been canceled, the error
-// also matches that [LostError]. It asks nobody: it compares with the local clock, so it is right even
-// in a process that was stopped and goes on. Ask it before each write.
+// Err is nil only while the lock is valid now and its context has not been canceled; otherwise it is the
+// cause of the context. It does no network I/O: it compares with the local clock, so it is right even
+// in a process that was stopped and goes on. Call it before each write.
+//
+// After the parent context was canceled Err returns that cause, also while [Locker.Do] still holds the
+// lock. It matches [ErrLost] or [ErrClosed] as well once the lock is lost or the Locker closed.
 func (k *Lock) Err() error {
 	if k == nil || k.l == nil {
 		return ErrNotHeld
@@ -28,10 +30,16 @@ func (k *Lock) Err() error {
 		return err
 	}
 	cause := context.Cause(k.ctx)
-	if lost := k.loss.Load(); lost != nil && !errors.Is(cause, lost) {
-		return &chain{fmt.Sprintf("%v, and then %v", cause, lost), []error{cause, lost}}
+	var later error
+	if lost := cmp.Or(k.root, k).loss.Load(); lost != nil {
+		later = lost
+	} else if k.scoped && k.l.open.Err() != nil {
+		later = ErrClosed
 	}
-	return cause
+	if later == nil || errors.Is(cause, later) || errors.Is(cause, ErrReleased) {
+		return cause
+	}
+	return &chain{fmt.Sprintf("%v, and then %v", cause, later), []error{cause, later}}
 }
 
 // drop takes a lock out of the watchdog's care, moves it to the next stage, and reports whether it was live.
@@ -124,9 +132,9 @@ func (k *Lock) notOurs(lost *LostError) *LostError {
 	return &LostError{Key: k.Key(), Reason: reason, Err: lost.Err}
 }
 
-// loseIfHeld ends a lock of which the store says that it is not ours, and returns the loss; nil if
+// loseIfLive ends a lock of which the store says that it is not ours, and returns the loss; nil if
 // it had ended before.
-func (l *Locker) loseIfHeld(k *Lock, lost *LostError) *LostError {
+func (l *Locker) loseIfLive(k *Lock, lost *LostError) *LostError {
 	l.mu.Lock()
 	lost = k.notOurs(lost)
 	held := l.dropLost(k, lost)
@@ -142,7 +150,7 @@ func (l *Locker) loseIfHeld(k *Lock, lost *LostError) *LostError {
 // says nothing.
 func (l *Locker) loseIfTold(k *Lock, lease Lease, answer error) {
 	if lost, ok := errors.AsType[*LostError](answer); ok && lease.Kind == k.kind() {
-		_ = l.loseIfHeld(k, lost)
+		_ = l.loseIfLive(k, lost)
 	}
 }
 

@@ -73,13 +73,16 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 	if (cfg.fencing || cfg.source != nil) && root.token == 0 {
 		return nil, invalid("Reentrant: %q is held by the same flow, without a token", root.Key())
 	}
+	if cfg.withoutCancel && !root.config.withoutCancel && !root.config.leads {
+		return nil, invalid("WithoutCancel: %q is held by the same flow without that option, and would end with its context", root.Key())
+	}
 	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since, scoped: a.scoped}
 	root.l.mu.Lock()
 	live := root.held() && (!root.releaseCalled || root.extraForRead().nested > 0)
 	if live {
 		root.extraForWrite().nested++
 		if k.scoped {
-			root.extra.scoped++
+			root.extra.nestedScoped++
 		}
 	}
 	root.l.mu.Unlock()
@@ -90,6 +93,9 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 		ctx = fencing.WithClaim(ctx, root.Claim())
 	}
 	k.ctx, k.cancel = context.WithCancelCause(ctx)
+	if cfg.withoutCancel && a.parent == nil {
+		cancelOnOuterLoss(a.ctx, k.ctx, k.cancel)
+	}
 	// A context of the user's own type may not pass on the end of the grant.
 	k.extraForWrite().unhook = context.AfterFunc(root.ctx, func() { k.cancel(context.Cause(root.ctx)) })
 	return k, nil

@@ -58,7 +58,8 @@ func WithoutRenewal() Option {
 
 // WithoutCancel makes the caller's context limit only the wait for the lock, as in redsync and redislock. The
 // lock's context keeps its values, but neither its cancellation nor its deadline: the lock is renewed until
-// it is released or lost, within [WithMaxHold]. [Locker.Lead] ignores this option.
+// it is released or lost, within [WithMaxHold]. The loss of a lock under whose context it was taken still
+// cancels it. A nested Lock on the grant of one without this option is refused. [Locker.Lead] ignores it.
 func WithoutCancel() Option {
 	return optionFunc(func(c *config) error { c.withoutCancel = true; return nil })
 }

@@ -60,6 +60,9 @@ func runUnder(k handle, fn func(context.Context) error) (err error) {
 		case released != nil:
 			err = errors.Join(err, released)
 		}
+		if err == nil && errors.Is(ended, ErrLost) && !errors.Is(context.Cause(k.Context()), ErrLost) {
+			err = ended // the context had been canceled before, and so could not notify fn
+		}
 		for _, cause := range [...]error{ErrMaxHold, ErrLost, ErrClosed} {
 			if err != nil && errors.Is(ended, cause) && !errors.Is(err, cause) {
 				err = errors.Join(err, ended)
@@ -328,7 +331,7 @@ func (k *Lock) releaseNested() error {
 	if !releaseCalled {
 		root.extra.nested--
 		if k.scoped {
-			root.extra.scoped--
+			root.extra.nestedScoped--
 		}
 	}
 	last := root.releaseCalled && root.extra.nested == 0

@@ -81,6 +81,9 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 	}
 	inner, cancel := context.WithCancelCause(parent)
 	all.cancel = cancel
+	if cfg.withoutCancel {
+		cancelOnOuterLoss(ctx, inner, cancel)
+	}
 	for i, key := range keys {
 		a := acquisition{l: l, ctx: inner, parent: inner, start: start, scoped: mode == waitEachScoped}
 		if wait && cfg.wait > 0 && failure == nil && clock.Now().Sub(start)-briefAttempt > cfg.wait {

@@ -91,7 +91,7 @@ func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
 		}
 		a.queued = true
 		return l.redis.Queue.Join(queue.Waiter{
-			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), Confirms: cfg.noRenewal || cfg.replicas > 0,
+			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(keys)},
 		})
 	}

@@ -21,7 +21,8 @@ type Waiter struct {
 	Entry
 	MaxWaiters int // 0: any number
 	Terms      lease.Terms
-	Confirms   bool // it sends a command after every hand-over, so the short lease will do
+
+	RenewsAfterHandOver bool // so the short lease will do
 }
 
 // Place is one wait. Its methods are for the waiter's goroutine.
@@ -49,7 +50,7 @@ type Place struct {
 // Join begins a wait. Nothing is sent until Call. Leave must follow.
 func (q *Queue) Join(w Waiter) *Place {
 	w.HandOverTTL, w.WaitsFor = min(w.TTL, MaxHandOverTTL), w.Kind
-	if w.TTL > w.HandOverTTL && !w.Confirms {
+	if w.TTL > w.HandOverTTL && !w.RenewsAfterHandOver {
 		w.FullTTL = w.TTL
 	}
 	p := &Place{Waiter: w, q: q, ownerArg: w.Owner, wake: make(chan struct{}, 1)}
