@@ -40,7 +40,7 @@ type client struct {
 
 var (
 	writer, firstRelease, reader = client{limit: exclusive}, client{limit: exclusive, released: true}, client{limit: shared}
-	oneOf2, oneOf3, twoOf3   = client{limit: 2, places: 1}, client{limit: 3, places: 1}, client{limit: 3, places: 2}
+	oneOf2, oneOf3, twoOf3       = client{limit: 2, places: 1}, client{limit: 3, places: 1}, client{limit: 3, places: 2}
 )
 
 // model lets each owner send any of its commands at any time, or never again. That covers crashes,
