@@ -48,6 +48,8 @@ func (s *server) checkClient(context.Context) {
 			s.add("client", Warning, "The client is a Ring. A process that cannot reach this shard takes its locks on another, "+
 				"where they are free.")
 		}
+		s.add("shards", Warning, "The Ring's list of shards must never change while locks are in use. Processes with different "+
+			"Addrs take the same lock on different shards, and neither notices: stop all of them first, or use a Cluster.")
 	}
 }
 

@@ -228,6 +228,7 @@ func TestDiagnoseARing(t *testing.T) {
 	d := diagnosed(t, ring)
 	require.NoError(t, d.Err())
 	require.Equal(t, 2, strings.Count(listed(d), "may do all"))
+	requireFinding(t, d, "shards", holdfast.DiagnosisWarning, "list of shards")
 	requireNothingLeft(t, a)
 	requireNothingLeft(t, b)
 	b.Kill()
@@ -239,4 +240,14 @@ func TestDiagnoseARing(t *testing.T) {
 	redistest.Eventually(t, patience, "all shards are out", func() bool { return ring.Len() == 0 })
 	_, err := holdfast.Diagnose(t.Context(), ring)
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
+}
+
+// A Ring of one shard cannot fail over to another, but it can get a second one.
+func TestDiagnoseARingOfOneShard(t *testing.T) {
+	t.Parallel()
+	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": redistest.Start(t).Addr()}})
+	defer func() { _ = ring.Close() }()
+	d := diagnosed(t, ring)
+	requireFinding(t, d, "shards", holdfast.DiagnosisWarning, "list of shards")
+	requireNo(t, d, "client", holdfast.DiagnosisWarning)
 }
