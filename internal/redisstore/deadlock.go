@@ -60,7 +60,7 @@ func (s *Store) Unnote(ctx context.Context, id string, records []deadlock.Record
 
 // Look implements [deadlock.Graph].
 func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadlock.Record, error) {
-	value, err := s.value(ctx, viaPipelinePool(ctx, s, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
+	value, err := s.value(ctx, fromPrimary(ctx, s, key, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
 	if err != nil && !errors.Is(err, redis.Nil) {
 		return deadlock.State{}, nil, s.grade(err)
 	}
@@ -70,7 +70,7 @@ func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadloc
 	if len(holders) == 0 || !ok {
 		return state, nil, err
 	}
-	all, err := viaPipelinePool(ctx, s, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
+	all, err := fromPrimary(ctx, s, key, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
 	if err != nil {
 		return state, nil, s.grade(err)
 	}
@@ -97,7 +97,7 @@ func (s *Store) Queued(ctx context.Context, r deadlock.Record) (bool, error) {
 	if !ok || r.Place == "" {
 		return true, nil // it polls, or is of another version: nobody knows better
 	}
-	err := viaPipelinePool(ctx, s, s.Client.Pipeline().ZScore(ctx, c.Queue, r.Place)).Err()
+	err := fromPrimary(ctx, s, r.For, s.Client.Pipeline().ZScore(ctx, c.Queue, r.Place)).Err()
 	if errors.Is(err, redis.Nil) {
 		return false, nil
 	}
@@ -136,4 +136,14 @@ func (s *Store) Deadlocks(ctx context.Context, prefix string) ([][]deadlock.Edge
 func viaPipelinePool[C redis.Cmder](ctx context.Context, s *Store, cmd C) C {
 	_ = clients.Send(ctx, s.Client, true, cmd) // it has its error
 	return cmd
+}
+
+// fromPrimary is [viaPipelinePool] for a read in the slot of key, which a lagging replica must not answer.
+// A Cluster client with ReadOnly sends a pipeline to a replica unless it contains a write or a script.
+func fromPrimary[C redis.Cmder](ctx context.Context, s *Store, key string, read C) C {
+	if !s.Client.Sharded() {
+		return viaPipelinePool(ctx, s, read)
+	}
+	_ = clients.Send(ctx, s.Client, true, read, timeScript.Command(ctx, true, 1, key)) // read has its error
+	return read
 }

@@ -64,7 +64,7 @@ func (s *Store) Describe(ctx context.Context, all []Description) {
 func (s *Store) value(ctx context.Context, read *redis.StringCmd, key string) (string, error) {
 	value, err := read.Result()
 	if _, refused := refusal.Text(err); refused && !isData(err) {
-		value, err = s.Client.Get(ctx, key).Result()
+		value, err = fromPrimary(ctx, s, key, s.Client.Pipeline().Get(ctx, key)).Result()
 	}
 	switch {
 	case err == nil && value == "":
@@ -82,7 +82,7 @@ func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
 	}
 	pipe := s.Client.Pipeline()
 	read, left := pipe.GetRange(ctx, key, 0, identity.MaxOwner), pipe.PTTL(ctx, key)
-	var now *redis.Cmd
+	now := timeScript.ByText(ctx, pipe, []string{key}) // also keeps the pipeline on the primary, see fromPrimary
 	var token *redis.StringCmd
 	var order *redis.ZSliceCmd
 	var waiters, told *redis.MapStringStringCmd
@@ -91,7 +91,6 @@ func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
 		token = pipe.GetRange(ctx, c.Fence, 0, identity.MaxOwner)
 		order = pipe.ZRangeWithScores(ctx, c.Queue, 0, -1)
 		waiters = pipe.HGetAll(ctx, c.Waiters)
-		now = timeScript.ByText(ctx, pipe, []string{key})
 		about, _ := aboutKey(key) // there is room for it, too
 		told = pipe.HGetAll(ctx, about)
 	}
