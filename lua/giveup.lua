@@ -17,6 +17,7 @@ local kept = ARGV[1] .. '.kept'
 if ARGV[3] ~= '0' and value == kept then return 1 end
 if value ~= ARGV[1] then return others(KEYS[1], value) end
 if ARGV[3] ~= '0' then
+  redis.call('PEXPIRE', KEYS[1], ARGV[3]) -- after a write, a full server lets a script go on
   redis.call('SET', KEYS[1], kept, 'PX', ARGV[3])
   return 1
 end

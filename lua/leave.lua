@@ -12,7 +12,12 @@ elseif limit then
   remove(owner)
 elseif value == owner then -- it was not converted
   value = kept
-  if kept then redis.call('SET', K, kept, 'PX', ARGV[3]) else redis.call('DEL', K) end
+  if kept then
+    redis.call('PEXPIRE', K, ARGV[3]) -- after a write, a full server lets a script go on
+    redis.call('SET', K, kept, 'PX', ARGV[3])
+  else
+    redis.call('DEL', K)
+  end
 elseif not (kept and (value == kept or holder(kept))) then
   if Q then drop(Q, W, owner) end
   out = others(K, not g and value)

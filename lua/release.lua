@@ -17,6 +17,7 @@ if value ~= ARGV[1] then
   return others(KEYS[1], value)
 end
 if kept then
+  redis.call('PEXPIRE', KEYS[1], ARGV[3]) -- after a write, a full server lets a script go on
   redis.call('SET', KEYS[1], kept, 'PX', ARGV[3])
   if not KEYS[3] then return 1 end
   local head, rest = first(KEYS[2], KEYS[3]) -- it asks, and then knows when to ask again

@@ -50,3 +50,17 @@ func lifecycle(t *testing.T, x *fleet) {
 	require.NoError(t, acquire(t, other, "k").Release())
 	x.clean(patience)
 }
+
+func TestMinHoldOnFullServers(t *testing.T) {
+	t.Parallel()
+	x := startFleet(t, 3, 0)
+	l := x.locker(steady(WithDurableInstances(), holdfast.WithMinHold(steadyTTL))...)
+	locks := []*holdfast.Lock{
+		x.hold(l, "plain"), acquire(t, l, "fenced", holdfast.WithFencing()), acquire(t, l, "place", holdfast.WithLimit(2)),
+	}
+	x.servers.do(t, "config", "set", "maxmemory", "1")
+	for _, k := range locks {
+		require.NoError(t, k.Release(), k.Key())
+	}
+	require.GreaterOrEqual(t, len(x.having("plain", locks[0].Owner()+".kept")), 2)
+}
