@@ -85,10 +85,13 @@ func (t *redisTransport) raiseFloor(ctx context.Context, conn *redis.Conn, up ti
 
 // forgetsScripts returns an error for a server that may know scripts still after a restart:
 // before 7.0 they are in its append-only file, and may be in its snapshots, as they are in Dragonfly's.
+// Kvrocks stores them on disk.
 func forgetsScripts(info string) error {
-	if version := infoField(info, "dragonfly_version"); version != "" {
-		return refusal.Final(fmt.Errorf("on Dragonfly %s: a majority needs Redis or Valkey, or WithDurableInstances: "+
-			"Dragonfly may not show that it was restarted", version))
+	for _, product := range []string{"Dragonfly", "Kvrocks"} {
+		if version := infoField(info, strings.ToLower(product)+"_version"); version != "" {
+			return refusal.Final(fmt.Errorf("on %s %s: a majority needs Redis or Valkey, or WithDurableInstances: "+
+				"%[1]s may not show that it was restarted", product, version))
+		}
 	}
 	version := infoField(info, "redis_version")
 	major, _, _ := strings.Cut(version, ".")

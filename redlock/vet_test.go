@@ -253,6 +253,7 @@ func TestWhatServersSay(t *testing.T) {
 		"redis_version:7.2.4\r\nserver_name:valkey\r\nvalkey_version:8.1.0\r\nserver_mode:cluster":    false,
 		"redis_version:7.0.15\r\nredis_mode:cluster\r\n":                                              false,
 		"redis_version:7.4.0\r\ndragonfly_version:df-v1.30.0\r\nredis_mode:standalone\r\n":            false, // keeps scripts in snapshots
+		"redis_version:7.0.0\r\nkvrocks_version:2.15.0\r\nredis_mode:standalone\r\n":                  false, // keeps scripts on disk
 	} {
 		s := storeOf(simLocker(t, simServers(1), &simNet{}))
 		err := cmp.Or((&redisTransport{client: optionsOnly{}, s: s}).checkIdentity(info), forgetsScripts(info))

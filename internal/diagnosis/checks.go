@@ -22,6 +22,9 @@ const (
 
 func (s *server) checkVersion(context.Context) {
 	switch version, n := s.version(); {
+	case s.info["kvrocks_version"] != "": // its redis_version, which may be 4.0.0, does not tell what it supports
+		s.add("version", Warning, "Kvrocks %s. It keeps scripts over a restart, so a majority refuses it "+
+			"without WithDurableInstances.", s.info["kvrocks_version"])
 	case n == 0:
 		s.unknown("version", s.noInfo)
 	case n < 5:
