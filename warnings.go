@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -64,7 +65,8 @@ func (o *outage) beforeAttempt(lastFailed bool) {
 	}
 }
 
-// warnOfSilence logs that the waiters for key have heard nothing since then, if that is long ago.
+// warnOfSilence logs that the waiters for key have heard nothing since then, if that is long ago, or
+// that a slot migration has blocked them.
 func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err error) {
 	w, now := &l.warnings, clock.Now()
 	w.mu.Lock()
@@ -73,10 +75,15 @@ func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err
 		return
 	}
 	w.silence = now
+	msg := "holdfast: no answer from the server; Acquire keeps trying until its context ends: " +
+		"check the address, and limit the wait by WithWait"
+	if refusal.Migrating(err) {
+		msg = "holdfast: a slot migration blocks the lock; Acquire and Lead keep trying until the slot is closed: " +
+			"finish the resharding"
+	}
 	l.notify.tell(&l.group, false, func() {
 		defer func() { _ = recover() }() // of the log handler
-		cfg.log().Warn("holdfast: no answer from the server; Acquire keeps trying until its context ends: "+
-			"check the address, and limit the wait by WithWait",
+		cfg.log().Warn(msg,
 			"key", strings.TrimPrefix(key, cfg.prefix), "for", now.Sub(since).Round(time.Second), "error", plain.Error(err))
 	})
 }

@@ -45,8 +45,8 @@ type Client struct {
 	Redirects bool // it follows MOVED and ASK
 }
 
-// Grade makes an error of a client final if it is known that waiting cannot heal it. All others come
-// back as they are: failovers, proxies and managed services have more texts than any list could name.
+// Grade makes an error of a client final if it is known that waiting cannot heal it. All others may
+// heal: failovers, proxies and managed services have more texts than any list could name.
 func (c Client) Grade(err error) error {
 	if errors.Is(err, redis.ErrClosed) {
 		return Final(err)
@@ -56,6 +56,8 @@ func (c Client) Grade(err error) error {
 	case !ok: // none, or network, timeout, pool
 	case saysAny(text, redirects) && !c.Redirects:
 		return Final(fmt.Errorf("the server is one of a Redis Cluster, which needs a client for that (redis.NewClusterClient): %w", err))
+	case Migrating(err):
+		return fmt.Errorf("the key's cluster slot is being migrated (if that has stalled, run redis-cli --cluster fix): %w", err)
 	case Forbidden(text) && !Says(text, "NOPERM"):
 		return Final(fmt.Errorf("no permission (NOPERM) inside a script: %w", err))
 	case lasting(text), wrongPassword(text) && !c.Accepted:
@@ -95,6 +97,13 @@ func wrongPassword(text string) bool {
 func Passing(err error) bool {
 	text, _ := Text(err)
 	return saysAny(text, passing)
+}
+
+// Migrating reports whether err is the refusal of a command with several keys in a cluster slot that
+// is being migrated. Some proxies use the same code for other reasons.
+func Migrating(err error) bool {
+	text, _ := Text(err)
+	return Says(text, "TRYAGAIN") && strings.Contains(text, "rehashing")
 }
 
 // Has reports whether err is a server's error with this code.
