@@ -106,7 +106,7 @@ func TestStallJustAfterHandOver(t *testing.T) {
 				time.Sleep(time.Second)
 				k = handOver(t, k, got, slack)
 				s.begin(defaultTTL / 2)
-				acquire(t.Context(), memLocker(t, m), "k", WithWait(defaultTTL*3/4)).refusal(t)
+				acquire(t.Context(), memLocker(t, m), "k", WithWait(defaultTTL*3/4)).fails(t, ErrNotAcquired)
 				releaseHeld(t, k)
 			})
 		})
