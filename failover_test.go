@@ -123,3 +123,62 @@ func TestPoolIsBusy(t *testing.T) {
 		})
 	}
 }
+
+// The primary is killed while locks are taken and released all the time. No lock that its successor has is
+// lost, the work goes on there, and no key is left.
+func TestFailoverUnderLoad(t *testing.T) {
+	t.Parallel()
+	t.Run("sentinel", func(t *testing.T) {
+		t.Parallel()
+		set := redistest.StartSentinel(t)
+		failOverUnderLoad(t, set.Client(), set.Replica, func() {
+			set.Primary.Kill()
+			set.WaitFailover(patience)
+		})
+	})
+	t.Run("cluster", func(t *testing.T) {
+		t.Parallel()
+		set := redistest.StartCluster(t, 1)
+		replica := set.AddReplica(0)
+		client := set.Client(func(o *redis.ClusterOptions) { o.Addrs = append(o.Addrs, replica.Addr()) })
+		failOverUnderLoad(t, client, replica, func() {
+			set.Nodes[0].Kill()
+			require.NoError(t, replica.Admin().Do(t.Context(), "cluster", "failover", "takeover").Err())
+		})
+	})
+}
+
+func failOverUnderLoad(t *testing.T, client redis.UniversalClient, successor *redistest.Server, failOver func()) {
+	const workers = 8
+	l := renewingLocker(t, client)
+	lasting := held(t, l, 20)
+	redistest.Eventually(t, patience, "the replica has the locks", func() bool {
+		return successor.Admin().DBSize(t.Context()).Val() == int64(len(lasting))
+	})
+	var cycles atomic.Int64
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	load := inBackground(func() bool {
+		together(workers, func(i int) {
+			for ctx.Err() == nil { // a release that was not replicated leaves its key for this TTL
+				if l.Do(ctx, fmt.Sprint("load", i/2), noWork, WithTTL(3*time.Second)) == nil {
+					cycles.Add(1)
+				}
+				time.Sleep(5 * time.Millisecond)
+			}
+		})
+		return true
+	})
+	goesOn := func() {
+		before := cycles.Load()
+		redistest.Eventually(t, patience, "locks are taken and released", func() bool { return cycles.Load() > before+10*workers })
+	}
+	goesOn()
+	failOver()
+	goesOn()
+	renewed(t, lasting...)
+	stop()
+	<-load
+	releaseHeld(t, lasting...)
+	nothingLeft(t, successor)
+}

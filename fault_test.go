@@ -21,7 +21,7 @@ func TestLostAcquireReply(t *testing.T) {
 	for _, again := range []int{-1, 3} {
 		for name, do := range map[string]faultproxy.Action{"held back": faultproxy.HoldReply(), "closed": faultproxy.DropReplyAndClose()} {
 			t.Run(fmt.Sprintf("retries %d %s", again, name), func(t *testing.T) {
-				networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+				topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 					l := n.warmLocker(t, again)
 					lost := n.onNext(isSet, do)
 					k, err := l.TryAcquire(t.Context(), "k")
@@ -45,7 +45,7 @@ func TestLostAcquireReply(t *testing.T) {
 // client does.
 func TestLostAcquireReplyWaiting(t *testing.T) {
 	for _, again := range []int{-1, 3} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := n.warmLocker(t, again)
 			n.onNext(isSet, faultproxy.HoldReply())
 			k := hold(t, l, "k")
@@ -59,7 +59,7 @@ func TestLostAcquireReplyWaiting(t *testing.T) {
 // An acquisition that was given up and runs at the server later is undone.
 func TestLateAcquire(t *testing.T) {
 	for _, late := range []time.Duration{0, 10 * time.Millisecond, time.Second, 5 * time.Second} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := n.warmLocker(t, -1, WithTTL(time.Hour))
 			held := n.onNext(isSet, faultproxy.HoldRequest())
 			acquire(t.Context(), l, "k", WithWait(100*time.Millisecond)).fails(t, ErrUnavailable)
@@ -75,8 +75,8 @@ func TestLateAcquire(t *testing.T) {
 
 // Cancelling at any moment leaves the lock with the caller, or nobody.
 func TestCancelledInFlight(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t), WithTTL(time.Hour))
 		warm(t, l)
 		n.Jitter(6 * time.Millisecond)
 		taken := 0
@@ -99,8 +99,8 @@ func TestCancelledInFlight(t *testing.T) {
 // within its own bound, although the client waits for 3 s and tries again; and
 // nothing is renewed after Release.
 func TestHangingServer(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 3 * time.Second }), WithTTL(2*time.Second))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t, func(o *redis.Options) { o.ReadTimeout = 3 * time.Second }), WithTTL(2*time.Second))
 		k, other := hold(t, l, "k"), hold(t, l, "other")
 		n.Hang()
 
@@ -127,7 +127,7 @@ func TestHangingServer(t *testing.T) {
 
 // An Acquire that returned an error has no renewal running.
 func TestSlowAcquireIsNotRenewed(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := n.warmLocker(t, -1, WithTTL(600*time.Millisecond))
 		slow := n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(400 * time.Millisecond)})
 		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
@@ -140,8 +140,8 @@ func TestSlowAcquireIsNotRenewed(t *testing.T) {
 
 // A grant that comes when its validity has passed is no grant, and is given back before it ends by itself.
 func TestGrantedTooLate(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t))
 		warm(t, l)
 		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Delay(900 * time.Millisecond)})
 		start := time.Now()
@@ -156,7 +156,7 @@ func TestGrantedTooLate(t *testing.T) {
 func TestTransientRefusals(t *testing.T) {
 	for _, text := range []string{"BUSY Redis is busy", "LOADING Redis is loading", "CLUSTERDOWN The cluster is down",
 		"TRYAGAIN Multiple keys request during rehashing", "MASTERDOWN Link with MASTER is down"} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := n.warmLocker(t, -1, WithTTL(10*time.Second))
 			n.onNext(isSet, faultproxy.Refuse(text))
 			k := hold(t, l, "k")
@@ -177,7 +177,7 @@ func TestTransientRefusals(t *testing.T) {
 func TestRefusalsAtOnce(t *testing.T) {
 	for _, text := range []string{"NOAUTH Authentication required.", "NOPERM this user has no permissions",
 		"ERR unknown command 'set'", "WRONGTYPE Operation against a key"} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			l := n.warmLocker(t, -1)
 			set := n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Refuse(text)})
 			acquire(t.Context(), l, "k").fails(t, ErrUnavailable, text)
@@ -188,8 +188,8 @@ func TestRefusalsAtOnce(t *testing.T) {
 
 // Garbage in place of replies is an error, never a crash.
 func TestGarbage(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(5*time.Second))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t, retries(-1)), WithTTL(5*time.Second))
 		k := hold(t, l, "k")
 		for _, raw := range []string{":7\r\n", "*0\r\n", "$3\r\nabc\r\n", "*1\r\n$1\r\nx\r\n", "?what\r\n", "$-1\r\n"} {
 			garbage := n.onNext(faultproxy.Any(), faultproxy.RawInstead([]byte(raw)))
@@ -208,10 +208,10 @@ func TestGarbage(t *testing.T) {
 // A holder that is cut off is told before anybody else gets in.
 func TestCutOffHolderIsToldFirst(t *testing.T) {
 	for _, ttl := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond, 30 * time.Second} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 			waiter := memLocker(t, m, WithTTL(ttl))
 			for range 5 {
-				k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(ttl)), "k")
+				k := hold(t, newTestLocker(t, n.topologyClient(t, retries(-1)), WithTTL(ttl)), "k")
 				told := make(chan time.Time, 1)
 				context.AfterFunc(k.Context(), func() { told <- time.Now() })
 				time.Sleep(rand.N(ttl))
@@ -229,8 +229,8 @@ func TestCutOffHolderIsToldFirst(t *testing.T) {
 
 // A hundred waiters of one process put no more load on the server than one.
 func TestWaitersDoNotLoadTheServer(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t))
 		k := hold(t, l, "k")
 		asked := func() int { return n.CountMatch(isSet) + n.CountMatch(isScript) }
 		before := asked()

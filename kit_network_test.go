@@ -15,6 +15,7 @@ import (
 	"github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/clients"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/memredis"
@@ -26,6 +27,7 @@ type network struct {
 	*faultproxy.Proxy
 	m      *miniredis.Miniredis
 	memory *faultproxy.Memory
+	kind   clients.Kind // of the clients that topologyClient returns
 }
 
 // networkBubble is bubble with a network before the miniredis.
@@ -43,7 +45,7 @@ func networkOn(t *testing.T, memory *faultproxy.Memory, addr string, m *miniredi
 	t.Helper()
 	memredis.Host(memory, addr, m)
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // of virtual time: what clients that were closed have begun ends
-	return &network{memory.NewProxy(t, addr), m, memory}
+	return &network{Proxy: memory.NewProxy(t, addr), m: m, memory: memory, kind: clients.Single}
 }
 
 // client is memClient through the network.
@@ -56,7 +58,7 @@ func (n *network) client(t *testing.T, change ...func(*redis.Options)) *redis.Cl
 // warmLocker returns a Locker behind the network that has been through warm. Its client repeats a command so often.
 func (n *network) warmLocker(t *testing.T, again int, opts ...Option) *Locker {
 	t.Helper()
-	l := newTestLocker(t, n.client(t, retries(again)), opts...)
+	l := newTestLocker(t, n.topologyClient(t, retries(again)), opts...)
 	warm(t, l)
 	return l
 }

@@ -20,8 +20,8 @@ import (
 // A Release without an answer can be called again, and the retry of an
 // old one never deletes a newer lock.
 func TestReleaseAgain(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t, retries(-1)), WithTTL(10*time.Second))
 		k := hold(t, l, "k")
 		n.Down()
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
@@ -45,8 +45,8 @@ func TestReleaseAgain(t *testing.T) {
 // A server that refuses the release: its text is there, the key too, and a
 // later Release works.
 func TestReleaseRefused(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		k := hold(t, newTestLocker(t, n.client(t)), "k")
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, newTestLocker(t, n.topologyClient(t)), "k")
 		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
 		requireError(t, k.Release(), ErrUnavailable, "NOPERM")
 		require.True(t, m.Exists("k"))
@@ -112,9 +112,9 @@ func TestRenewalMeetsRelease(t *testing.T) {
 // Release whose reply is lost, and which the client then sends again by itself, is
 // no loss: nobody else can have had the lock.
 func TestReleaseRepeatedByClient(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		var lost int
-		l := newTestLocker(t, n.client(t), WithObserver(Observer{Lost: func(string, error) { lost++ }}))
+		l := newTestLocker(t, n.topologyClient(t), WithObserver(Observer{Lost: func(string, error) { lost++ }}))
 		k := hold(t, l, "k")
 		n.onNext(isScript, faultproxy.DropReplyAndClose())
 		require.NoError(t, k.Release())
@@ -125,8 +125,8 @@ func TestReleaseRepeatedByClient(t *testing.T) {
 // A renewal that the client would send again is called back when its lock is
 // released, whatever comes of the release.
 func TestReleaseCancelsARenewal(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, func(o *redis.Options) { o.ReadTimeout = 500 * time.Millisecond }), WithTTL(6*time.Second))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t, func(o *redis.Options) { o.ReadTimeout = 500 * time.Millisecond }), WithTTL(6*time.Second))
 		k := hold(t, l, "k")
 		hung := n.onNext(isScript, faultproxy.Hang())
 		time.Sleep(2100 * time.Millisecond)
@@ -143,8 +143,8 @@ func TestReleaseCancelsARenewal(t *testing.T) {
 // A Release that got no answer is made up for in the background, and a second one
 // learns of it.
 func TestReleaseIsRetriedInTheBackground(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		k := hold(t, newTestLocker(t, n.client(t, retries(-1)), WithTTL(10*time.Second)), "k")
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, newTestLocker(t, n.topologyClient(t, retries(-1)), WithTTL(10*time.Second)), "k")
 		n.Hang()
 		require.ErrorIs(t, k.Release(), ErrUnavailable)
 		n.Heal()
@@ -159,8 +159,8 @@ func TestReleaseIsRetriedInTheBackground(t *testing.T) {
 // the loss: what was refused has not run, so it cannot have been our own deletion.
 func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 	for _, text := range []string{"LOADING Redis is loading", "READONLY You can't write against a read only replica."} {
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			k := hold(t, newTestLocker(t, n.client(t)), "k")
+		topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+			k := hold(t, newTestLocker(t, n.topologyClient(t)), "k")
 			m.Del("k")
 			n.onNext(isScript, faultproxy.Refuse(text))
 			require.ErrorIs(t, k.Release(), ErrLost)
@@ -181,7 +181,7 @@ func TestRefusedReleaseHidesNoLoss(t *testing.T) {
 // Whatever comes of it, Release leaves no goroutine behind, as the bubble proves, and a
 // Locker that is not used has none.
 func TestNoGoroutineIsLeft(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := n.warmLocker(t, -1, WithTTL(5*time.Second))
 		for i := range 100 {
 			key := fmt.Sprint("k", i)
@@ -208,8 +208,8 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 // A release whose first try never reached a server is told that the lock is somebody
 // else's.
 func TestReleaseThatWasNotSent(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t, retries(-1)))
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.topologyClient(t, retries(-1)))
 		k := hold(t, l, "k")
 		n.Down()
 		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable) // else it would go out on a connection that is broken

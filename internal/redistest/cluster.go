@@ -57,6 +57,22 @@ func StartCluster(t testing.TB, masters int) *ClusterSet {
 	return c
 }
 
+// AddReplica starts a replica of a master, and returns it when it is in sync. It is not among the Nodes.
+func (c *ClusterSet) AddReplica(master int) *Server {
+	c.t.Helper()
+	replica, ctx := startNode(c.t), context.Background()
+	c.do(master, "CONFIG", "SET", "repl-diskless-sync", "no")
+	c.do(master, "CLUSTER", "MEET", "127.0.0.1", replica.port, replica.busPort)
+	Eventually(c.t, clusterLimit, "the replica knows its master", func() bool {
+		return replica.Admin().ClusterReplicate(ctx, c.ids[master]).Err() == nil
+	})
+	Eventually(c.t, clusterLimit, "the replica is in sync", func() bool {
+		return strings.Contains(replica.Admin().Info(ctx, "replication").Val(), "master_link_status:up") &&
+			strings.Contains(replica.Admin().ClusterInfo(ctx).Val(), "cluster_state:ok") // it knows the slots
+	})
+	return replica
+}
+
 func startNode(t testing.TB) *Server {
 	t.Helper()
 	return start(t, dataDefaults, func(c *config) {
