@@ -14,7 +14,7 @@ require (
 	github.com/aws/aws-sdk-go-v2/service/s3 v1.115.0
 	github.com/aws/smithy-go v1.28.9
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261225190938-2f4887c2a011
+	github.com/holdfast-go/holdfast v0.0.0-20261226013637-3f535e1657e2
 	github.com/holdfast-go/holdfast/fencing/s3fence v0.0.0-00010101000000-000000000000
 	github.com/holdfast-go/holdfast/store/etcd v0.0.0-00010101000000-000000000000
 	github.com/holdfast-go/holdfast/store/zookeeper v0.0.0-00010101000000-000000000000

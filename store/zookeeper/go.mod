@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261225190938-2f4887c2a011
+	github.com/holdfast-go/holdfast v0.0.0-20261226013637-3f535e1657e2
 	github.com/stretchr/testify v1.12.1
 )
 
