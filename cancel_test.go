@@ -122,7 +122,7 @@ func TestLossWhileFunctionFinishes(t *testing.T) {
 
 // A function that never returns keeps nobody out for ever. A leader's ten minutes count from the cancellation.
 func TestFinishingIsCapped(t *testing.T) {
-	for name, canceled := range map[string]time.Duration{"Do": time.Second, "Lead": 24 * time.Hour} {
+	for name, canceled := range map[string]time.Duration{"Do": time.Second, "Lead": time.Hour} {
 		fakeBubble(t, func(t *testing.T, s *fakeStore) {
 			var reports lossReports
 			l, other := fakeLocker(t, s, reports.options()...), fakeLocker(t, s)
