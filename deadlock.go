@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/redis/deadlock"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/diagnosis"
+	"github.com/holdfast-go/holdfast/internal/redis/diagnosis"
 )
 
 // Level says how much a Finding matters. It prints as "ok", "warning" or "bad", also in

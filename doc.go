@@ -75,5 +75,5 @@
 //
 // The files of this package follow the life of a lock: acquire.go, waiting.go, watchdog.go and renewal.go,
 // then release.go or loss.go, and settle.go for what a lost reply leaves behind. Redis itself is in
-// internal/redisstore and lua. docs/how-it-works.md has the whole map.
+// internal/redis/redisstore and lua. docs/how-it-works.md has the whole map.
 package holdfast

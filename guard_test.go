@@ -76,7 +76,7 @@ func isRootCode(path string) bool { return inRoot(path) && isCode(path) }
 
 // isLibraryCode reports whether a file is part of a Locker on Redis.
 func isLibraryCode(path string) bool {
-	packages := regexp.MustCompile(`^(redlock|internal/(bound|deadlock|link|listen|queue|redisstore|settle|turns))/`)
+	packages := regexp.MustCompile(`^(redlock|internal/(bound|settle|turns|redis/(deadlock|link|listen|queue|redisstore)))/`)
 	return isCode(path) && (inRoot(path) || packages.MatchString(path))
 }
 

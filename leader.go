@@ -10,7 +10,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redisstore"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 )
 
 // leaderLook is how often Leaders asks a store that does not tell of changes, and pauses at most after an error.

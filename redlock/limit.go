@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
 // groupHolder is the holder of a key with places, as in lua/slots.lua.

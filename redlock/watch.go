@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/holdfast-go/holdfast/internal/listen"
+	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 

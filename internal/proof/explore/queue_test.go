@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/keyspace"
 	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/proof/released"
 	"github.com/holdfast-go/holdfast/internal/proof/server"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store/clock"
 )

@@ -1,0 +1,250 @@
+// Package diagnosis examines the Redis servers behind a client and reports what matters to
+// locks. It implements holdfast.Diagnose.
+//
+// diagnosis.go finds the servers, server.go queries one, checks.go judges its settings,
+// rights.go tries what locks do with the calls in scripts.go, and topology.go finds several
+// servers behind one address. text.go cleans what servers say.
+package diagnosis
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+const (
+	// timeout bounds a Run, whatever its context says.
+	timeout = 10 * time.Second
+
+	// maxKeyTries is how many names are tried to find a key that lives on a certain
+	// master of a cluster. One with a single slot has each 16384th.
+	maxKeyTries = 1 << 17
+
+	namePrefix = "holdfast-diagnose:" // of all keys, after Settings.Prefix
+)
+
+// Settings are the options of a Locker that decide what it needs of a server.
+type Settings struct {
+	Prefix   string
+	TTL      time.Duration
+	Drift    time.Duration // allowed for over one TTL
+	Replicas int
+	Fencing  bool
+}
+
+// Level says how much a Finding matters.
+type Level int
+
+// The levels have the values of holdfast.Level.
+const (
+	OK Level = iota
+	Warning
+	Bad
+)
+
+// Finding is the result of one check on one server.
+type Finding struct {
+	Server string
+	Check  string
+	Level  Level
+	Text   string
+}
+
+// LongestName returns a name as long as the longest that Run puts after the prefix.
+func LongestName() string { return (&examination{id: rand.Text()}).keyName(maxKeyTries) }
+
+// Run examines every server of the client. It fails only if it reaches none.
+func Run(ctx context.Context, client redis.UniversalClient, settings Settings) ([]Finding, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutError{})
+	defer cancel()
+	known := clients.Of(client)
+	x := &examination{client: known.UniversalClient, known: known, Settings: settings, id: rand.Text()}
+	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, x.run(ctx) })
+	return x.result(cmp.Or(context.Cause(ctx), err))
+}
+
+type timeoutError struct{}
+
+func (timeoutError) Error() string { return "no answer within " + timeout.String() }
+func (timeoutError) Timeout() bool { return true }
+
+// unreachableError wraps the errors of all servers. Its text has no passwords; theirs may.
+type unreachableError struct {
+	texts []string
+	errs  []error
+}
+
+func (e *unreachableError) Unwrap() []error { return e.errs }
+func (e *unreachableError) Error() string {
+	return "no server could be reached: " + strings.Join(e.texts, "; ")
+}
+
+// examination is one Run.
+type examination struct {
+	Settings
+	client redis.UniversalClient
+	known  clients.Client
+	id     string // random
+
+	password string // of the client, if it tells it; guarded by mu
+
+	mu      sync.Mutex
+	servers []*server // guarded by mu
+	extra   []Finding // guarded by mu: about servers that could not be looked at
+}
+
+func (x *examination) keyName(n int) string { return fmt.Sprintf("%s%s:%d", namePrefix, x.id, n) }
+
+// Of clients, also when a wrapper embeds one.
+type (
+	clusterLike interface {
+		ForEachMaster(context.Context, func(context.Context, *redis.Client) error) error
+		MasterForKey(context.Context, string) (*redis.Client, error)
+	}
+	ringLike interface {
+		ForEachShard(context.Context, func(context.Context, *redis.Client) error) error
+		Options() *redis.RingOptions
+	}
+	singleLike interface{ Options() *redis.Options }
+)
+
+// run finds the servers and looks at each.
+func (x *examination) run(ctx context.Context) error {
+	password := passwordOf(ctx, x.known.Inner)
+	x.mu.Lock()
+	x.password = password
+	x.mu.Unlock()
+	key := x.Prefix + x.keyName(0)
+	switch c := x.known.Inner.(type) {
+	case clusterLike:
+		err := c.ForEachMaster(ctx, func(ctx context.Context, node *redis.Client) error {
+			x.visit(ctx, &server{c: node, key: x.keyOn(ctx, c, node), cluster: true})
+			return nil
+		})
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		if said, refused := refusal.Text(err); refused && len(x.servers) == 0 {
+			advice := cmp.Or(setupAdvice(said), "The user needs +cluster|shards or +cluster|slots, on a server in cluster mode.")
+			if !letsIn(said) {
+				advice = "Check the user and the password."
+			}
+			x.extra = append(x.extra, Finding{"the cluster", "cluster", Bad, fmt.Sprintf(
+				"Its members cannot be learned (%s). Without them the client finds no key. %s", describe(err, x.password), advice)})
+			return nil
+		}
+		return err
+	case ringLike:
+		err := c.ForEachShard(ctx, func(ctx context.Context, shard *redis.Client) error {
+			x.visit(ctx, &server{c: shard, key: key})
+			return nil
+		})
+		x.addMissingShards(c)
+		return err
+	default:
+		x.visit(ctx, &server{c: x.client, key: key})
+		return nil
+	}
+}
+
+// keyOn returns a key that lives on a master, or "" if none with the prefix does.
+func (x *examination) keyOn(ctx context.Context, c clusterLike, node *redis.Client) string {
+	tries := maxKeyTries
+	if a, b := x.Prefix+x.keyName(0), x.Prefix+x.keyName(1); keyspace.Tag(a) == keyspace.Tag(b) {
+		tries = 1 // the prefix says where all keys live
+	}
+	for i := range tries {
+		key := x.Prefix + x.keyName(i)
+		owner, err := c.MasterForKey(ctx, key)
+		if err == nil && owner.Options().Addr == node.Options().Addr {
+			return key
+		}
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return ""
+}
+
+// addMissingShards finds the shards that a Ring has taken out because they do not answer.
+func (x *examination) addMissingShards(c ringLike) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, addr := range c.Options().Addrs {
+		addr = addressOf(addr)
+		if slices.ContainsFunc(x.servers, func(s *server) bool { return s.name == addr }) {
+			continue
+		}
+		x.extra = append(x.extra, Finding{addr, checkReachable, Bad, "It does not answer, and the Ring has taken it out. " +
+			"Its keys live on other servers now, which do not know the locks that are held here."})
+	}
+}
+
+// visit examines one server.
+func (x *examination) visit(ctx context.Context, s *server) {
+	s.x, s.info = x, map[string]string{}
+	s.name = fmt.Sprintf("the server behind %T", s.c)
+	if c, ok := s.c.(singleLike); ok {
+		s.name, s.single = addressOf(c.Options().Addr), !s.cluster
+		s.secret = c.Options().Password // shards may have passwords of their own
+	}
+	x.mu.Lock()
+	s.secret = cmp.Or(x.password, s.secret)
+	x.servers = append(x.servers, s)
+	x.mu.Unlock()
+	defer func() { // go-redis calls visit on goroutines of its own
+		if v := recover(); v != nil {
+			s.fail(fmt.Errorf("panicked: %v", v))
+		}
+	}()
+	s.examine(ctx)
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	s.done = true
+}
+
+// result returns what is known by now. err is why not all is.
+func (x *examination) result(err error) ([]Finding, error) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	slices.SortStableFunc(x.servers, func(a, b *server) int { return cmp.Compare(a.name, b.name) })
+	var findings []Finding
+	errs, texts, reached := []error(nil), []string(nil), false
+	for _, s := range x.servers {
+		if !s.done && s.err == nil {
+			s.err = cmp.Or(err, context.Canceled)
+		}
+		for _, f := range append(slices.Clip(s.findings), s.failure()...) {
+			f.Server = s.name
+			findings = append(findings, f)
+		}
+		reached = reached || s.reached
+		if s.err != nil {
+			errs, texts = append(errs, s.err), append(texts, s.name+": "+s.why(s.err))
+		}
+	}
+	slices.SortFunc(x.extra, func(a, b Finding) int { return cmp.Compare(a.Server, b.Server) })
+	findings = append(findings, x.extra...)
+	refused := slices.ContainsFunc(x.extra, func(f Finding) bool { return f.Check != checkReachable })
+	if reached || refused {
+		return findings, nil
+	}
+	if err != nil && len(errs) == 0 {
+		errs, texts = append(errs, err), append(texts, describe(err, x.password))
+	}
+	if len(errs) == 0 {
+		texts = append(texts, "the client knows none that is up")
+	}
+	return nil, &unreachableError{texts, errs}
+}

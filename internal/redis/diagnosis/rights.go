@@ -1,0 +1,252 @@
+package diagnosis
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+const (
+	trialTTL    = 5 * time.Second
+	messageTime = time.Second // within which a published message must come
+
+	needsWaiting = "An Acquire that must wait fails. TryAcquire works."
+	needsWaking  = "Waiters are not woken. They find their grants by their calls, up to 2/3 s later."
+	needsCycles  = "Deadlocks across processes are not found."
+)
+
+// replyError is an answer that no server gives.
+type replyError struct{ reply any }
+
+func (e *replyError) Error() string { return fmt.Sprintf("unexpected answer %v", e.reply) }
+
+// tried adds what came of trying something, unless it works, which it reports.
+func (s *server) tried(what string, level Level, means string, err error) bool {
+	var odd *replyError
+	_, refused := refusal.Text(err)
+	switch {
+	case err == nil:
+		return true
+	case s.silent:
+	case refused:
+		s.add(checkRights, level, "%s is refused (%s). %s", what, s.why(err), means)
+	case errors.As(err, &odd):
+		s.add(checkRights, Warning, "%s: %s. %s", what, s.why(err), means)
+	default:
+		s.fail(err)
+	}
+	return false
+}
+
+// trial is one lock that is taken, handed over and given back.
+type trial struct {
+	*server
+	owner, next   string
+	verb, channel string
+	ps            *redis.PubSub // nil: nobody listens
+	queues        bool          // the key has room for companions
+}
+
+// checkRights tries what locks do. Nothing is left, whatever comes of it.
+func (s *server) checkRights(ctx context.Context) {
+	if s.noTrial {
+		return
+	}
+	if s.key == "" {
+		s.add(checkRights, OK, "No lock with this prefix lives here. What the user may do was not tried.")
+		return
+	}
+	id := "holdfast-diagnose/" + s.x.id
+	t := &trial{server: s, owner: id + "-a", next: id + "-b", queues: keyspace.HasCompanions(s.key)}
+	defer t.cleanUp(ctx)
+	t.run(ctx)
+	s.x.mu.Lock()
+	all := !s.silent && !slices.ContainsFunc(s.findings, func(f Finding) bool {
+		return f.Check == checkRights || f.Check == checkWrites
+	})
+	s.x.mu.Unlock()
+	if all {
+		s.add(checkRights, OK, "The user may do all that locks do.")
+	}
+}
+
+// run makes the trials. Those that others have shown to be hopeless are left out.
+func (t *trial) run(ctx context.Context) {
+	err := t.c.SetNX(ctx, t.key, t.owner, trialTTL).Err()
+	if text, refused := refusal.Text(err); refused && !refusal.Forbidden(text) {
+		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; what the user may do was not tried.", t.why(err))
+		return
+	}
+	set := t.tried("SET", Bad, "No lock can be taken.", err)
+	if t.silent {
+		return
+	}
+	scripts := t.scripts(ctx)
+	t.writable, t.scriptable = set, scripts
+	for _, f := range []struct {
+		may bool
+		run func(context.Context)
+	}{
+		{t.queues, t.listen}, {set && scripts, t.hold}, {set && scripts, t.handOver}, {scripts && t.queues, t.fence},
+		{scripts && t.queues, t.cycles}, {t.x.Replicas > 0, t.replicas},
+	} {
+		if f.may && !t.silent {
+			f.run(ctx)
+		}
+	}
+	if !t.queues {
+		t.add(checkRights, Warning, "The braces of the prefix leave no room for companion keys in the slot of a lock. "+
+			"Waiters poll, and fencing is refused.")
+	}
+}
+
+func isUnknown(text string) bool { return strings.Contains(strings.ToLower(text), "unknown command") }
+
+func (t *trial) cleanUp(ctx context.Context) {
+	if t.ps != nil {
+		_ = t.ps.Close() // it listens no more either way
+	}
+	deleteKeys(ctx, t.c, t.allKeys()...)
+}
+
+// deleteKeys deletes keys, even if ctx has ended.
+func deleteKeys(ctx context.Context, c redis.Cmdable, keys ...string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+	defer cancel()
+	pipe := c.Pipeline()
+	for _, key := range keys { // one by one: they may live on different servers
+		pipe.Del(ctx, key)
+	}
+	_, _ = pipe.Exec(ctx) // what stays ends by itself
+}
+
+// scripts reports whether scripts run, by giving back a lock that nobody has.
+func (t *trial) scripts(ctx context.Context) bool {
+	err := t.runNoop(ctx, (*script.Script).ByText)
+	if err != nil {
+		if t.tried("EVAL", Bad, "Locks cannot be given back or renewed, so none is taken.", err); !t.silent {
+			t.add("scripts", Bad, "Scripts do not run. Locks consist of them.")
+		}
+		return false
+	}
+	err = t.runNoop(ctx, (*script.Script).ByDigest)
+	if t.tried("EVALSHA", Warning, "Each call sends the text of its script with it.", err) {
+		t.add("scripts", OK, "Scripts run, by their digests.")
+	} else if !t.silent {
+		t.add("scripts", Warning, "Scripts run, but not by their digests.")
+	}
+	return !t.silent
+}
+
+// listen sends a message as deadlocks do, and subscribes as waiters do.
+func (t *trial) listen(ctx context.Context) {
+	t.verb, t.channel = "PUBLISH", channelPrefix+t.x.id
+	publish, subscribe := t.c.Publish, t.c.Subscribe
+	if t.cluster {
+		t.verb, t.channel = "SPUBLISH", channelPrefix+"{"+keyspace.Tag(t.key)+"}:"+t.x.id
+		publish, subscribe = t.c.SPublish, t.c.SSubscribe
+	}
+	err := publish(ctx, t.channel, "").Err()
+	if text, _ := refusal.Text(err); t.cluster && isUnknown(text) { // before Redis 7
+		t.verb, publish, subscribe = "PUBLISH", t.c.Publish, t.c.Subscribe
+		err = publish(ctx, t.channel, "").Err()
+	}
+	if !t.tried(t.verb, Warning, needsWaking, err) {
+		return
+	}
+	ps := subscribe(ctx, t.channel)
+	_, err = ps.ReceiveTimeout(ctx, 2*time.Second)
+	if !t.tried(map[string]string{"PUBLISH": "SUBSCRIBE", "SPUBLISH": "SSUBSCRIBE"}[t.verb], Warning, needsWaking, err) {
+		_ = ps.Close() // nothing was heard
+		return
+	}
+	t.ps = ps
+}
+
+// hold asks for the lock and renews it, as its owner does.
+func (t *trial) hold(ctx context.Context) {
+	err := t.runAcquire(ctx)
+	if !t.tried("The script that takes locks", Bad, "Who has a lock cannot be learned.", err) && t.silent {
+		return
+	}
+	err = t.runRenew(ctx)
+	t.tried("The script that renews locks", Bad, "Locks are lost at the end of their first lease.", err)
+}
+
+// handOver queues a waiter, hands the lock to it and releases it.
+func (t *trial) handOver(ctx context.Context) {
+	waits := t.queues && t.tried("The script that waits for locks", Warning, needsWaiting, t.runWait(ctx))
+	if t.silent {
+		return
+	}
+	const what, means = "The script that gives locks back", "A lock stays until its TTL ends."
+	if handed, err := t.runRelease(ctx, t.owner); !handed {
+		if t.tried(what, Bad, means, err) && waits {
+			t.add(checkRights, Warning, "A lock that is given back is handed to nobody: ZPOPMIN, HGET or HDEL may be refused. "+
+				"Waiters find it free by their calls, up to 2/3 s later.")
+		}
+		return
+	}
+	if t.ps != nil && !t.notified(ctx) {
+		t.add(checkRights, Warning, "The message of a lock that was handed over did not come. %s", needsWaking)
+	}
+	_, err := t.runRelease(ctx, t.next)
+	t.tried(what, Bad, means, err)
+}
+
+// notified reports whether the waiter is told.
+func (t *trial) notified(ctx context.Context) bool {
+	message, err := t.ps.ReceiveTimeout(ctx, messageTime)
+	m, ok := message.(*redis.Message)
+	return err == nil && ok && t.isGrant(m.Payload)
+}
+
+// fence draws a token.
+func (t *trial) fence(ctx context.Context) {
+	level, means := Warning, "Locks with WithFencing cannot be taken."
+	if t.x.Fencing {
+		level = Bad
+	}
+	err := t.runFence(ctx)
+	t.tried("INCR in a script", level, means, err)
+}
+
+// cycles notes that a flow waits, and reads it, as the search for deadlocks does.
+func (t *trial) cycles(ctx context.Context) {
+	waits := t.waitsKey()
+	for _, f := range []struct {
+		what string
+		run  func() error
+	}{
+		{"The script that notes who waits", func() error { return t.runNote(ctx) }},
+		{"GET", func() error { return notNil(t.c.Get(ctx, t.key).Err()) }},
+		{"HGETALL", func() error { return t.c.HGetAll(ctx, waits).Err() }},
+		{"HDEL", func() error { return t.c.HDel(ctx, waits, "1").Err() }},
+	} {
+		if t.tried(f.what, Warning, needsCycles, f.run()); t.silent {
+			return
+		}
+	}
+}
+
+func notNil(err error) error {
+	if errors.Is(err, redis.Nil) {
+		return nil
+	}
+	return err
+}
+
+// replicas waits for none, which shows whether WAIT is allowed.
+func (t *trial) replicas(ctx context.Context) {
+	err := t.c.Do(ctx, "wait", 0, 1).Err()
+	t.tried("WAIT", Bad, "Locks with WithReplicas cannot be taken.", err)
+}

@@ -1,0 +1,247 @@
+package diagnosis
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// What several places find.
+const (
+	checkReachable = "reachable"
+	checkRights    = "rights"
+	checkWrites    = "writes"
+)
+
+// server is one server under examination. What is not said to be guarded is for the
+// goroutine that examines it.
+type server struct {
+	x       *examination
+	c       redis.UniversalClient
+	key     string // of a lock to try; "": none with the prefix lives here
+	secret  string // must not be told
+	cluster bool   // the client is one for clusters
+	single  bool   // the client is surely not one for clusters
+
+	info    map[string]string // of INFO, and what stands in for it
+	noInfo  string            // why INFO said nothing; "": it may just lack something
+	noTrial bool              // a refusal that is told already
+	silent  bool              // it has stopped answering
+
+	writable, scriptable bool // SET and scripts have worked
+
+	// Guarded by x.mu.
+	name     string
+	findings []Finding
+	reached  bool
+	done     bool
+	err      error // why the examination has ended early
+}
+
+func (s *server) add(check string, level Level, format string, args ...any) {
+	s.x.mu.Lock()
+	defer s.x.mu.Unlock()
+	s.findings = append(s.findings, Finding{Check: check, Level: level, Text: fmt.Sprintf(format, args...)})
+}
+
+// unknown adds what the server did not tell.
+func (s *server) unknown(check, why string) {
+	s.add(check, Warning, "Not known: %s.", cmp.Or(why, "INFO does not say it"))
+}
+
+// fail notes that the server has given no answer.
+func (s *server) fail(err error) {
+	s.x.mu.Lock()
+	defer s.x.mu.Unlock()
+	s.silent = true
+	if s.err == nil {
+		s.err = err
+	}
+}
+
+// failure returns what an examination that ended early has found by that; x.mu is held.
+func (s *server) failure() []Finding {
+	switch {
+	case s.err == nil:
+		return nil
+	case !s.reached:
+		return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
+			"It does not answer (%s). Locks whose keys live here can be neither taken nor given back.", s.why(s.err))}}
+	}
+	return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
+		"It stopped answering (%s). The rest is not known.", s.why(s.err))}}
+}
+
+// why returns what an error says, without secrets.
+func (s *server) why(err error) string { return describe(err, s.secret) }
+
+// mode returns "standalone", "cluster" or "sentinel". Valkey has its own name for the field.
+func (s *server) mode() string { return cmp.Or(s.info["redis_mode"], s.info["server_mode"]) }
+
+func (s *server) inCluster() bool {
+	return s.cluster || s.info["cluster_enabled"] == "1" || s.mode() == "cluster"
+}
+
+// version returns the server's version and its major number, or 0 if that is not known.
+// Valkey's redis_version stays at 7.2.4.
+func (s *server) version() (text string, major int) {
+	text = cmp.Or(s.info["valkey_version"], s.info["redis_version"])
+	first, _, _ := strings.Cut(text, ".")
+	major, _ = strconv.Atoi(first)
+	if s.info["valkey_version"] != "" || s.info["server_name"] == "valkey" {
+		text += " (Valkey)"
+	}
+	return text, major
+}
+
+// examine makes all checks.
+func (s *server) examine(ctx context.Context) {
+	if !s.readInfo(ctx) {
+		return
+	}
+	s.findAddress(ctx)
+	for _, check := range []func(context.Context){
+		s.checkClient, s.checkVersion, s.checkRole, s.checkWriters, s.checkLoading, s.checkCluster, s.checkMemory, s.checkPersistence,
+		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkTopology,
+	} {
+		if s.silent {
+			return
+		}
+		check(ctx)
+	}
+}
+
+// readInfo gets INFO, or HELLO for one who may not. It reports whether the server lets us in.
+func (s *server) readInfo(ctx context.Context) bool {
+	sent := time.Now()
+	text, err := s.c.Info(ctx).Result()
+	said, refused := refusal.Text(err)
+	if err != nil && !refused {
+		s.fail(err)
+		return false
+	}
+	s.x.mu.Lock()
+	s.reached = true
+	s.x.mu.Unlock()
+	if refused && !letsIn(said) {
+		s.add("login", Bad, "It refuses the connection (%s). Locks can be neither taken nor given back.", s.why(err))
+		return false
+	}
+	if advice := setupAdvice(said); advice != "" {
+		s.add("login", Bad, "The client cannot set up a connection (%s). %s", s.why(err), advice)
+		return false
+	}
+	s.add(checkReachable, OK, "It answered within %v.", time.Since(sent).Round(10*time.Microsecond))
+	s.info = parseFields(text)
+	if refused {
+		s.noInfo = "INFO is refused (" + s.why(err) + ")"
+		s.hello(ctx)
+	}
+	return !s.silent
+}
+
+// letsIn reports whether a refusal is about a command, not about the connection.
+func letsIn(said string) bool {
+	for _, code := range []string{"NOAUTH", "WRONGPASS", "DENIED"} {
+		if refusal.Says(said, code) {
+			return false
+		}
+	}
+	lower := strings.ToLower(said)
+	return !strings.Contains(lower, "password") && !strings.Contains(lower, "max number of clients")
+}
+
+// setupAdvice returns the remedy if a refusal is about a command that go-redis sends on each new
+// connection because of an option, and "" otherwise. Every command fails with that refusal.
+func setupAdvice(said string) string {
+	words := strings.FieldsFunc(strings.ToLower(said), func(r rune) bool { return strings.ContainsRune(" '`,", r) })
+	if i := slices.Index(words, "permissions"); i >= 0 {
+		words = words[i:] // the user's name comes before
+	}
+	switch {
+	case slices.Contains(words, "info"):
+	case slices.Contains(words, "select"), strings.Contains(said, "DB index"):
+		return "Its option DB needs the right +select, and a server that has that database."
+	case slices.Contains(words, "client|setname"), strings.Contains(said, "'client'"), strings.Contains(said, "Client names"):
+		return "Its option ClientName needs the right +client|setname, and a name without spaces."
+	case strings.Contains(said, "'readonly'"):
+		return "Its options ReadOnly, RouteByLatency and RouteRandomly need the right +readonly."
+	}
+	return ""
+}
+
+// hello asks for what every user may know, since Redis 6.
+func (s *server) hello(ctx context.Context) {
+	reply, err := s.c.Do(ctx, "hello").Result()
+	if _, refused := refusal.Text(err); err != nil && !refused {
+		s.fail(err)
+		return
+	}
+	known := map[string]string{"server": "server_name", "version": "redis_version", "role": "role", "mode": "redis_mode"}
+	note := func(name, value any) {
+		if field := known[fmt.Sprint(name)]; field != "" {
+			s.info[field] = oneLine(fmt.Sprint(value))
+		}
+	}
+	switch reply := reply.(type) {
+	case map[any]any:
+		for name, value := range reply {
+			note(name, value)
+		}
+	case []any:
+		for i := 0; i+1 < len(reply); i += 2 {
+			note(reply[i], reply[i+1])
+		}
+	}
+}
+
+// findAddress finds the address where the client does not tell it, as of a Sentinel set.
+func (s *server) findAddress(ctx context.Context) {
+	s.x.mu.Lock()
+	name := s.name
+	s.x.mu.Unlock()
+	if _, _, ok := strings.Cut(name, ":"); ok || strings.HasPrefix(name, "/") {
+		return
+	}
+	if name == clients.SentinelAddr {
+		name = "the primary of the Sentinels"
+	}
+	text, _ := s.c.Do(ctx, "client", "info").Text() // since 6.2, for those who may
+	for _, field := range strings.Fields(text) {
+		if addr, ok := strings.CutPrefix(field, "laddr="); ok && addr != "" {
+			name = oneLine(addr)
+		}
+	}
+	s.x.mu.Lock()
+	defer s.x.mu.Unlock()
+	s.name = name
+}
+
+// setting returns a value of INFO, or else of CONFIG GET; "" with the reason if neither
+// tells it. field is "" for what INFO does not have.
+func (s *server) setting(ctx context.Context, field, name string) (value, why string) {
+	if value, ok := s.info[field]; ok && field != "" {
+		return value, ""
+	}
+	all, err := s.c.ConfigGet(ctx, name).Result()
+	if value, ok := all[name]; ok {
+		return cmp.Or(oneLine(value), "none"), "" // save may be empty
+	}
+	if err == nil {
+		return "", "CONFIG does not have " + name
+	}
+	if _, refused := refusal.Text(err); !refused {
+		s.fail(err)
+		return "", "CONFIG GET " + name + " was not answered"
+	}
+	return "", "CONFIG GET " + name + " is refused (" + s.why(err) + ")"
+}

@@ -1,0 +1,197 @@
+package link
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// defaultTimeout is the read timeout of go-redis.
+const defaultTimeout = 5 * time.Second
+
+// conn is one connection, used by one goroutine at a time. It dials when it is first used, and again
+// when its session is no longer fit for use.
+type conn struct {
+	link   *Link
+	ctx    context.Context // canceling it interrupts a command, which fails with the cause
+	cancel context.CancelCauseFunc
+	epoch  atomic.Uint32 // [Link.epoch] when it dialed
+
+	// What follows is guarded by Link.mu.
+	requests []*request // under way
+	used     time.Time  // when the latest were sent
+	proven   bool       // it has been answered on
+	looks    int        // of the monitor, since then
+	endTest  func()     // ends the test of a slow connection
+
+	// What follows belongs to the goroutine that sends.
+	batch   []redis.Cmder
+	session *session // nil: not connected
+}
+
+func (l *Link) newConn() *conn {
+	c := &conn{link: l}
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.epoch.Store(l.epoch())
+	return c
+}
+
+func (c *conn) abandon() { c.cancel(errAbandoned) }
+
+func (c *conn) close() {
+	c.abandon()
+	c.disconnect()
+}
+
+func (c *conn) disconnect() {
+	if c.session != nil {
+		c.session.close()
+		c.session = nil
+	}
+}
+
+// connected reports whether the handshake has succeeded.
+func (c *conn) connected() bool { return c.session != nil && c.session.stage == established }
+
+// connectError is the error of a command that was not sent, because the dial or the handshake failed.
+type connectError struct {
+	error
+	inDial bool
+}
+
+func (e *connectError) Unwrap() error { return e.error }
+
+// prepare gives the conn a session that can be used. Dialers and hooks get the values of caller.
+func (c *conn) prepare(caller context.Context) error {
+	if c.link.clientClosed() {
+		return redis.ErrClosed
+	}
+	if c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx) {
+		return nil
+	}
+	c.disconnect()
+	if err := c.ctx.Err(); err != nil {
+		return err
+	}
+	ctx := lent{c.ctx, caller}
+	epoch, err := c.link.watchPrimary(ctx)
+	if err != nil {
+		return &connectError{error: err}
+	}
+	c.epoch.Store(epoch)
+	socket, err := c.link.dial(ctx)
+	if err != nil {
+		return &connectError{error: err, inDial: true}
+	}
+	c.session = c.newSession(newSocket(socket))
+	return nil
+}
+
+// dial connects through the user's hooks and dialer. It returns when ctx is canceled, even if they do not.
+func (l *Link) dial(ctx context.Context) (net.Conn, error) {
+	type result struct {
+		conn net.Conn
+		err  error
+	}
+	o, done := l.client.Options(), make(chan result)
+	go func() { // ends with the dialer
+		r := result{err: errExited}
+		defer func() {
+			select {
+			case done <- r:
+			case <-ctx.Done():
+				if r.err == nil {
+					_ = r.conn.Close()
+				}
+			}
+		}()
+		limited, cancel := context.WithTimeout(ctx, cmp.Or(o.DialTimeout, defaultTimeout))
+		defer cancel()
+		r.err = refusal.Contain(func() (err error) {
+			r.conn, err = chain(l.hooks.List(), redis.Hook.DialHook, o.Dialer)(limited, o.Network, o.Addr)
+			return err
+		})
+	}()
+	select {
+	case r := <-done:
+		return r.conn, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// fitPipe returns how many commands may be written at a time to a net.Pipe, as tests use it. Replies are
+// read when all is written, so all must fit into the server's buffer.
+func fitPipe(cmds []redis.Cmder) int {
+	const buffer, framing, other = 4000, 10, 100
+	size := 0
+	for i, cmd := range cmds {
+		for _, arg := range cmd.Args() {
+			text, _ := arg.(string)
+			size += framing + cmp.Or(len(text), other)
+		}
+		if size > buffer {
+			return max(i, 1)
+		}
+	}
+	return len(cmds)
+}
+
+// send sends commands once. Each has its reply or its error afterwards. It returns the error that
+// breaks the connection, if there is one. A new connection is made with the values of caller.
+func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
+	broken = refusal.Contain(func() error { return c.prepare(caller) })
+	ctx := c.ctx
+	if !c.connected() { // the handshake is yet to come
+		ctx = lent{c.ctx, caller}
+	}
+	for len(cmds) > 0 {
+		part, err := cmds, broken
+		if err == nil {
+			if c.session.socket.isPipe() {
+				part = cmds[:fitPipe(cmds)]
+			}
+			err = refusal.Contain(func() error { return c.session.roundTrip(ctx, part) })
+		}
+		_ = clients.Spread(err, part...)
+		for _, cmd := range part {
+			if breaksConn(cmd.Err()) {
+				if c.ctx.Err() != nil {
+					cmd.SetErr(context.Cause(c.ctx))
+				}
+				broken = cmd.Err()
+			}
+		}
+		if !c.connected() {
+			broken = cmp.Or(broken, err)
+		}
+		cmds = cmds[len(part):]
+	}
+	return broken
+}
+
+// breaksConn reports whether a connection is of no more use after err. One that leads to a replica is
+// not, because after a failover only a new one reaches the primary.
+func breaksConn(err error) bool {
+	if err == nil || errors.Is(err, redis.Nil) {
+		return false
+	}
+	text, answered := refusal.Text(err)
+	return !answered || refusal.Says(text, "READONLY") || refusal.Says(text, "MASTERDOWN") || refusal.Says(text, "NOAUTH")
+}
+
+// lent is a context with the values of another.
+type lent struct {
+	context.Context
+	values context.Context
+}
+
+func (l lent) Value(key any) any { return l.values.Value(key) }

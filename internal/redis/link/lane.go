@@ -1,0 +1,295 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+)
+
+const (
+	// width is how many connections of a lane work at once while replies are prompt. More would
+	// make the batches smaller, and most of a command's cost is its share of the system calls.
+	width = 2
+
+	// maxConns bounds the connections of a lane, slow ones included: a server that hangs must not
+	// get one for each caller. Urgent commands may use urgentConns more.
+	maxConns    = 12
+	urgentConns = 2
+
+	maxBatchArgs = 4096 // a connection that breaks fails the whole batch
+	maxSpare     = 256  // requests kept for reuse
+)
+
+// lane is a queue of requests, and the connections that serve it. It is guarded by Link.mu.
+//
+// Invariant: while a request waits, the lane has no room for another connection. A request that is
+// abandoned while it waits is never sent.
+type lane struct {
+	urgent, ordinary []*request
+	busy             []*conn
+	prompt           int // goroutines that send and that the monitor has not found slow
+	gathering        int // those of them that are about to take what waits
+}
+
+func (ln *lane) waiting() bool { return len(ln.urgent)+len(ln.ordinary) > 0 }
+
+func (ln *lane) hasRoom(urgent bool) bool {
+	return ln.prompt < width && (len(ln.busy) < maxConns || urgent && len(ln.busy) < maxConns+urgentConns)
+}
+
+// request is the commands of one caller. It is guarded by Link.mu.
+type request struct {
+	ctx     context.Context
+	cmds    []redis.Cmder
+	first   bool          // it is not a repetition
+	conn    *conn         // nil: it waits
+	wake    chan struct{} // one element: it has ended
+	ended   bool
+	gaveUp  bool
+	looks   int         // of the monitor
+	unwatch func() bool // nil: nobody watches ctx yet
+}
+
+// exchange sends commands once, and returns the first error; each has its own.
+func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) error {
+	l, ln := s.link, s.lane
+	if ctx.Err() != nil {
+		return errAbandoned
+	}
+	now := time.Now()
+	deadline, limited := ctx.Deadline()
+	l.mu.Lock()
+	r := l.newRequest(ctx, first)
+	if limited && deadline.Sub(now) < slowLooks*lookEvery {
+		l.watch(r)
+	}
+	l.monitor.set(lookEvery)
+	// A new connection is left to another goroutine: a provider of credentials cannot be interrupted.
+	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent)
+	if s.direct || (free && !s.joining) || slices.ContainsFunc(cmds, uncopyable) {
+		r.cmds = append(r.cmds, cmds...)
+		ln.prompt++
+		r.conn = l.begin(ln, now)
+		r.conn.requests = append(r.conn.requests, r)
+		l.mu.Unlock()
+		return l.sendDirect(ln, r)
+	}
+	for _, cmd := range cmds {
+		r.cmds = append(r.cmds, redis.NewCmd(ctx, cmd.Args()...))
+	}
+	if s.urgent {
+		ln.urgent = append(ln.urgent, r)
+	} else {
+		ln.ordinary = append(ln.ordinary, r)
+	}
+	if ln.gathering == 0 {
+		l.dispatch(ln)
+	}
+	l.mu.Unlock()
+	return l.awaitBatch(r, cmds)
+}
+
+// sendDirect sends a request on the caller's goroutine. To hand it to another one and back costs two
+// wake-ups, which is a third of a round trip on loopback.
+func (l *Link) sendDirect(ln *lane, r *request) error {
+	var broken error
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		r.ended = true
+		if l.finish(ln, r.conn, broken) {
+			ln.prompt--
+		}
+		l.recycle(r)
+		l.dispatch(ln)
+	}()
+	broken = r.conn.send(r.ctx, r.cmds)
+	return clients.Spread(nil, r.cmds...)
+}
+
+// awaitBatch waits until r has ended, and copies its replies to cmds.
+func (l *Link) awaitBatch(r *request, cmds []redis.Cmder) error {
+	if <-r.wake; r.gaveUp {
+		return errAbandoned
+	}
+	for i, cmd := range cmds {
+		copyReply(cmd, r.cmds[i])
+	}
+	l.mu.Lock()
+	l.recycle(r)
+	l.mu.Unlock()
+	return clients.Spread(nil, cmds...)
+}
+
+// dispatch starts a goroutine for the requests that wait, if there is room; mu is held.
+func (l *Link) dispatch(ln *lane) {
+	if ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) {
+		ln.prompt++
+		ln.gathering++
+		l.group.Start(func() { // ends when no request waits
+			for l.sendBatch(ln) {
+				runtime.Gosched() // most callers that were answered come back at once, and join the next
+			}
+		})
+	}
+}
+
+// sendBatch sends what waits. It reports whether this goroutine still counts in ln.prompt, and so
+// must go on.
+func (l *Link) sendBatch(ln *lane) (more bool) {
+	l.mu.Lock()
+	ln.gathering--
+	if ln.prompt--; !ln.waiting() || !ln.hasRoom(len(ln.urgent) > 0) {
+		l.mu.Unlock()
+		return false
+	}
+	ln.prompt++
+	c := l.begin(ln, time.Now())
+	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
+		c.fill(&ln.ordinary, room)
+	}
+	ctx := context.Background()
+	if len(c.requests) > 0 {
+		ctx = c.requests[0].ctx // for the handshake, if there is one
+	}
+	l.monitor.set(lookEvery)
+	l.dispatch(ln)
+	l.mu.Unlock()
+
+	broken := errExited
+	defer func() {
+		exited := errors.Is(broken, errExited)
+		if exited {
+			_ = fail(c.batch, errExited)
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if more = l.finish(ln, c, broken); more && exited {
+			ln.prompt--
+		}
+		if !more || exited {
+			l.dispatch(ln)
+		} else {
+			ln.gathering++
+		}
+	}()
+	broken = c.send(ctx, c.batch)
+	return
+}
+
+var errExited = errors.New("a hook of the client has ended its goroutine")
+
+// fill moves requests from a queue into the batch while there is room for their arguments, and
+// returns what is left of that; mu is held.
+func (c *conn) fill(queue *[]*request, room int) int {
+	n := 0
+	for ; n < len(*queue) && room > 0; n++ {
+		if r := (*queue)[n]; !r.ended {
+			r.conn, c.requests, c.batch = c, append(c.requests, r), append(c.batch, r.cmds...)
+			room -= len(r.cmds) * len(r.cmds[0].Args())
+		}
+	}
+	*queue = slices.Delete(*queue, 0, n)
+	return room
+}
+
+// begin takes a connection for a lane; mu is held.
+func (l *Link) begin(ln *lane, now time.Time) *conn {
+	c := l.take()
+	c.used, c.looks = now, 0
+	ln.busy = append(ln.busy, c)
+	return c
+}
+
+// finish ends the requests of a connection and gives it back. It reports whether the reply was
+// prompt; mu is held.
+func (l *Link) finish(ln *lane, c *conn, broken error) (prompt bool) {
+	for _, r := range c.requests {
+		r.end()
+	}
+	clear(c.requests)
+	clear(c.batch)
+	c.requests, c.batch = c.requests[:0], c.batch[:0]
+	i := slices.Index(ln.busy, c)
+	ln.busy = slices.Delete(ln.busy, i, i+1)
+	if prompt = c.looks < slowLooks; prompt {
+		l.roundTrip = 0
+	} else {
+		if c.endTest(); broken == nil {
+			l.roundTrip = time.Since(c.used)
+		}
+		c.used = time.Now()
+	}
+	l.put(c, broken)
+	return prompt
+}
+
+// end wakes the caller, once; mu is held.
+func (r *request) end() {
+	if !r.ended {
+		r.ended = true
+		r.wake <- struct{}{}
+	}
+}
+
+// newRequest returns an empty request; mu is held. A sync.Pool would carry channels from one bubble of
+// testing/synctest into another.
+func (l *Link) newRequest(ctx context.Context, first bool) (r *request) {
+	if last := len(l.spare) - 1; last >= 0 {
+		r, l.spare = l.spare[last], l.spare[:last]
+	} else {
+		r = &request{wake: make(chan struct{}, 1)}
+	}
+	r.ctx, r.first = ctx, first
+	return r
+}
+
+// recycle keeps a request that has ended for reuse, unless its watcher may still run; mu is held.
+func (l *Link) recycle(r *request) {
+	if (r.unwatch == nil || r.unwatch()) && len(l.spare) < maxSpare {
+		clear(r.cmds)
+		*r = request{wake: r.wake, cmds: r.cmds[:0]}
+		l.spare = append(l.spare, r)
+	}
+}
+
+// A batch carries copies of commands, because a caller may give up and return while its command
+// is under way. These kinds can be copied; others get a connection to themselves.
+type (
+	anyCmd  interface{ SetVal(any) }
+	boolCmd interface{ SetVal(bool) }
+)
+
+func uncopyable(cmd redis.Cmder) bool {
+	switch cmd.(type) {
+	case anyCmd, boolCmd:
+		return false
+	}
+	return true
+}
+
+func copyReply(to, from redis.Cmder) {
+	var reply any
+	switch from := from.(type) {
+	case interface{ Val() any }:
+		reply = from.Val()
+	case interface{ Val() bool }:
+		reply = from.Val()
+	}
+	err := from.Err()
+	switch to := to.(type) {
+	case anyCmd:
+		to.SetVal(reply)
+	case boolCmd:
+		if to.SetVal(reply == true || reply == "OK" || reply == int64(1)); errors.Is(err, redis.Nil) {
+			err = nil
+		}
+	}
+	to.SetErr(err)
+}

@@ -1,0 +1,158 @@
+package redisstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Hints are what one Redis can use besides a Request.
+type Hints struct {
+	About  string // what inspectors are told of the lock; "": nothing
+	Queues bool   // the caller joins the queue if it is refused, and learns there who has the lock
+}
+
+// Acquire makes one attempt to take a lock.
+func (s *Store) Acquire(ctx context.Context, r contract.Request) (contract.Grant, error) {
+	return s.AcquireWith(ctx, r, Hints{})
+}
+
+// AcquireWith is Acquire with hints.
+func (s *Store) AcquireWith(ctx context.Context, r contract.Request, h Hints) (contract.Grant, error) {
+	if err := s.prepare(ctx, r.Lease); err != nil {
+		return contract.Grant{}, err
+	}
+	if r.Replicas > 0 {
+		return s.acquireReplicated(ctx, r, h)
+	}
+	return s.take(ctx, s.ordinary, r, h)
+}
+
+// take sends SET NX PX. Only if that is refused, or was a moment ago, a script tells who has the
+// lock. It also recognises our own value: a command whose reply was lost is repeated, and is then
+// refused by its own first try.
+func (s *Store) take(ctx context.Context, to script.Processor, r contract.Request, h Hints) (contract.Grant, error) {
+	if !r.Exclusive() {
+		return s.enter(ctx, to, r, onlyTry)
+	}
+	owner := &ownerArg{owner: r.Owner}
+	if !r.Fencing && !r.Contended && h.About == "" {
+		cmd := redis.NewBoolCmd(ctx, "set", r.Key, owner, "nx", "px", clock.Millis(r.TTL))
+		err := to.Process(ctx, cmd)
+		if err == nil {
+			err = s.probe.checkRenaming(cmd, r.Key)
+		}
+		if err != nil || cmd.Val() {
+			return contract.Grant{Repeated: owner.repeated()}, s.grade(err)
+		}
+		if h.Queues && !owner.repeated() {
+			return contract.Grant{}, &contract.HeldError{Key: r.Key}
+		}
+		owner.refused()
+	}
+	keys, args := acquireArgs(r, h.About, owner)
+	reply, err := s.run(ctx, to, acquireScript, repeatable, keys, args...)
+	if h.About != "" && isSplit(err) { // without the description there may be one key
+		keys, args = acquireArgs(r, "", owner)
+		reply, err = s.run(ctx, to, acquireScript, repeatable, keys, args...)
+	}
+	g, err := grant(r.Key, r.Fencing, reply, err)
+	g.Repeated = owner.repeated()
+	return g, err
+}
+
+// acquireArgs returns the arguments of the acquire script, and how many of them are keys.
+func acquireArgs(r contract.Request, about string, owner *ownerArg) (keys int, args []any) {
+	args = append(make([]any, 0, 8), r.Key)
+	token := "0"
+	if r.Fencing {
+		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
+		if args, token = append(args, fence), ""; r.ClockFloor {
+			token = "1"
+		}
+	}
+	if about != "" {
+		if key, ok := aboutKey(r.Key); ok {
+			return len(args) + 1, append(args, key, owner, clock.Millis(r.TTL), token, about, time.Now().UnixMilli())
+		}
+	}
+	return len(args), append(args, owner, clock.Millis(r.TTL), token)
+}
+
+// acquireReplicated takes the lock and sends WAIT on one connection, because WAIT counts the writes
+// of its own connection only.
+//
+// A lock with too few acknowledgements is not given back here but settled by the
+// Locker: it alone knows whether a later attempt of the same owner has succeeded.
+func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hints) (contract.Grant, error) {
+	s.group.Add()
+	return bound.Call(ctx, func() (g contract.Grant, err error) {
+		defer s.group.Done()
+		err = refusal.Contain(func() error {
+			return s.router.Pin(ctx, func(conn *link.Pinned) (err error) {
+				if g, err = s.take(ctx, conn, r, h); err != nil {
+					return err
+				}
+				earlier := g.Left > 0
+				g.Left = 0
+				return s.awaitReplicas(ctx, conn, r, earlier)
+			})
+		})
+		if err != nil && !errors.Is(err, contract.ErrNotAcquired) {
+			s.Client.Reload() // the primary may have gone
+		}
+		return g, err
+	})
+}
+
+// awaitReplicas waits for the acknowledgements. A lock that an earlier try has taken, perhaps on another
+// connection, is renewed first: that write comes after it, so its acknowledgement covers both.
+func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r contract.Request, earlier bool) error {
+	if earlier {
+		sc, keys, args := s.renewArgs([]contract.Lease{r.Lease}, []int{0})
+		reply, err := s.run(ctx, conn, sc, repeatable, keys, args...)
+		_, err = s.renewed(script.Field[any](reply, 0), err)
+		if lost, ok := errors.AsType[*contract.LostError](err); ok { // nothing was held yet that could be lost
+			err = errors.New("the lock ended before it was acknowledged: " + lost.Reason)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	acked, err := conn.Wait(ctx, r.Replicas, r.ReplicaLimit)
+	if err == nil && acked < int64(r.Replicas) {
+		return refusal.Final(&contract.ReplicaError{Acked: int(acked), Wanted: r.Replicas})
+	}
+	return s.grade(err)
+}
+
+// Attach takes over the lock that from has left by Detach, and returns the owner in its claim: the
+// one that has drawn the token. It is idempotent, and returns a *HeldError for a lock that was not
+// left, with no holder if it is gone.
+func (s *Store) Attach(ctx context.Context, r contract.Request, from string) (g contract.Grant, claimant string, err error) {
+	args := []any{r.Key}
+	if r.Fencing {
+		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
+		args = append(args, fence, claimKey(r.Key))
+	}
+	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
+	g, err = grant(r.Key, r.Fencing, reply, err)
+	return g, cmp.Or(script.Field[string](reply, 3), from), err
+}
+
+// claimKey is where Detach leaves the claim of a fenced lock that has changed hands before.
+func claimKey(key string) string {
+	name, _ := keyspace.Companion(key, "claim")
+	return name
+}

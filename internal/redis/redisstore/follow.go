@@ -1,0 +1,229 @@
+package redisstore
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Followers of a leader take no places in the queue, whose heartbeats would cost three commands for each
+// of them in two seconds. They subscribe to a channel of the key, on which the leader publishes heartbeats:
+// the milliseconds left of its lease, and its owner value, because the same key in other databases has the
+// same channel. Any other message says that the leader may have changed. A follower that gets no heartbeat polls.
+
+const (
+	// LeaderHeartbeat is the longest interval between the heartbeats of a leader.
+	LeaderHeartbeat = 500 * time.Millisecond
+
+	// pollInterval is how long a follower waits for a heartbeat before it polls.
+	pollInterval = 2 * LeaderHeartbeat
+
+	// The pauses between resubscriptions while heartbeats are missing.
+	firstResubscribePause = 4 * time.Second
+	maxResubscribePause   = time.Minute
+)
+
+// Follower follows the lock of one key. Its methods are for one goroutine.
+type Follower struct {
+	s         *Store
+	key       string
+	channel   string
+	changed   chan struct{}      // one element
+	heartbeat chan time.Duration // one element: what is left of the leader's lease
+
+	// Guarded by followers.mu.
+	leader string // the owner value that was last seen
+	stale  bool   // a message since then suggests another leader
+
+	failures      int           // of attempts, in a row
+	resubscribes  int           // since heartbeats last came regularly
+	resubscribeAt clock.Instant // the earliest time for the next one
+}
+
+// followers are those of a Store, by channel.
+type followers struct {
+	mu  sync.Mutex
+	all map[string][]*Follower
+}
+
+func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(key) + "}:lead:" + key }
+
+// Follow begins to follow the lock of key. Close must end that.
+func (s *Store) Follow(key string) *Follower {
+	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
+	s.followers.mu.Lock()
+	defer s.followers.mu.Unlock()
+	s.followers.all[f.channel] = append(s.followers.all[f.channel], f)
+	s.listener.Use(f.channel)
+	return f
+}
+
+// Close ends the subscription.
+func (f *Follower) Close() {
+	set := &f.s.followers
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if set.all[f.channel] = slices.DeleteFunc(set.all[f.channel], func(g *Follower) bool { return g == f }); len(set.all[f.channel]) == 0 {
+		delete(set.all, f.channel)
+	}
+	f.s.listener.Leave(f.channel)
+}
+
+// Await is AwaitChange for a candidate, whose last attempt has ended with last. It returns why ctx has ended.
+func (f *Follower) Await(ctx context.Context, last error) error {
+	if held, ok := errors.AsType[*contract.HeldError](last); ok {
+		f.failures = 0
+		asked := clock.Now()
+		leader := f.currentLeader(ctx)
+		if left := held.TTL - clock.Now().Sub(asked); left > 0 || held.TTL <= 0 {
+			f.AwaitChange(ctx, leader, left)
+		}
+	} else {
+		f.failures++
+		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, pollInterval))
+	}
+	return context.Cause(ctx)
+}
+
+// currentLeader returns the owner value of the holder, which a refused attempt does not report; "" if it is
+// not known. It asks the server only after a message, so that a poll costs one command.
+func (f *Follower) currentLeader(ctx context.Context) (owner string) {
+	f.s.followers.mu.Lock()
+	owner, stale := f.leader, f.stale
+	f.stale = false
+	f.s.followers.mu.Unlock()
+	if !stale {
+		return owner
+	}
+	ctx, cancel := context.WithTimeout(ctx, pollInterval)
+	defer cancel()
+	_ = refusal.Contain(func() error { // after an error, the next heartbeat sets stale again
+		h, err := f.s.Holder(ctx, f.key)
+		owner = h.Owner
+		return err
+	})
+	return owner
+}
+
+// Leave ends a candidate's wait, in which it has heard nothing but by its own attempts.
+func (f *Follower) Leave() contract.LastSeen { return contract.LastSeen{} }
+
+// AwaitChange returns when the lock may have changed hands, or ctx ends. leader is its owner value, and left
+// what its lease had just now; 0 or less: not known.
+func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Duration) {
+	f.s.followers.mu.Lock()
+	if leader != f.leader {
+		f.leader = leader
+		f.dropHeartbeat()
+	}
+	f.s.followers.mu.Unlock()
+	timer := time.NewTimer(untilPoll(left))
+	defer timer.Stop()
+	for heartbeats := 0; ; {
+		select {
+		case left := <-f.heartbeat:
+			timer.Reset(untilPoll(left))
+			heartbeats++
+			if heartbeats > 1 { // one is not enough: leaders of earlier releases send one every TTL/4
+				f.resubscribes, f.resubscribeAt = 0, 0
+			}
+		case <-timer.C:
+			if leader != "" {
+				f.resubscribe()
+			}
+			return
+		case <-f.changed:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// untilPoll returns how long to wait for a heartbeat when so much is left of the lease.
+func untilPoll(left time.Duration) time.Duration {
+	if left <= 0 {
+		return pollInterval
+	}
+	return min(left+time.Millisecond, pollInterval)
+}
+
+// resubscribe replaces a subscription that may be to a former primary. It backs off, because a holder
+// that did not call Lead never sends a heartbeat.
+func (f *Follower) resubscribe() {
+	now := clock.Now()
+	if now < f.resubscribeAt {
+		return
+	}
+	f.resubscribes++
+	f.resubscribeAt = now.Add(schedule.Backoff(f.resubscribes, firstResubscribePause, maxResubscribePause))
+	f.s.listener.ResubscribeIfSilent(f.channel)
+}
+
+// dropHeartbeat discards a heartbeat that has not been received; followers.mu is held.
+func (f *Follower) dropHeartbeat() {
+	select {
+	case <-f.heartbeat:
+	default:
+	}
+}
+
+// PublishHeartbeat checks that a leader still holds its lock, and if so notifies its followers, in one command.
+// It returns a [*contract.LostError] if the lock is not the leader's.
+func (s *Store) PublishHeartbeat(ctx context.Context, l contract.Lease) error {
+	return refusal.Contain(func() error {
+		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
+		return s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))
+	})
+}
+
+// PublishChange notifies the followers of key that owner has begun or ceased to lead. Those that miss it poll.
+func (s *Store) PublishChange(ctx context.Context, key, owner string) {
+	cmd := redis.NewCmd(ctx, s.publishCommand(), leadChannel(key), "0 "+owner)
+	cmd.SetFirstKeyPos(1)
+	_ = refusal.Contain(func() error { return s.urgent.Process(ctx, cmd) })
+}
+
+func (s *Store) publishCommand() string {
+	if s.shardedChannels() {
+		return "spublish"
+	}
+	return "publish"
+}
+
+// tell passes a message on to the followers on its channel.
+func (set *followers) tell(channel, text string) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	number, owner, _ := strings.Cut(text, " ")
+	ms, err := strconv.ParseInt(number, 10, 64)
+	isHeartbeat := err == nil && ms > 0
+	for _, f := range set.all[channel] {
+		switch {
+		case !isHeartbeat:
+			f.stale = true
+			select {
+			case f.changed <- struct{}{}:
+			default:
+			}
+		case owner == f.leader:
+			f.dropHeartbeat()
+			f.heartbeat <- time.Duration(ms) * time.Millisecond
+		default:
+			f.stale = true
+		}
+	}
+}

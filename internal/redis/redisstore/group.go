@@ -1,0 +1,158 @@
+package redisstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file has the locks with several holders: shared ones, and those with a limit. See group.lua.
+
+// What stands in place of a waiter's call number, see enter.lua.
+const (
+	onlyTry     = 0
+	onlyConvert = -1
+)
+
+const (
+	groupKeys  = 7
+	holderKeys = 3
+)
+
+// appendHolderKeys appends the keys that exist while a group does, and so can be used while its slot moves.
+func (s *Store) appendHolderKeys(args []any, key string) []any {
+	c, _ := s.companions(key) // checked before the call was made
+	return append(args, key, c.Named("holders"), c.Named("places"))
+}
+
+func (s *Store) appendGroupKeys(args []any, key string) []any {
+	c, _ := s.companions(key) // checked before the call was made
+	return append(args, key, c.Queue, c.Waiters, c.Fence, c.Named("holders"), c.Named("places"), c.Named("readers"))
+}
+
+// runGroup runs a script on the keys of a group.
+func (s *Store) runGroup(ctx context.Context, to script.Processor, sc *script.Script, r repetition, key string, args ...any) (any, error) {
+	run := func() (any, error) {
+		return s.run(ctx, to, sc, r, groupKeys, append(s.appendGroupKeys(make([]any, 0, 16), key), args...)...)
+	}
+	reply, err := run()
+	if s.learnBraces(key, err) {
+		return run()
+	}
+	return reply, err
+}
+
+// enter makes an attempt without a place in the queue.
+func (s *Store) enter(ctx context.Context, to script.Processor, r contract.Request, mode int) (contract.Grant, error) {
+	owner := &ownerArg{owner: r.Owner}
+	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, WaitsFor: r.Kind})
+	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
+	g, err := grant(r.Key, r.Fencing, reply, err)
+	g.Slots, g.Repeated = parseSlots(script.Field[string](reply, 3)), owner.repeated()
+	return g, err
+}
+
+// Share turns the owner's exclusive lock into a shared one with the same lease. It is idempotent.
+func (s *Store) Share(ctx context.Context, r contract.Request) (contract.Grant, error) {
+	r.TTL = time.Millisecond
+	g, err := s.enter(ctx, s.urgent, r, onlyConvert)
+	if held, ok := errors.AsType[*contract.HeldError](err); ok {
+		if err = (&contract.LostError{Reason: contract.LostTaken}); held.Holder == "" {
+			err = &contract.LostError{Reason: contract.LostGone}
+		}
+	}
+	return g, err
+}
+
+// leave is Release for a holder in a group, or a waiter for one.
+func (s *Store) leave(ctx context.Context, l contract.Lease) error {
+	owner := &ownerArg{owner: l.Owner}
+	reply, err := s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, owner, s.channelOf(l.Key), keepArg(l))
+	if isSplit(err) { // nobody is handed the place: waiters find it free by their calls
+		reply, err = s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
+	}
+	for _, text := range script.Field[[]any](reply, 1) {
+		s.handOverMessage(fmt.Sprint(text))
+	}
+	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+}
+
+// parseSlots reads a list of slots, or returns nil if it is none.
+func parseSlots(text string) *[]int {
+	if text == "" {
+		return nil
+	}
+	var slots []int
+	for number := range strings.SplitSeq(text, ",") {
+		slot, err := strconv.Atoi(number)
+		if err != nil {
+			return nil
+		}
+		slots = append(slots, slot)
+	}
+	return &slots
+}
+
+// Holder is one holder of a lock.
+type Holder struct {
+	Owner string
+	contract.Kind
+	Slots []int
+	TTL   time.Duration
+	Token fencing.Token
+	About string // as given to Describe; "": nothing
+	Since time.Time
+}
+
+// members returns the holders of a group, the one whose lease ends first before the others.
+func (s *Store) members(ctx context.Context, key string) (all []Holder, err error) {
+	c, _ := s.companions(key)
+	pipe := s.Client.Pipeline()
+	deadlines, entries := pipe.ZRangeWithScores(ctx, c.Named("holders"), 0, -1), pipe.HGetAll(ctx, c.Named("places"))
+	now := timeScript.ByText(ctx, pipe, []string{key})
+	if _, err := pipe.Exec(ctx); err != nil {
+		return nil, s.grade(err)
+	}
+	us, _ := now.Int64()
+	for _, z := range deadlines.Val() {
+		h := Holder{Owner: fmt.Sprint(z.Member), TTL: time.Duration(int64(z.Score)-us/1000) * time.Millisecond}
+		var slots string
+		if _, err := fmt.Sscan(entries.Val()[h.Owner], &h.Limit, &h.Token, &slots); err != nil || h.TTL <= 0 {
+			continue
+		}
+		h.Shared = h.Limit == 0
+		if parsed := parseSlots(slots); parsed != nil && !h.Shared {
+			h.Slots, h.Places = *parsed, len(*parsed)
+		}
+		since, about, _ := strings.Cut(entries.Val()["@"+h.Owner], " ")
+		if ms, err := strconv.ParseInt(since, 10, 64); err == nil {
+			h.About, h.Since = about, time.UnixMilli(ms)
+		}
+		all = append(all, h)
+	}
+	return all, nil
+}
+
+// holdersOf returns the members of a group, or else whole, the holder that was read from the lock's key.
+func (s *Store) holdersOf(ctx context.Context, key string, whole Holder) ([]Holder, error) {
+	if whole.Owner == "" {
+		return nil, nil
+	}
+	if identity.IsGroup(whole.Owner) && keyspace.HasCompanions(key) {
+		if all, err := s.members(ctx, key); err != nil || len(all) > 0 {
+			return all, err
+		}
+	}
+	return []Holder{whole}, nil
+}

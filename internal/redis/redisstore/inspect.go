@@ -1,0 +1,187 @@
+package redisstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/deadlock"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+const gone = time.Duration(-2) // the PTTL of a key that does not exist
+
+// Info is what the server has of a lock.
+type Info struct {
+	Key     string
+	Token   fencing.Token // the counter
+	Holders []Holder
+	Waiters []deadlock.Waiter
+}
+
+// Description is what is told of one lock.
+type Description struct {
+	contract.Lease
+	About string
+	Since time.Time
+}
+
+func aboutKey(key string) (string, bool) { return keyspace.Companion(key, "about") }
+
+// Describe writes descriptions beside locks, as far as it can.
+func (s *Store) Describe(ctx context.Context, all []Description) {
+	var cmds []redis.Cmder
+	for _, d := range all {
+		sc := describeScript
+		key, ok := aboutKey(d.Key)
+		if c, _ := s.companions(d.Key); !d.Exclusive() {
+			sc, key = labelScript, c.Named("places")
+		}
+		if ok { // by text, because nobody looks at the answers
+			cmds = append(cmds, sc.Command(ctx, true, 2, d.Key, key, d.Owner, d.About, d.Since.UnixMilli()))
+		}
+	}
+	if len(cmds) > 0 {
+		_ = s.ordinary.ProcessAll(ctx, cmds)
+	}
+}
+
+// value returns what a GETRANGE has read of a lock's value, or redis.Nil, as read.lua does.
+// Longer data is cut, and so is never taken for an owner.
+func (s *Store) value(ctx context.Context, read *redis.StringCmd, key string) (string, error) {
+	value, err := read.Result()
+	if _, refused := refusal.Text(err); refused && !isData(err) {
+		value, err = fromPrimary(ctx, s, key, s.Client.Pipeline().Get(ctx, key)).Result()
+	}
+	switch {
+	case err == nil && value == "":
+		err = redis.Nil
+	case len(value) > identity.MaxOwner:
+		value = value[:identity.MaxOwner-len("...")] + "..."
+	}
+	return value, err
+}
+
+// Inspect returns who holds the lock of key and who waits for it.
+func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
+	if c, _ := s.companions(key); c != c.ForLastBraces() { // which of the names count here
+		s.learnBraces(key, timeScript.ByText(ctx, s.Client, []string{key, c.Queue}).Err())
+	}
+	pipe := s.Client.Pipeline()
+	read, left := pipe.GetRange(ctx, key, 0, identity.MaxOwner), pipe.PTTL(ctx, key)
+	now := timeScript.ByText(ctx, pipe, []string{key}) // also keeps the pipeline on the primary, see fromPrimary
+	var token *redis.StringCmd
+	var order *redis.ZSliceCmd
+	var waiters, told *redis.MapStringStringCmd
+	c, ok := s.companions(key)
+	if ok {
+		token = pipe.GetRange(ctx, c.Fence, 0, identity.MaxOwner)
+		order = pipe.ZRangeWithScores(ctx, c.Queue, 0, -1)
+		waiters = pipe.HGetAll(ctx, c.Waiters)
+		about, _ := aboutKey(key) // there is room for it, too
+		told = pipe.HGetAll(ctx, about)
+	}
+	if err := flush(ctx, pipe); err != nil {
+		return Info{}, s.grade(err)
+	}
+	value, err := s.value(ctx, read, key)
+	if err = cmp.Or(err, left.Err()); err != nil && !errors.Is(err, redis.Nil) {
+		return Info{}, s.grade(err)
+	}
+	whole := Holder{Owner: value, TTL: left.Val()}
+	if ok {
+		counter, _ := s.value(ctx, token, c.Fence)
+		whole.Token = parseToken(counter)
+		if ms, err := strconv.ParseInt(told.Val()["since"], 10, 64); err == nil && told.Val()["owner"] == value {
+			whole.About, whole.Since = told.Val()["about"], time.UnixMilli(ms)
+		}
+	}
+	info := Info{Token: whole.Token}
+	if info.Holders, err = s.holdersOf(ctx, key, whole); err != nil || !ok {
+		return info, err
+	}
+	for _, err := range []error{order.Err(), waiters.Err(), now.Err()} {
+		if err != nil && !isData(err) {
+			return info, s.grade(err)
+		}
+	}
+	us, _ := now.Int64()
+	for _, z := range order.Val() {
+		owner, _ := z.Member.(string)
+		if w, alive := readWaiter(owner, z.Score, waiters.Val()[owner], time.UnixMicro(us)); alive {
+			info.Waiters = append(info.Waiters, w)
+		}
+	}
+	return info, nil
+}
+
+// Holder returns the holder of an exclusive lock, in one step and with the rights of a service.
+func (s *Store) Holder(ctx context.Context, key string) (Holder, error) {
+	c, ok := s.companions(key)
+	if !ok {
+		return Holder{}, nil // it cannot have a token, and so no leader
+	}
+	about, _ := aboutKey(key)
+	reply, err := s.run(ctx, s.ordinary, holderScript, repeatable, 3, key, c.Fence, about)
+	return Holder{
+		Owner: script.Field[string](reply, 0), TTL: script.Left(script.Field[int64](reply, 1)),
+		Token: parseToken(script.Field[string](reply, 2)), About: script.Field[string](reply, 3),
+	}, err
+}
+
+// parseToken returns 0 for what is none.
+func parseToken(text string) fencing.Token {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return 0
+	}
+	return fencing.Token(n)
+}
+
+// isData reports whether a key cannot be read because it has another type than ours have: it is data,
+// whatever its name.
+func isData(err error) bool {
+	return refusal.Has(err, "WRONGTYPE")
+}
+
+// flush sends a pipeline. Its error is one that no command has: that of a connection that could
+// not be made, such as WRONGPASS, is only here.
+func flush(ctx context.Context, pipe redis.Pipeliner) error {
+	cmds, err := pipe.Exec(ctx)
+	if slices.ContainsFunc(cmds, func(c redis.Cmder) bool { return c.Err() != nil }) {
+		return nil // each tells its own
+	}
+	return err
+}
+
+// readWaiter reads a waiter's entry, see place.lua.
+func readWaiter(owner string, ticket float64, text string, now time.Time) (w deadlock.Waiter, alive bool) {
+	fields := strings.SplitN(text, " ", 5)
+	if len(fields) < 4 {
+		return w, false
+	}
+	deadline, err := strconv.ParseInt(fields[1], 10, 64)
+	kind, holds, _ := strings.Cut(fields[3], ":")
+	w = deadlock.Waiter{Owner: owner, Holder: identity.Holder(owner), Holds: parseHolds(holds)}
+	n, _ := fmt.Sscanf(kind, "%1d+%d+%d", new(int), &w.Limit, &w.Places)
+	w.Shared = n == 3 && w.Limit == 0
+	w.Waits = max(0, now.Sub(time.UnixMilli(int64(ticket))))
+	left, longest := time.UnixMilli(deadline).Sub(now.Truncate(time.Millisecond)), time.Minute // as alive in queue.lua
+	if int64(ticket) > now.UnixMilli() {
+		longest = queue.MaxHandOverTTL
+	}
+	return w, err == nil && left >= 0 && left <= longest
+}

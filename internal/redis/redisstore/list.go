@@ -1,0 +1,132 @@
+package redisstore
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// scanPage is how many keys a SCAN looks at: a few milliseconds of the server's time. With small
+// pages millions of keys take a minute, most of it round trips.
+const scanPage = 10_000
+
+// glob escapes what means something in a pattern.
+var glob = strings.NewReplacer(`*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `\`, `\\`)
+
+// scan calls page for the names of some keys at a time, from each primary, until that says that it
+// is enough. After an error it goes on with the next primary, and returns the first one at the end.
+func (s *Store) scan(ctx context.Context, match string, page func(c redis.UniversalClient, keys []string) (more bool, err error)) error {
+	primaries, failed := s.Client.Primaries(ctx)
+	for _, c := range primaries {
+		for cursor := uint64(0); ; {
+			keys, next, err := c.Scan(ctx, cursor, match, scanPage).Result()
+			more := false
+			if err == nil {
+				more, err = page(c, keys)
+			}
+			if err == nil && !more {
+				return nil
+			}
+			if failed == nil {
+				failed = err
+			}
+			if cursor = next; err != nil || cursor == 0 {
+				break
+			}
+		}
+	}
+	return s.grade(failed)
+}
+
+// List calls page for some held locks at a time, until that returns false.
+func (s *Store) List(ctx context.Context, prefix, pattern string, page func([]Info) bool) error {
+	var unread error // the first: a lock that cannot be read must not look like none
+	err := s.scan(ctx, glob.Replace(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
+		infos, refused, err := s.holders(ctx, c, keys)
+		if err != nil {
+			return false, err
+		}
+		if unread == nil {
+			unread = refused
+		}
+		for i := range infos {
+			infos[i].Key = strings.TrimPrefix(infos[i].Key, prefix)
+		}
+		return page(infos), nil
+	})
+	if err == nil {
+		err = s.grade(unread)
+	}
+	return err
+}
+
+// contended returns the keys with a prefix that somebody waits for.
+func (s *Store) contended(ctx context.Context, prefix string) (keys []string, err error) {
+	err = s.scan(ctx, "*:queue*", func(_ redis.UniversalClient, queues []string) (bool, error) {
+		for _, queue := range queues {
+			if key, ok := keyspace.OfQueue(queue); ok && strings.HasPrefix(key, prefix) {
+				keys = append(keys, key)
+			}
+		}
+		return true, nil
+	})
+	return keys, err
+}
+
+// holders returns those of the keys that are held locks, and why one could not be read.
+func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []string) (held []Info, unread, err error) {
+	if len(keys) == 0 {
+		return nil, nil, nil
+	}
+	pipe := c.Pipeline()
+	values := make([]*redis.StringCmd, len(keys))
+	for i, key := range keys {
+		// Most may be data, of any size: what is longer than a lock's value is none.
+		values[i] = pipe.GetRange(ctx, key, 0, identity.MaxOwner)
+	}
+	if err := flush(ctx, pipe); err != nil {
+		return nil, nil, err
+	}
+	lefts := make([]*redis.DurationCmd, len(keys))
+	for i, key := range keys {
+		if identity.IsOwner(values[i].Val()) {
+			lefts[i] = pipe.PTTL(ctx, key)
+		}
+	}
+	if err := flush(ctx, pipe); err != nil {
+		return nil, nil, err
+	}
+	for i, key := range keys {
+		value, err := values[i].Result()
+		if lefts[i] != nil {
+			err = lefts[i].Err()
+		}
+		text, refused := refusal.Text(err)
+		switch {
+		case err == nil:
+			if lefts[i] != nil && lefts[i].Val() != gone {
+				holders, err := s.holdersOf(ctx, key, Holder{Owner: value, TTL: lefts[i].Val()})
+				if err != nil {
+					return nil, nil, err
+				}
+				held = append(held, Info{Key: key, Holders: holders})
+			}
+		case slices.ContainsFunc(noLock, func(code string) bool { return refusal.Says(text, code) }):
+		case !refused:
+			return nil, nil, err
+		case unread == nil:
+			unread = fmt.Errorf("%q: %w", key, err)
+		}
+	}
+	return held, unread, nil
+}
+
+// noLock are the answers for a key that is no string, or has gone to another server.
+var noLock = []string{"WRONGTYPE", "MOVED", "ASK"}

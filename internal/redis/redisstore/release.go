@@ -1,0 +1,91 @@
+package redisstore
+
+import (
+	"context"
+	"strconv"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
+// gives up the owner's place in the queue.
+func (s *Store) Release(ctx context.Context, l contract.Lease) error {
+	if !l.Exclusive() {
+		return s.leave(ctx, l)
+	}
+	reply, err := s.handOver(ctx, l)
+	if s.learnBraces(l.Key, err) {
+		reply, err = s.handOver(ctx, l)
+	}
+	if isSplit(err) { // nobody is handed the lock: waiters find it free by their calls
+		reply, err = s.run(ctx, s.urgent, releaseScript, once, 1, l.Key, l.Owner, "", keepArg(l))
+	}
+	next := script.Field[string](reply, 1)
+	if err != nil || next == "" {
+		return s.ownership(reply, err)
+	}
+	token, _ := strconv.ParseInt(script.Field[string](reply, 3), 10, 64)
+	g := contract.Grant{Token: fencing.Token(token), Left: parseMillis(script.Field[string](reply, 4))}
+	s.Queue.Contend(l.Key)
+	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), g) // the server tells only other processes
+	return nil
+}
+
+// ReleaseBrief is Release for a lock that was held so briefly that a waiter is unlikely. It sends two
+// keys instead of four, and needs a second round trip if there is one.
+//
+// DELEX and DELIFEQ of newer servers do not help: they cannot look at the queue.
+func (s *Store) ReleaseBrief(ctx context.Context, l contract.Lease) error {
+	c, ok := s.companions(l.Key)
+	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
+		return s.Release(ctx, l)
+	}
+	owner := &ownerArg{owner: l.Owner}
+	reply, err := s.run(ctx, s.urgent, releaseScript, once, 2, l.Key, c.Queue, owner)
+	if reply == int64(2) || isSplit(err) {
+		return s.Release(ctx, l)
+	}
+	return s.ownership(reply, owner.markUnsent(ctx, err))
+}
+
+// handOver runs the release script with all keys.
+func (s *Store) handOver(ctx context.Context, l contract.Lease) (any, error) {
+	owner := &ownerArg{owner: l.Owner}
+	args := s.appendKeys(make([]any, 0, 10), l.Key)
+	keys := len(args)
+	args = append(args, owner, s.channelOf(l.Key), keepArg(l))
+	if next, ok := s.Queue.Next(l.Key); ok {
+		args = append(args, next.Owner, next.N, string(appendLease(make([]byte, 0, 32), next.Entry)))
+	}
+	reply, err := s.run(ctx, s.urgent, releaseScript, once, keys, args...)
+	return reply, owner.markUnsent(ctx, err)
+}
+
+func keepArg(l contract.Lease) any {
+	if l.Keep <= 0 {
+		return ""
+	}
+	return clock.Millis(l.Keep)
+}
+
+// appendKeys appends a key and, if it can have them, its companions.
+func (s *Store) appendKeys(args []any, key string) []any {
+	c, ok := s.companions(key)
+	if !ok {
+		return append(args, key)
+	}
+	return append(args, key, c.Queue, c.Waiters, c.Fence) // as strings, which hooks of the client may expect
+}
+
+// Detach leaves the lock, for its TTL, to whoever attaches to it. claimant is the owner in its claim,
+// or "" without a token. The results are those of Extend.
+func (s *Store) Detach(ctx context.Context, l contract.Lease, claimant string) error {
+	args := []any{l.Key}
+	if claimant != "" && claimant != l.Owner {
+		args = append(args, claimKey(l.Key))
+	}
+	return s.ownership(s.run(ctx, s.urgent, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
+}

@@ -1,0 +1,80 @@
+package redisstore
+
+import (
+	"context"
+	"errors"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Renew raises what is left of each lease to its TTL.
+func (s *Store) Renew(ctx context.Context, leases []contract.Lease) []error {
+	results, _ := s.RenewAndMeasure(ctx, leases)
+	return results
+}
+
+// RenewAndMeasure is Renew, and also returns the indexes of the leases that have more left than their TTL.
+//
+// Leases that may share a script do. A proxy may send that to the server of its first key, which
+// knows nothing of the others: so a loss is believed only of a script's first key. The others are
+// asked for again, each alone.
+func (s *Store) RenewAndMeasure(ctx context.Context, leases []contract.Lease) (results []error, overlong []int) {
+	results = make([]error, len(leases))
+	type together struct{ slot, group string }
+	scripts := groupBy(len(leases), func(i int) together {
+		if leases[i].Exclusive() {
+			return together{slot: s.Client.Slot(leases[i].Key)}
+		}
+		return together{group: leases[i].Key}
+	})
+	s.runBatch(ctx, batch{
+		to:   s.renewals,
+		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
+		answer: func(item int, reply any, err error, shared bool) bool {
+			long, err := s.renewed(reply, err)
+			if results[item] = err; long {
+				overlong = append(overlong, item)
+			}
+			return shared && errors.Is(err, contract.ErrLost)
+		},
+	}, scripts, false)
+	return results, overlong
+}
+
+// renewArgs returns the script that renews some leases: exclusive ones, or those of one group.
+func (s *Store) renewArgs(leases []contract.Lease, items []int) (sc *script.Script, keys int, args []any) {
+	args = make([]any, 0, 3*len(items))
+	if first := leases[items[0]]; first.Exclusive() {
+		sc, keys = renewScript, len(items)
+		for _, i := range items {
+			args = append(args, leases[i].Key)
+		}
+	} else {
+		sc, keys, args = prolongScript, holderKeys, append(s.appendHolderKeys(args, first.Key), "renew")
+	}
+	for _, i := range items {
+		args = append(args, leases[i].Owner, clock.Millis(leases[i].TTL))
+	}
+	return sc, keys, args
+}
+
+// renewed reads the answer of the renew script for one lease.
+func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
+	if err == nil && reply == int64(2) {
+		return true, nil
+	}
+	return false, s.ownership(reply, err)
+}
+
+// Extend sets what is left of the lease.
+func (s *Store) Extend(ctx context.Context, l contract.Lease) error {
+	owner, ttl := &ownerArg{owner: l.Owner}, clock.Millis(l.TTL)
+	if !l.Exclusive() {
+		reply, err := s.run(ctx, s.renewals, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)
+		return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+	}
+	reply, err := s.run(ctx, s.renewals, extendScript, once, 1, l.Key, owner, ttl)
+	return s.ownership(reply, owner.markUnsent(ctx, err))
+}

@@ -1,0 +1,62 @@
+package redisstore
+
+import (
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// ownership reads an answer that says whether the key was the owner's.
+func (s *Store) ownership(reply any, err error) error {
+	switch text, refused := reply.(string); {
+	case err != nil, reply == int64(1):
+		return err
+	case reply == int64(0):
+		return &contract.LostError{Reason: contract.LostGone}
+	case reply == int64(-1):
+		return &contract.LostError{Reason: contract.LostTaken}
+	case refused:
+		return s.grade(refusal.Reply(text))
+	}
+	return unexpected(reply)
+}
+
+// grant reads the answer of a script that takes a lock: a code, a token or the holder's value, and a PTTL.
+func grant(key string, fenced bool, reply any, err error) (contract.Grant, error) {
+	if err != nil {
+		return contract.Grant{}, err
+	}
+	code, text, left := script.Field[any](reply, 0), script.Field[string](reply, 1), script.Left(script.Field[int64](reply, 2))
+	switch code {
+	case int64(0), int64(-1):
+		return contract.Grant{}, &contract.HeldError{Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1)}
+	case int64(1), int64(2):
+		token, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || fenced && token <= 0 {
+			return contract.Grant{}, refusal.Final(fmt.Errorf("the fence counter is gone, or holds %q", text))
+		}
+		g := contract.Grant{Token: fencing.Token(token)}
+		if code == int64(2) {
+			g.Left = max(left, time.Millisecond)
+		}
+		return g, nil
+	}
+	return contract.Grant{}, unexpected(reply)
+}
+
+// parseMillis reads a number of milliseconds, or returns 0 if text is none.
+func parseMillis(text string) time.Duration {
+	if text == "" {
+		return 0
+	}
+	ms, _ := strconv.ParseInt(text, 10, 40)
+	return time.Duration(ms) * time.Millisecond
+}
+
+func unexpected(reply any) error { return fmt.Errorf("lock script: unexpected answer %v", reply) }

@@ -1,0 +1,150 @@
+// Package redisstore keeps locks on one Redis: a server, a Sentinel set, a Cluster or a Ring. It runs
+// the scripts of package lua and reads their answers. The methods for locks return when their
+// contexts end; those for operators use the client as it is.
+package redisstore
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/listen"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+	"github.com/holdfast-go/holdfast/store/group"
+)
+
+// Events are what a Store tells its Locker. None may wait.
+type Events struct {
+	Broken     func(owner string)                               // a message says that this lock was broken
+	Subscribed func(channel string)                             // messages of a channel come from now on
+	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
+}
+
+// Store is the foundation on one Redis. It never closes the client, which is the caller's.
+type Store struct {
+	Client clients.Client
+	Queue  *queue.Queue
+
+	router                              *link.Router
+	ordinary, joining, urgent, renewals link.Processor
+	group                               *group.Group
+	events                              Events
+	listener                            *listen.Listener
+	channel                             string // of this Locker, where one serves all keys
+	probe                               probe
+	followers                           followers
+
+	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
+	plainChannels atomic.Bool          // the cluster has no sharded ones
+	lastBraces    atomic.Bool          // the cluster takes a key's tag from its last braces
+}
+
+// New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
+// goroutines are counted in g.
+func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
+	s := &Store{Client: client, group: g, events: events, channel: channelPrefix + identity.Random(8)}
+	s.router = link.NewRouter(client, g)
+	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
+	s.followers.all = make(map[string][]*Follower)
+	s.Queue = queue.New(ctx, s, g, events.Failing)
+	s.listener = listen.New(listen.Config{Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Group: g})
+	context.AfterFunc(ctx, s.listener.Close)
+	return s
+}
+
+// Drain closes the Store's connections. It can still be used afterwards.
+func (s *Store) Drain(time.Duration) {
+	s.router.Close()
+}
+
+// Holding says whether locks are held, for which a connection is kept.
+func (s *Store) Holding(locks bool) {
+	if s != nil {
+		s.router.Keep(locks)
+	}
+}
+
+// HeedsContext tells the Locker that it need not call from another goroutine.
+func (s *Store) HeedsContext() {}
+
+// ServerOf returns what stands for the server of key, or nil: keys whose server is not known go together.
+func (s *Store) ServerOf(ctx context.Context, key string) (server any) {
+	if s.Client.Sharded() {
+		_ = refusal.Contain(func() error { // a client that panics here does so in the call, too
+			client, err := s.Client.Server(ctx, key)
+			if err == nil {
+				server = client
+			}
+			return err
+		})
+	}
+	return server
+}
+
+// Shards returns the indexes of the leases by server.
+func (s *Store) Shards(ctx context.Context, leases []contract.Lease) [][]int {
+	return groupBy(len(leases), func(i int) any { return s.ServerOf(ctx, leases[i].Key) })
+}
+
+// grade says of a client's error whether it is final, and keeps the password out of its text.
+func (s *Store) grade(err error) error {
+	if err == nil {
+		return nil
+	}
+	kind := s.Client.Kind
+	accepted := s.probe.passed.Load() || refusal.Has(err, "WRONGPASS") && s.Client.PoolStats().IdleConns > 0
+	return plain.Hide(refusal.Client{Accepted: accepted, Redirects: kind != clients.Single && kind != clients.Ring}.Grade(err), s.Client.Password())
+}
+
+// companions returns the keys that stand beside a lock.
+func (s *Store) companions(key string) (keyspace.Companions, bool) {
+	c, ok := keyspace.CompanionsOf(key)
+	if ok && s.lastBraces.Load() {
+		c = c.ForLastBraces()
+	}
+	return c, ok
+}
+
+// learnBraces reports whether a script for key and its companions may work when it is made anew,
+// because err shows that the cluster wants other names for them.
+func (s *Store) learnBraces(key string, err error) bool {
+	if err == nil || !refusal.Has(err, "CROSSSLOT") && !strings.Contains(err.Error(), "CROSSSLOT") {
+		return false
+	}
+	c, _ := keyspace.CompanionsOf(key)
+	if c == c.ForLastBraces() {
+		return false
+	}
+	s.lastBraces.Store(true)
+	return true
+}
+
+// isSplit reports whether a server has refused a script because its keys are not all there. While a
+// slot moves that happens for keys that do not exist, as companions mostly do not. A script with one
+// key is never refused so.
+func isSplit(err error) bool {
+	return err != nil && (strings.Contains(err.Error(), "TRYAGAIN") || strings.Contains(err.Error(), "CROSSSLOT"))
+}
+
+// groupBy returns the indexes below n, those with the same key together.
+func groupBy[K comparable](n int, key func(i int) K) (groups [][]int) {
+	at := make(map[K]int)
+	for i := range n {
+		k := key(i)
+		g, ok := at[k]
+		if !ok {
+			g, at[k], groups = len(groups), len(groups), append(groups, nil)
+		}
+		groups[g] = append(groups[g], i)
+	}
+	return groups
+}

@@ -1,0 +1,180 @@
+package redisstore
+
+import (
+	"context"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// A heartbeat is cut into scripts of about this weight, each of which keeps the server busy for a
+// millisecond or two. An owner weighs 1.
+const (
+	scriptWeight = 1000
+	batchWeight  = 9
+)
+
+// Wait implements [queue.Server].
+func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
+	if a.Err = s.prepare(ctx, c.Lease); a.Err != nil {
+		return a
+	}
+	owner := &ownerArg{owner: c.Owner}
+	reply, err := s.wait(ctx, c, owner)
+	if s.learnBraces(c.Key, err) {
+		owner.refused()
+		reply, err = s.wait(ctx, c, owner)
+	}
+	switch code := script.Field[any](reply, 0); {
+	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
+		a.Grant, a.Err = s.take(ctx, s.ordinary, contract.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, Hints{})
+		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
+	case err == nil && code == int64(3):
+		a.Queued, a.Ticket, a.Err = true, script.Field[int64](reply, 1), &contract.HeldError{Key: c.Key}
+	case err == nil && code == int64(4):
+		a.Queued, a.Rejoined, a.Err = true, true, &contract.HeldError{Key: c.Key}
+	default:
+		a.Grant, a.Err = grant(c.Key, c.Fencing, reply, err)
+		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
+		a.Queued, a.Ticket = err == nil && code == int64(0), script.Field[int64](reply, 4)
+		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
+	}
+	return a
+}
+
+func (s *Store) wait(ctx context.Context, c queue.Call, owner *ownerArg) (any, error) {
+	sc, args := waitScript, make([]any, 0, 15)
+	if c.Exclusive() {
+		args = s.appendKeys(args, c.Key)
+	} else {
+		sc, args = enterScript, s.appendGroupKeys(args, c.Key)
+	}
+	keys := len(args)
+	args = append(args, owner, c.N, clock.Millis(c.TTL), clock.Millis(c.Window()), c.MaxWaiters, s.entry(c.Key, c.Entry))
+	if c.Follows {
+		return s.run(ctx, s.joining, sc, once, keys, append(args, 1)...)
+	}
+	if c.Ticket != 0 {
+		args = append(args, 0, c.Ticket)
+	}
+	return s.run(ctx, s.ordinary, sc, repeatable, keys, args...)
+}
+
+// entry returns the rest of a waiter's entry, see place.lua.
+func (s *Store) entry(key string, e queue.Entry) string {
+	verb, channel := s.address(key)
+	return string(appendLease(make([]byte, 0, 32), e)) + e.Holds + " " + verb + " " + channel
+}
+
+// appendLease appends the part of an entry that a hand-over needs.
+func appendLease(b []byte, e queue.Entry) []byte {
+	token := byte('0')
+	if e.Fencing {
+		if token = '1'; e.ClockFloor {
+			token = '2'
+		}
+	}
+	b = append(strconv.AppendInt(b, clock.Millis(e.HandOverTTL), 10), ' ', token)
+	if !e.WaitsFor.Exclusive() {
+		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Limit), 10)
+		b = strconv.AppendInt(append(b, '+'), int64(e.WaitsFor.Places), 10)
+	}
+	if e.FullTTL > 0 {
+		b = strconv.AppendInt(append(b, '='), clock.Millis(e.FullTTL), 10)
+	}
+	return b
+}
+
+// Keep implements [queue.Server].
+func (s *Store) Keep(ctx context.Context, batches []queue.Batch) []queue.Kept {
+	type together struct {
+		slot string
+		part int
+	}
+	weight := 0
+	scripts := groupBy(len(batches), func(i int) together {
+		part := weight / scriptWeight
+		weight += batchWeight + len(batches[i].Owners)
+		return together{s.Client.Slot(batches[i].Key), part}
+	})
+	kept := make([]queue.Kept, len(batches))
+	s.runBatch(ctx, batch{
+		to: s.urgent,
+		args: func(items []int) (_ *script.Script, keys int, args []any) {
+			for _, i := range items {
+				c, _ := s.companions(batches[i].Key)
+				args = append(args, batches[i].Key, c.Queue, c.Waiters)
+			}
+			for _, i := range items {
+				g := &batches[i]
+				args = append(append(args, g.N, clock.Millis(g.Window()), s.entry(g.Key, g.Entry), len(g.Owners)), g.Owners...)
+			}
+			return heartbeatScript, 3 * len(items), args
+		},
+		answer: func(i int, reply any, err error, _ bool) bool {
+			kept[i] = readKept(len(batches[i].Owners), reply, err)
+			return false // a waiter without a place asks for itself
+		},
+	}, scripts, false)
+	return kept
+}
+
+// readKept reads the answer of the heartbeat script for a batch of n owners.
+func readKept(n int, reply any, err error) (k queue.Kept) {
+	fields, _ := reply.([]any)
+	switch {
+	case err != nil && !isSplit(err):
+		k.Err = err
+	case len(fields) < 3:
+		for i := range n {
+			k.Missing = append(k.Missing, i)
+		}
+	default:
+		if pttl := script.Field[int64](reply, 1); pttl != -2 {
+			k.Held = &contract.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
+		}
+		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
+		for _, j := range fields[3:] {
+			if j, _ := j.(int64); j >= 1 && j <= int64(n) {
+				k.Missing = append(k.Missing, int(j-1))
+			}
+		}
+	}
+	return k
+}
+
+const (
+	maxHolds       = 1 << 10 // bytes of the names that a waiter tells of
+	holdsSeparator = ","
+)
+
+// Holds is what a waiter tells of the locks that its flow holds: ":" and their names,
+// escaped.
+func Holds(keys []string) string {
+	var b strings.Builder
+	for i, key := range keys {
+		name := url.QueryEscape(key)
+		if b.Len()+len(name) > maxHolds {
+			break
+		}
+		b.WriteString([]string{":", holdsSeparator}[min(i, 1)])
+		b.WriteString(name)
+	}
+	return b.String()
+}
+
+// parseHolds reads that.
+func parseHolds(text string) (names []string) {
+	for name := range strings.SplitSeq(strings.TrimPrefix(text, ":"), holdsSeparator) {
+		if plain, err := url.QueryUnescape(name); err == nil && plain != "" {
+			names = append(names, plain)
+		}
+	}
+	return names
+}
