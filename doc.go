@@ -72,8 +72,4 @@
 // work with errors.Is and errors.As through any wrapping.
 //
 // # Where is what
-//
-// The files of this package follow the life of a lock: acquire.go, waiting.go, watchdog.go and renewal.go,
-// then release.go or loss.go, and settle.go for what a lost reply leaves behind. Redis itself is in
-// internal/redis/redisstore and lua. docs/how-it-works.md has the whole map.
 package holdfast

@@ -2,12 +2,17 @@ package holdfast
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -153,4 +158,230 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			yield(LockInfo{}, withContext(ctx, unavailable("list", pattern, err)))
 		}
 	}
+}
+
+const describeTime = 2 * time.Second
+
+func parseDescription(text string) (a description) {
+	_ = json.Unmarshal([]byte(text), &a) // of what is not ours nothing is told
+	return a
+}
+
+// describeLeader adds the announcement to what is told of the lock.
+func (c *config) describeLeader() {
+	_ = WithInspect().apply(c) // only labels can be refused
+	a := parseDescription(c.description)
+	a.Announcement = c.announcement
+	c.setDescription(a)
+}
+
+// setDescription stores a, and records in it whether the lock draws a token from the counter beside it.
+func (c *config) setDescription(a description) {
+	a.NoToken = !c.fencing || c.source != nil
+	text, _ := json.Marshal(a) // strings and numbers
+	c.description = string(text)
+}
+
+// writeLabels writes the labels of locks that have some. What cannot be told is left out:
+// only what Inspect shows depends on it.
+func (l *Locker) writeLabels(locks ...*Lock) {
+	var all []redisstore.Description
+	for _, k := range locks {
+		all = append(all, redisstore.Description{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, About: k.config.description, Since: k.since.Wall()})
+	}
+	if len(all) == 0 {
+		return
+	}
+	l.group.Start(func() { // ends with describeTime
+		ctx, cancel := context.WithTimeout(l.open, describeTime)
+		defer cancel()
+		_ = refusal.Contain(func() error { l.redis.Describe(ctx, all); return nil })
+	})
+}
+
+// Break takes the lock of key away from owner, the whole value that Inspect shows, and gives it
+// to the first waiter. It is for an operator who knows that the holder does not need it any
+// more, or must not have it. The holder's context ends with ErrLost, Reason LostBroken: at once, or
+// half a second after the grant if that is later (then the Reason may be another); or at its next
+// renewal, where it may not subscribe. What it still writes until then only a fencing token can stop.
+//
+// Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
+// by a call whose answer was lost; ErrInvalid, also for other stores than one Redis;
+// ErrUnavailable.
+func (l *Locker) Break(ctx context.Context, key, owner string) error {
+	if owner == "" {
+		return invalid("Break: empty owner")
+	}
+	end := time.Now().Add(inspectLimit)
+	// A waiter would lose its place by a release. That comes all the same if nobody
+	// holds the lock: a call before this one may have broken it, without an answer.
+	now, err := l.inspect(ctx, "Break", key)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(now.Waiters, func(w WaiterInfo) bool { return w.Owner == owner }) {
+		return fmt.Errorf("holdfast: break %q: %q only waits for it: %w", key, owner, ErrNotHeld)
+	}
+	limited, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	full := l.config.prefix + key
+	member := len(now.Holders) > 0 && !now.Holders[0].Exclusive()
+	tell := func() error { l.redis.TellAll(limited, full, owner); return nil }
+	err = l.breakLock(limited, full, owner, member, tell)
+	var lost *LostError
+	if errors.As(err, &lost) && lost.Reason == LostTaken && !member && keyspace.HasCompanions(full) {
+		// The kind may have been read from an old primary, or before a Share.
+		err = l.breakLock(limited, full, owner, true, tell)
+	}
+	switch {
+	case errors.As(err, &lost):
+		other := ""
+		if now.Owner != "" && now.Owner != owner {
+			other = fmt.Sprintf(", but by %q", now.Owner)
+		}
+		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, owner, other, ErrNotHeld)
+	case err != nil:
+		return withContext(ctx, unavailable("break", key, err))
+	}
+	return nil
+}
+
+// breakLock releases for another owner, and has its holder told. member says that the lock is not
+// exclusive; one Redis need not know which other kind it is.
+func (l *Locker) breakLock(ctx context.Context, key, owner string, member bool, tell func() error) error {
+	_, err := l.ask(ctx, &call{op: opRelease, request: Request{Lease: Lease{Key: key, Owner: owner, Kind: Kind{Shared: member}}}})
+	if err == nil || refusal.MayHaveRun(err) { // also by an earlier call, whose answer was lost: a holder that is told asks
+		l.turns.Wake(key)
+		l.verifyOwner(owner, true)
+		_ = refusal.Contain(tell) // else it hears with its next renewal
+	}
+	return err
+}
+
+const (
+	// holderTTL is how long a name stays in use after the death of its Locker.
+	holderTTL  = 5 * time.Second
+	holderWait = holderTTL + 2*time.Second
+)
+
+// ReleaseHolder frees the locks that a former process of this holder's name has left behind, and
+// returns how many: for a process with a stable name (WithHolder, such as that of a pod of a
+// StatefulSet) that was restarted, and need not wait for the leases to end. Call it at the start,
+// before this Locker takes locks, with the name that it has itself.
+//
+// The name is then in use by this Locker, until Close: a lock of its own, which is renewed every
+// few seconds, tells so. A name in use by another Locker that has done the same is refused; one
+// whose process has just died is free after 5 seconds, for which this waits. Lockers that never
+// call it are not seen by that: one name, one Locker.
+//
+// It looks at all locks with the prefix of the Locker, see List, and takes each away as Break does.
+// Keys that stay for WithMinHold, and locks that were left by Detach, stay as they are.
+// Errors: ErrNotAcquired, a *HeldError, if the name is in use; ErrInvalid, also for other stores
+// than one Redis; ErrUnavailable, with the number that was freed before.
+func (l *Locker) ReleaseHolder(ctx context.Context, holder string) (int, error) {
+	if err := l.checkHolder(ctx, "ReleaseHolder", holder); err != nil {
+		return 0, err
+	}
+	if err := l.useHolder(ctx, holder); err != nil {
+		return 0, err
+	}
+	return l.breakHolder(ctx, holder)
+}
+
+// BreakHolder takes all locks of a holder's name away, as ReleaseHolder does, but whether or not
+// the name is in use, and without using it: for an operator who knows that the process must not
+// hold them. Locks of this very Locker stay.
+func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
+	if err := l.checkHolder(ctx, "BreakHolder", holder); err != nil {
+		return 0, err
+	}
+	return l.breakHolder(ctx, holder)
+}
+
+func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
+	if err := l.needRedis(ctx, what); err != nil {
+		return err
+	}
+	var c config
+	return WithHolder(holder).apply(&c) // which refuses what is no name
+}
+
+// useHolder takes the lock of a name, unless this Locker has it.
+func (l *Locker) useHolder(ctx context.Context, holder string) error {
+	select { // two at once would find the name in use by each other
+	case l.takingName <- struct{}{}:
+		defer func() { <-l.takingName }()
+	case <-ctx.Done():
+		return withContext(ctx, unavailable("use the name", holder, errNotAsked))
+	}
+	l.mu.Lock()
+	known := l.nameLocks[holder]
+	l.mu.Unlock()
+	if known.Err() == nil { // of none it is ErrNotHeld
+		return nil
+	}
+	cfg := defaults()
+	cfg.holder, cfg.prefix, cfg.logger = l.config.holder, l.config.prefix, l.config.logger
+	cfg.ttl, cfg.wait, cfg.maxHold, cfg.internal = holderTTL, holderWait, Unlimited, true
+	// It is held by the Locker, not by a flow, and not for the time of this call.
+	base, cancel := context.WithCancel(context.Background())
+	stop := context.AfterFunc(ctx, cancel)
+	a := acquisition{l: l, ctx: base}
+	k, err := a.acquireKey("acquire", holderKey+holder, &cfg, true)
+	if !stop() && err == nil {
+		err = errors.Join(context.Cause(ctx), k.Release())
+	}
+	if err != nil {
+		cancel()
+		return withContext(ctx, fmt.Errorf("holdfast: the name %q may be in use: %w", holder, err))
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.nameLocks[holder] = k
+	context.AfterFunc(k.Context(), func() {
+		if errors.Is(k.Err(), ErrLost) {
+			l.group.Start(func() { l.regainHolder(holder) }) // ends with the Locker, or when somebody has the name
+		}
+	})
+	return nil
+}
+
+// regainHolder takes a name once more that was lost, as in an outage: this Locker goes on to use it.
+func (l *Locker) regainHolder(holder string) {
+	for l.open.Err() == nil {
+		err := l.useHolder(l.open, holder)
+		if err == nil || isFinal(err) || errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrClosed) {
+			return
+		}
+	}
+}
+
+// breakHolder takes away what holder has and this Locker has not.
+func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err error) {
+	for info, err := range l.List(ctx, "*") {
+		if err != nil {
+			return n, err
+		}
+		for _, h := range info.Holders {
+			// What the holder has released, or left to another, is not its own any more.
+			if h.Holder != holder || identity.GivenUp(h.Owner) || l.owns(h.Owner) {
+				continue
+			}
+			switch err := l.Break(ctx, info.Key, h.Owner); {
+			case err == nil:
+				n++
+			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
+				return n, err
+			}
+		}
+	}
+	return n, nil
+}
+
+// owns reports whether a live lock of this Locker, or one that it asks for, has this value.
+func (l *Locker) owns(owner string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	is := func(k *Lock) bool { return k.owner == owner }
+	return slices.ContainsFunc(l.acquiring.All(), is) || slices.ContainsFunc(l.watch.expiries.All(), is)
 }

@@ -4,103 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
-	"github.com/holdfast-go/holdfast/internal/settle"
-	"github.com/holdfast-go/holdfast/internal/turns"
 	"github.com/holdfast-go/holdfast/store/clock"
-	"github.com/holdfast-go/holdfast/store/group"
 )
-
-// Locker takes locks. It is safe for concurrent use by any number of goroutines;
-// one for each client is enough. Make it with New or NewWithStore, end it with
-// Close. It does not implement sync.Locker: a lock on a server can fail to be
-// taken and can be lost, and methods without errors could not tell.
-type Locker struct {
-	store       Store
-	redis       *redisstore.Store // the store, if it is one Redis
-	callsInline bool              // the store may be called on the caller's goroutine
-	resource    any               // what the keys live on, to tell nested locks of one key
-	config      *config           // defaults; not changed
-
-	group      group.Group
-	notify     notifier
-	warnings   warnings
-	settler    *settle.Settler
-	turns      turns.Turns
-	candidates turns.Turns   // the calls of Lead
-	takingName chan struct{} // one element: a holder's name is being taken
-
-	// These contexts are ended with mu held.
-	serving     context.Context // until Shutdown or Close: of waits
-	stopServing context.CancelCauseFunc
-	open        context.Context // until Close: of work that no caller waits for
-	stop        context.CancelFunc
-	closed      chan struct{} // closed when Close is through
-	closeErr    error
-
-	// mu guards what follows, and fields of Lock that say so. With it held nothing
-	// is sent, no context of a user is ended, and no code of users runs.
-	mu         sync.Mutex
-	changed    sync.Cond // a lock has ended, or a release or an Extend
-	watch      watchdog
-	acquiring  schedule.Heap[*Lock] // whose acquisition is under way, in no order
-	nameLocks  map[string]*Lock     // of ReleaseHolder: by holder's name that is in use here
-	unreleased map[*Lock]error      // whose release has failed, while the key may still be there
-}
-
-// waitFor waits until done, which is called with l.mu held, returns true. It returns false if ctx ends first.
-func (l *Locker) waitFor(ctx context.Context, done func() bool) bool {
-	ended := false
-	defer context.AfterFunc(ctx, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		ended = true
-		l.changed.Broadcast()
-	})()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for !done() {
-		if ended {
-			return false
-		}
-		l.changed.Wait()
-	}
-	return true
-}
-
-// notifyChanged makes the callers of waitFor look again.
-func (l *Locker) notifyChanged() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.changed.Broadcast()
-}
-
-// watchdog is the state of the goroutine that renews locks and ends them; see watchdog.go.
-//
-// Invariant: every live lock is in expiries, and, if it is to be renewed and is held,
-// in renewals; no other lock is in either. While a lock is live, the goroutine runs.
-type watchdog struct {
-	expiries   schedule.Heap[*Lock] // by expiry
-	renewals   schedule.Heap[*Lock] // by the next renewal due
-	running    bool
-	idle       bool          // it had nothing to do when it looked last
-	wake       chan struct{} // one element: something became due earlier
-	next       clock.Instant // when it will look again
-	wallSkew   time.Duration // wall clock minus elapsed time, when last looked at
-	calls      int           // renewals under way
-	overloaded atomic.Bool   // there are so many that they are late
-	lateAt     clock.Instant // when the latest of those was answered
-
-	listensFor *Lock         // the lock for which it is subscribed, and so for all; see verify.go
-	channel    string        // where
-	searchAt   clock.Instant // when it looks for one again
-}
 
 // Lock is one lock, held or once held. It is safe for concurrent use. It comes
 // from Acquire or TryAcquire and must be given back with Release; it is never

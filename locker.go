@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"reflect"
+	"sync"
 
 	"github.com/redis/go-redis/v9"
 
@@ -11,10 +12,47 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/internal/turns"
 	"github.com/holdfast-go/holdfast/store/clock"
+	"github.com/holdfast-go/holdfast/store/group"
 )
 
-// This file makes a Locker. The type is in lock.go, on which all other files stand.
+// Locker takes locks. It is safe for concurrent use by any number of goroutines;
+// one for each client is enough. Make it with New or NewWithStore, end it with
+// Close. It does not implement sync.Locker: a lock on a server can fail to be
+// taken and can be lost, and methods without errors could not tell.
+type Locker struct {
+	store       Store
+	redis       *redisstore.Store // the store, if it is one Redis
+	callsInline bool              // the store may be called on the caller's goroutine
+	resource    any               // what the keys live on, to tell nested locks of one key
+	config      *config           // defaults; not changed
+
+	group      group.Group
+	notify     notifier
+	warnings   warnings
+	settler    *settle.Settler
+	turns      turns.Turns
+	candidates turns.Turns   // the calls of Lead
+	takingName chan struct{} // one element: a holder's name is being taken
+
+	// These contexts are ended with mu held.
+	serving     context.Context // until Shutdown or Close: of waits
+	stopServing context.CancelCauseFunc
+	open        context.Context // until Close: of work that no caller waits for
+	stop        context.CancelFunc
+	closed      chan struct{} // closed when Close is through
+	closeErr    error
+
+	// mu guards what follows, and fields of Lock that say so. With it held nothing
+	// is sent, no context of a user is ended, and no code of users runs.
+	mu         sync.Mutex
+	changed    sync.Cond // a lock has ended, or a release or an Extend
+	watch      watchdog
+	acquiring  schedule.Heap[*Lock] // whose acquisition is under way, in no order
+	nameLocks  map[string]*Lock     // of ReleaseHolder: by holder's name that is in use here
+	unreleased map[*Lock]error      // whose release has failed, while the key may still be there
+}
 
 // New returns a Locker on one Redis: a server, a Sentinel set, a Cluster or a
 // Ring. It asks the server nothing; the first acquisition does. The client stays the
@@ -61,6 +99,14 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		l.config.guard("", func() { l.config.log().Warn("holdfast: the " + limitation) })
 	}
 	return l, nil
+}
+
+// checkClient refuses a nil client, also one inside an interface.
+func checkClient(client redis.UniversalClient) error {
+	if clients.IsNil(client) {
+		return invalid("nil client")
+	}
+	return nil
 }
 
 // NewWithStore returns a Locker on any other foundation.
@@ -176,4 +222,31 @@ func (l *Locker) Do(ctx context.Context, key string, fn func(ctx context.Context
 		return err
 	}
 	return runUnder(k, fn)
+}
+
+// waitFor waits until done, which is called with l.mu held, returns true. It returns false if ctx ends first.
+func (l *Locker) waitFor(ctx context.Context, done func() bool) bool {
+	ended := false
+	defer context.AfterFunc(ctx, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		ended = true
+		l.changed.Broadcast()
+	})()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for !done() {
+		if ended {
+			return false
+		}
+		l.changed.Wait()
+	}
+	return true
+}
+
+// notifyChanged makes the callers of waitFor look again.
+func (l *Locker) notifyChanged() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.changed.Broadcast()
 }

@@ -1,14 +1,22 @@
 package holdfast
 
 import (
+	"cmp"
+	"encoding/json"
 	"log/slog"
 	"maps"
+	"os"
 	"reflect"
 	"slices"
 	"time"
+	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // WithTTL sets the length of the lease, 30 s by default, at least 10 ms. If the
@@ -330,4 +338,322 @@ func StoreOption(value any) Option {
 		c.forStore = append(slices.Clip(c.forStore), value)
 		return nil
 	})
+}
+
+// WithLimit takes one of at most n places of a key, in place of an exclusive lock: for "at most 20 calls to
+// this API from all pods together". n is 1 to 1000. Each place is an ordinary lease, see Lock.Slot.
+//
+// Each caller brings its n. A place is given while fewer are taken than the smallest n among the caller and
+// the holders, so nobody is thrown out when a service changes its limit. An exclusive lock and shared
+// ones on the same key exclude all places. There is one queue for all, and not even TryAcquire passes it.
+//
+// With WithMinHold(time.Minute) it is "at most n a minute". Fencing tokens order the grants of one place:
+// let the resource keep one mark for each slot.
+func WithLimit(n int) Option {
+	return optionFunc(func(c *config) error {
+		if n < 1 || n > maxLimit {
+			return invalid("WithLimit(%d): must be 1 to %d", n, maxLimit)
+		}
+		c.kind.Limit, c.kind.Places = n, max(c.kind.Places, 1)
+		return nil
+	})
+}
+
+// WithPlaces takes n places of WithLimit in one call, all or none, as one Lock. While it is the
+// first waiter, nobody overtakes it with a wish for fewer.
+func WithPlaces(n int) Option {
+	return optionFunc(func(c *config) error {
+		if n < 1 {
+			return invalid("WithPlaces(%d): must be at least 1", n)
+		}
+		c.kind.Places = n
+		return nil
+	})
+}
+
+// Shared takes the lock as a reader: beside other readers, and while no exclusive lock is held. Each reader
+// has a lease of its own. No reader passes a waiting writer, nor a writer a waiting reader; readers that
+// stand together in the queue are let in together.
+//
+// With WithFencing all readers between two writers have the same Claim, whose token lies between theirs.
+// (On etcd and ZooKeeper a reader that comes when all others have gone gets a greater one.)
+// A reader that asks for the exclusive lock under its own context gets ErrDeadlock; one that asks for the
+// shared lock again gets it at once, as with Reentrant.
+func Shared() Option {
+	return optionFunc(func(c *config) error { c.kind.Shared = true; return nil })
+}
+
+// ForTick makes Do run a job once for the moment at which it was planned, however many replicas ask.
+// Give it the time from the schedule, not that of the clock; it counts to the millisecond.
+//
+// Do takes the lock "KEY:tick:TIME" and never waits for it. It returns ErrNotAcquired if the tick is running
+// elsewhere, or if it or a later one has succeeded: that is, if the function has returned nil. A success is
+// remembered for a day. After a failure or a death a replica that comes later runs the tick. So does
+// one after a success that could not be recorded, which Do reports as ErrUnavailable after 30 seconds, or when the
+// lock has ended. With WithWait, Do waits that long for a server that fails, as in a failover.
+//
+// Runs of different ticks do not exclude each other; take a lock inside the function for that. Other calls
+// than Do refuse the option, because they cannot know of a success.
+func ForTick(planned time.Time) Option {
+	return optionFunc(func(c *config) error {
+		if planned.IsZero() {
+			return invalid("ForTick: the zero time")
+		}
+		c.tick, c.tickEvery = planned.Truncate(time.Millisecond), 0
+		return nil
+	})
+}
+
+// EachTick is ForTick for the multiple of d, in UTC, that is nearest by the server's clock. Replicas whose
+// timers fire within half of d around a tick agree on it, whatever their own clocks say.
+func EachTick(d time.Duration) Option {
+	return optionFunc(func(c *config) error {
+		if d < minTTL || d > maxTTL {
+			return invalid("EachTick(%v): must be at least %v and at most %v", d, minTTL, maxTTL)
+		}
+		c.tick, c.tickEvery = time.Time{}, d
+		return nil
+	})
+}
+
+// WithAnnounce gives Lead a text that Leader shows to everybody, such as the address at which the leader
+// is reached: UTF-8, at most 1 KiB. Other calls take no notice of it.
+func WithAnnounce(text string) Option {
+	return optionFunc(func(c *config) error {
+		if len(text) > maxAnnouncement || !utf8.ValidString(text) {
+			return invalid("WithAnnounce: %d bytes: must be UTF-8 of at most %d", len(text), maxAnnouncement)
+		}
+		c.announcement = text
+		return nil
+	})
+}
+
+const (
+	// Unlimited, given to WithMaxHold, lifts the cap on the hold.
+	Unlimited time.Duration = 1<<63 - 1
+
+	minTTL             = 10 * time.Millisecond
+	maxTTL             = 10 * 365 * 24 * time.Hour // far below what Redis takes, and free of overflow
+	maxKey             = 64 << 10
+	maxLimit           = 1000
+	maxLabels          = 4 << 10 // bytes of all labels together, as JSON
+	maxAnnouncement    = 1 << 10
+	leastDeadlockAfter = 10 * time.Millisecond
+	minRenewal         = time.Millisecond
+
+	defaultTTL           = 30 * time.Second
+	defaultDeadlockAfter = time.Second
+	defaultMaxHold       = 10 * time.Minute
+)
+
+// Option changes a setting. Those given to New are the defaults of the Locker;
+// those given to a call override them for that call. But Reentrant, WithFencing, WithInspect,
+// WithLabels, WithLimit, Shared, WithoutCancel and WithDeadlockBreak no call can switch off: make a second Locker on the same client
+// for those that go without. An Option may be used any number of times and by any number of
+// goroutines.
+type Option interface{ apply(*config) error }
+
+type optionFunc func(*config) error
+
+func (f optionFunc) apply(c *config) error { return f(c) }
+
+// config holds the settings of one acquisition. It is not changed once it has
+// been resolved, so that many locks share the Locker's.
+type config struct {
+	ttl            time.Duration
+	wait           time.Duration // negative: until the context ends
+	renewEvery     time.Duration // 0: a third of the TTL
+	noRenewal      bool
+	withoutCancel  bool          // the caller's context limits only the wait
+	maxHold        time.Duration // 0: the default
+	margin         time.Duration // negative: a tenth of the TTL
+	driftShare     float64       // negative: one hundredth of the TTL
+	driftPlus      time.Duration
+	holder         string
+	prefix         string
+	fencing        bool           // the server draws a token with the grant
+	counterExpires bool           // the counter of tokens expires, see fencing.ClockFloor
+	source         fencing.Source // draws it after the grant; nil: none
+	tokensFromLog  bool           // tokens come from a log, and need no counter beside the lock
+	maxWaiters     int            // 0: any number
+	minHold        time.Duration  // 0: none
+	deadlockAfter  time.Duration  // when a nested wait is looked at; 0: the default
+	breakDeadlocks bool           // a deadlock is ended by breaking a lock
+	reentrant      bool           // a flow may take what it holds
+	description    string         // what inspectors are told of a lock; "": nothing
+	kind           contract.Kind
+	leads          bool // it is the lock of Lead
+	announcement   string
+	tick           time.Time     // of ForTick
+	tickEvery      time.Duration // of EachTick
+	internal       bool          // the Locker holds the lock for itself
+	replicas       int
+	replicaLimit   time.Duration
+	logger         *slog.Logger // nil: slog.Default()
+	observer       Observer
+	forStore       []any // see StoreOption
+	least          Guarantees
+
+	// What the list being applied has named, to find contradictions in it.
+	namedRenewEvery, namedNoRenewal bool
+}
+
+// defaults returns the settings of a Locker without options.
+func defaults() config {
+	return config{ttl: defaultTTL, wait: -1, margin: -1, driftShare: -1, driftPlus: driftPlus}
+}
+
+// with returns c with opts applied and checked.
+func (c *config) with(opts []Option) (*config, error) {
+	if len(opts) == 0 {
+		return c, nil
+	}
+	n := *c
+	n.namedRenewEvery, n.namedNoRenewal = false, false
+	for _, o := range opts {
+		if o == nil {
+			return nil, invalid("nil option")
+		}
+		if err := o.apply(&n); err != nil {
+			return nil, err
+		}
+	}
+	if n.namedRenewEvery && n.namedNoRenewal {
+		return nil, invalid("WithRenewEvery and WithoutRenewal contradict each other")
+	}
+	changed := n.description != c.description || n.fencing != c.fencing || (n.source == nil) != (c.source == nil)
+	if n.description != "" && changed { // only now is it known whether the lock has a token
+		n.setDescription(parseDescription(n.description))
+	}
+	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))
+}
+
+func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 }
+
+// checkKind refuses what contradicts the kind of the lock.
+func (c *config) checkKind() error {
+	switch k := c.kind; {
+	case k.Shared && k.Limit > 0:
+		return invalid("Shared and WithLimit contradict each other")
+	case k.Places > k.Limit:
+		return invalid("WithPlaces(%d) needs WithLimit of at least that", k.Places)
+	case k.Shared && c.source != nil:
+		return invalid("Shared: readers share one token, which a fencing.Source cannot give")
+	case !k.Exclusive() && c.ticks():
+		return invalid("ForTick, EachTick: a tick has an exclusive lock: no WithLimit or Shared")
+	}
+	return nil
+}
+
+// check refuses settings that leave no validity with a lease of length ttl.
+func (c *config) check(ttl time.Duration) error {
+	left := c.validity(ttl)
+	if left <= 0 {
+		return invalid("WithMargin(%v) and a drift of %v leave no validity of WithTTL(%v)", c.marginOf(ttl), c.driftOf(ttl), ttl)
+	}
+	if every := c.renewalOf(ttl); !c.noRenewal && every >= left {
+		return invalid("WithRenewEvery(%v) is not below the validity %v of WithTTL(%v)", every, left, ttl)
+	}
+	if c.replicas > 0 && c.replicaLimit >= left {
+		return invalid("the timeout %v of WithReplicas is not below the validity %v of WithTTL(%v)",
+			c.replicaLimit, left, ttl)
+	}
+	return nil
+}
+
+func (c *config) renewalOf(ttl time.Duration) time.Duration {
+	if c.renewEvery > 0 {
+		return c.renewEvery
+	}
+	return ttl / 3
+}
+
+func (c *config) maxHoldOf(ttl time.Duration) time.Duration {
+	if c.maxHold > 0 {
+		return c.maxHold
+	}
+	return max(defaultMaxHold, ttl)
+}
+
+// fullKey returns the key on the server.
+func (c *config) fullKey(key string) (string, error) {
+	if key == "" {
+		return "", invalid("empty key")
+	}
+	if len(c.prefix)+len(key) > maxKey {
+		return "", invalid("key of %d bytes: at most %d with its prefix", len(c.prefix)+len(key), maxKey)
+	}
+	full := c.prefix + key
+	if (c.fencing || !c.kind.Exclusive()) && !c.tokensFromLog {
+		if !keyspace.HasCompanions(full) {
+			return "", invalid("key %q: its braces leave no room for a companion key in its cluster slot", full)
+		}
+	}
+	return full, nil
+}
+
+func checkTTL(d time.Duration) error {
+	if d < minTTL {
+		return invalid("TTL %v: must be at least %v", d, minTTL)
+	}
+	if d > maxTTL {
+		return invalid("TTL %v: must be at most %v", d, maxTTL)
+	}
+	return nil
+}
+
+// driftPlus is the part of the drift that does not grow with the lease.
+const driftPlus = 2 * time.Millisecond
+
+// terms are what is taken off a lease, as package lease takes them.
+func (c *config) terms() lease.Terms {
+	return lease.Terms{DriftShare: c.driftShare, DriftPlus: c.driftPlus, Margin: c.margin}
+}
+
+func (c *config) driftOf(d time.Duration) time.Duration { return c.terms().Drift(d) }
+
+func (c *config) marginOf(d time.Duration) time.Duration { return c.terms().MarginOf(d) }
+
+func (c *config) validity(d time.Duration) time.Duration { return c.terms().Validity(d) }
+
+// validUntil is the end of trust in a lease of length d, started or restarted by
+// a command sent at sent, and never beyond the cap on the hold.
+func (c *config) validUntil(sent clock.Instant, d time.Duration, limit clock.Instant) clock.Instant {
+	return min(sent.Add(c.validity(d)), limit)
+}
+
+// capAt returns the moment d after now, without overflow.
+func capAt(now clock.Instant, d time.Duration) clock.Instant {
+	if d > maxTTL*10 {
+		d = maxTTL * 10
+	}
+	return now.Add(d)
+}
+
+// description is what is told of a lock besides its value.
+type description struct {
+	Host   string            `json:"host"`
+	PID    int               `json:"pid"`
+	Labels map[string]string `json:"labels,omitempty"`
+
+	Announcement string `json:"announcement,omitempty"`
+	NoToken      bool   `json:"no_token,omitempty"` // the counter beside the lock is not this holder's token
+}
+
+// setLabels makes the text that is written for each lock.
+func (c *config) setLabels(labels map[string]string) error {
+	host, _ := os.Hostname() // "" if it has none
+	text, err := json.Marshal(description{Host: host, PID: os.Getpid(), Labels: labels})
+	if err != nil {
+		return invalid("WithLabels: %v", err)
+	}
+	if len(text) > maxLabels {
+		return invalid("WithLabels: %d bytes, at most %d", len(text), maxLabels)
+	}
+	c.description = string(text)
+	return nil
+}
+
+func (c *config) deadlockAfterOf() time.Duration {
+	return cmp.Or(c.deadlockAfter, defaultDeadlockAfter)
 }

@@ -2,12 +2,21 @@ package holdfast
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // Store is a foundation that a Locker stands on. Waiting, renewal, validity,
@@ -262,3 +271,422 @@ type (
 		RenewAndMeasure(ctx context.Context, leases []Lease) (results []error, overlong []int)
 	}
 )
+
+// Guarantees are what a foundation promises for locks, with the options that they are taken
+// with: Locker.Guarantees tells them, and RequireGuarantees asks for them. Each field is
+// ordered, a greater value promises more, and the zero value promises nothing. What no
+// foundation can promise is that a paused holder writes nothing late: see package fencing.
+type Guarantees struct {
+	Tokens   TokenOrder // how far fencing tokens can be relied on to grow
+	Failover Failover   // whether a lock outlives the server that has granted it
+
+	// Fair says that waiters are served in the order in which they came, over all
+	// processes. TryAcquire does not wait, and may be luckier when a holder has died. Without it
+	// there is an order within one Locker only; so there is for a key that has no room for a queue,
+	// see Locker.Acquire.
+	Fair bool
+}
+
+// TokenOrder says under which conditions each fencing token is greater than all before.
+type TokenOrder uint8
+
+// The values of TokenOrder, the weakest first.
+const (
+	// TokensNone: there are none. Give WithFencing.
+	TokensNone TokenOrder = iota
+
+	// TokensCounter: as long as the counter is not lost, by a failover, an eviction, a flush, or a
+	// redis.Ring that leaves a shard.
+	// Tokens of a fencing.Source count as these: what stands behind one is not known.
+	TokensCounter
+
+	// TokensClockFloor: also when the counter was lost, if the clock of the new server is not
+	// behind that of the old one by more than the time in between. Those of one Redis are so.
+	TokensClockFloor
+
+	// TokensQuorum: whatever clocks do, as long as no majority of the servers loses its data at
+	// the same time.
+	TokensQuorum
+
+	// TokensLinearizable: always. They come from a log that a majority has agreed on and stored.
+	TokensLinearizable
+)
+
+func (o TokenOrder) String() string {
+	return textOf([]string{"none", "counter", "clock floor", "quorum", "linearizable"}, int(o))
+}
+
+// Failover says what becomes of a lock when the server that has granted it dies for good, and
+// others take over.
+type Failover uint8
+
+// The values of Failover, the weakest first.
+const (
+	// LostInFailover: it may be gone, and granted to somebody else, while its holder does not
+	// know yet. The holder hears of it at its next renewal; on a redis.Ring perhaps never, see New.
+	LostInFailover Failover = iota
+
+	// KeptIfAcknowledged: it is kept if one of the replicas that had acknowledged it takes
+	// over, and lost if another one does. So with fewer acknowledgements than replicas it may
+	// be lost. See WithReplicas.
+	KeptIfAcknowledged
+
+	// KeptInFailover: it is kept as long as a majority of the servers keeps its data.
+	KeptInFailover
+)
+
+func (f Failover) String() string {
+	return textOf([]string{"lost", "kept if acknowledged", "kept"}, int(f))
+}
+
+func textOf(texts []string, i int) string {
+	if i < len(texts) {
+		return texts[i]
+	}
+	return fmt.Sprintf("unknown (%d)", i)
+}
+
+// checkCall checks the settings of one call.
+func (l *Locker) checkCall(cfg *config) error {
+	if len(cfg.forStore) > len(l.config.forStore) {
+		return invalid("an option that is for the constructor only")
+	}
+	return l.checkStore(cfg, cfg.ttl)
+}
+
+// checkStore refuses what the store cannot keep.
+func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
+	store := l.store
+	if cfg.description != "" && l.redis == nil {
+		return invalid("WithInspect, WithLabels: only one Redis has room for what they tell")
+	}
+	if l.redis == nil && (cfg.breakDeadlocks || cfg.deadlockAfter != 0 && cfg.deadlockAfter != Unlimited) {
+		return invalid("WithDeadlockAfter, WithDeadlockBreak: only one Redis can tell who waits for what")
+	}
+	if _, ok := store.(kindKeeper); !ok && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
+		return CallSettings{Kind: cfg.kind}.Allow("this store")
+	}
+	var err error
+	if c, ok := store.(checker); ok {
+		err = c.CheckCall(cfg.callSettings(ttl))
+	} else if _, keeps := store.(awaiter); keeps {
+		err = cfg.callSettings(ttl).Allow("this store", "WithFencing", "WithMinHold")
+	} else {
+		err = cfg.callSettings(ttl).Allow("this store", "WithFencing", "WithMinHold", "WithMaxWaiters")
+	}
+	if err != nil {
+		return err
+	}
+	return l.checkGuarantees(cfg)
+}
+
+// drain ends what the store does in the background.
+func (l *Locker) drain(limit time.Duration) {
+	if d, ok := l.store.(drainer); ok {
+		_ = refusal.Contain(func() error { d.Drain(limit); return nil })
+	}
+}
+
+// settlesAcquires reports whether the store itself gives back what attempts without
+// success may have taken.
+func (l *Locker) settlesAcquires() bool {
+	_, ok := l.store.(acquireSettler)
+	return ok
+}
+
+// Guarantees tells what the foundation promises with the options of this Locker. It asks no
+// server: whether the replicas or the majority are there is not its concern.
+func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
+
+// Store returns the foundation that the Locker stands on: for tests of foundations, see package
+// holdfasttest, and to ask one what only it can tell. Take no locks by it.
+func (l *Locker) Store() Store { return l.store }
+
+// promised asks the store.
+func (l *Locker) promised(c CallSettings) (g Guarantees) {
+	s, ok := l.store.(guarantor)
+	if ok && refusal.Contain(func() error { g = s.Guarantees(c); return nil }) != nil {
+		return Guarantees{}
+	}
+	return g
+}
+
+func (l *Locker) guarantees(cfg *config) Guarantees {
+	g := l.promised(cfg.callSettings(cfg.ttl))
+	switch {
+	case cfg.source != nil:
+		g.Tokens = TokensCounter
+	case !cfg.fencing:
+		g.Tokens = TokensNone
+	}
+	return g
+}
+
+// checkGuarantees refuses a foundation that promises less than was asked for.
+func (l *Locker) checkGuarantees(cfg *config) error {
+	if cfg.least == (Guarantees{}) {
+		return nil
+	}
+	var missing []string
+	got := l.guarantees(cfg)
+	if least := cfg.least.Tokens; got.Tokens < least {
+		missing = append(missing, fmt.Sprintf("Tokens: %v, where %v is required: %s", got.Tokens, least, tokensFrom[least]))
+	}
+	if least := cfg.least.Failover; got.Failover < least {
+		missing = append(missing, fmt.Sprintf("Failover: %v, where %v is required: %s", got.Failover, least, failoverFrom[least]))
+	}
+	if cfg.least.Fair && !got.Fair {
+		missing = append(missing, "Fair: no: one Redis, etcd or ZooKeeper have it")
+	}
+	if missing == nil {
+		return nil
+	}
+	return invalid("RequireGuarantees: %s", strings.Join(missing, "; "))
+}
+
+// Where each promise can be had, for the error.
+var (
+	tokensFrom = [...]string{
+		TokensCounter:      "give WithFencing",
+		TokensClockFloor:   "give WithFencing, without a fencing.Source of your own",
+		TokensQuorum:       "give WithFencing on a majority (package redlock), etcd or ZooKeeper",
+		TokensLinearizable: "give WithFencing on etcd or ZooKeeper",
+	}
+	failoverFrom = [...]string{
+		KeptIfAcknowledged: "give WithReplicas on one Redis, or take a majority (package redlock), etcd or ZooKeeper",
+		KeptInFailover:     "take a majority (package redlock), etcd or ZooKeeper",
+	}
+)
+
+// attemptLimit bounds one call to the store.
+const attemptLimit = 5 * time.Second
+
+// operation is what a call asks of the store.
+type operation uint8
+
+const (
+	opAcquire operation = iota
+	opRelease
+	opExtend
+	opRenew // of one lease, for a caller who waits for it
+	opDetach
+	opShare
+	opOther // see call.other
+)
+
+// call is one request to the store, and its bounds.
+type call struct {
+	op      operation
+	request Request
+	lock    *Lock                       // nil: nobody's any more
+	other   func(context.Context) error // what it writes may be read only if the call has succeeded
+
+	caller context.Context // gives its values
+	stop   <-chan struct{} // the caller gives up; may be nil
+	limit  time.Duration
+	closes bool // Close ends it
+
+	// What only one Redis uses.
+	hints redisstore.Hints
+	place *queue.Place // an acquisition is the call of this waiter
+	from  *string      // of Attach: the owner to take over from; afterwards, the owner in the lock's claim
+	brief bool         // the lock that is released was held so briefly that a waiter is unlikely
+}
+
+// run makes a call and returns within its bounds, whatever the store does.
+func (l *Locker) run(c *call) (g Grant, err error) {
+	owner := context.Background()
+	if c.closes {
+		owner = l.open
+	}
+	ctx := bound.New(c.caller, owner, c.stop, c.limit)
+	defer ctx.End()
+	if l.callsInline {
+		g, err = l.ask(ctx, c)
+	} else {
+		g, err = l.askInGoroutine(ctx, *c)
+	}
+	switch {
+	case err == nil || ctx.Err() == nil || !contract.IsContextEnd(err):
+		return g, err
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return g, &contract.NoAnswerError{Limit: c.limit}
+	}
+	return g, errInterrupted
+}
+
+// ask calls the store.
+func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
+	err = refusal.Contain(func() (err error) {
+		switch r := c.request; {
+		case c.op == opOther:
+			err = c.other(ctx)
+		case c.op == opShare:
+			g, err = l.store.(sharer).Share(ctx, r)
+		case c.op == opRelease && c.brief:
+			err = l.redis.ReleaseBrief(ctx, r.Lease)
+		case c.op == opRelease:
+			err = l.store.Release(ctx, r.Lease)
+		case c.op == opExtend:
+			err = l.store.Extend(ctx, r.Lease)
+		case c.op == opRenew:
+			results, _ := l.askRenew(ctx, []Lease{r.Lease})
+			err = results[0]
+		case c.op == opDetach:
+			err = l.redis.Detach(ctx, r.Lease, c.lock.Claim().Owner)
+		case c.from != nil:
+			g, *c.from, err = l.redis.Attach(ctx, r, *c.from)
+		case c.place != nil:
+			g, err = c.place.Call(ctx)
+		case l.redis != nil:
+			g, err = l.redis.AcquireWith(ctx, r, c.hints)
+		default:
+			g, err = l.store.Acquire(ctx, r)
+		}
+		return err
+	})
+	return g, err
+}
+
+// askRenew renews leases. It returns one result for each, and the indexes of those that have more left
+// than their TTL.
+func (l *Locker) askRenew(ctx context.Context, leases []Lease) (results []error, overlong []int) {
+	err := refusal.Contain(func() error {
+		if s, ok := l.store.(measurer); ok {
+			results, overlong = s.RenewAndMeasure(ctx, leases)
+		} else {
+			results = l.store.Renew(ctx, leases)
+		}
+		if len(results) != len(leases) {
+			return errors.New("store: wrong number of results")
+		}
+		return nil
+	})
+	if err != nil {
+		return slices.Repeat([]error{err}, len(leases)), nil
+	}
+	return results, overlong
+}
+
+// askInGoroutine calls a store that may ignore its context. The answer is taken exactly once: by the
+// caller, or by settleLate.
+func (l *Locker) askInGoroutine(ctx context.Context, c call) (Grant, error) {
+	var (
+		g        Grant
+		err      error
+		taken    atomic.Bool
+		answered = make(chan struct{})
+	)
+	l.group.Start(func() { // ends with the store's answer
+		if g, err = l.ask(ctx, &c); taken.Swap(true) {
+			l.settleLate(&c, g, err)
+		}
+		close(answered)
+	})
+	select {
+	case <-answered:
+	case <-ctx.Done():
+		if !taken.Swap(true) {
+			return Grant{}, ctx.Err()
+		}
+	}
+	return g, err
+}
+
+// settleLate deals with an answer that its caller has given up on. A grant or a longer lease that nobody
+// wants is given back. If the acquisition is still under way or has been granted since, that happens
+// when it ends.
+func (l *Locker) settleLate(c *call, g Grant, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch k := c.lock; {
+	case c.op == opExtend || c.op == opRenew:
+		if err == nil && k.stage == gone && !k.release.done {
+			l.settleLost(k)
+		}
+	case c.op != opAcquire, errors.Is(err, ErrNotAcquired), err != nil && l.settlesAcquires():
+	case err == nil && g.Owner != "":
+		l.settleOwner(c.request.Lease, g.Owner)
+	case k.stage == gone:
+		l.settleUnknown(k, false)
+	default:
+		k.attemptMayRun = true
+	}
+}
+
+// A store may have several servers. Calls for many locks are split by server.
+
+// byServer splits things by the servers of their keys, so that one that hangs delays no other's.
+func byServer[T any](l *Locker, all []T, key func(T) string) (parts [][]T) {
+	s, ok := l.store.(sharder)
+	if !ok || l.oneServer() {
+		return [][]T{all}
+	}
+	leases := make([]Lease, len(all))
+	for i := range all {
+		leases[i].Key = key(all[i])
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), minTTL) // it should not ask anybody
+	defer cancel()
+	err := refusal.Contain(func() error {
+		for _, shard := range s.Shards(ctx, leases) {
+			part := make([]T, len(shard))
+			for i, at := range shard {
+				part[i] = all[at]
+			}
+			parts = append(parts, part)
+		}
+		return nil
+	})
+	if err != nil || len(parts) == 0 { // a client that panics here does so in the call, too
+		return [][]T{all}
+	}
+	return parts
+}
+
+// oneServer reports whether all keys are known to live on one server, where commands share writes.
+func (l *Locker) oneServer() bool { return l.redis != nil && !l.redis.Client.Sharded() }
+
+// maxReleases is how many releases in the background may be under way at a time, while they are answered.
+func (l *Locker) maxReleases() int {
+	if l.redis != nil && !l.redis.Client.Pooled() { // they share writes
+		return 512
+	}
+	return 16
+}
+
+// redisStore is one Redis as a Store: package redisstore, and what it can keep and promise.
+type redisStore struct{ *redisstore.Store }
+
+// CheckCall refuses WithReplicas for a client whose servers are not known.
+func (s redisStore) CheckCall(c CallSettings) error {
+	if c.Replicas > 0 && s.Client.Pooled() {
+		return invalid("WithReplicas does not know how to use a client of type %T", s.Client.UniversalClient)
+	}
+	return nil
+}
+
+func (redisStore) KeepsKinds() {}
+
+// Guarantees tells what one Redis promises, whether or not it has replicas: that is a matter of
+// the day. Replicas do not help where a Ring takes a lock on another shard.
+func (s redisStore) Guarantees(c CallSettings) Guarantees {
+	g := Guarantees{Tokens: TokensClockFloor, Fair: true}
+	if c.Replicas > 0 && s.Client.Kind != clients.Ring {
+		g.Failover = KeptIfAcknowledged
+	}
+	return g
+}
+
+// needRedis refuses a call that only one Redis has, and one without a context.
+func (l *Locker) needRedis(ctx context.Context, what string) error {
+	switch {
+	case l == nil || l.config == nil:
+		return invalid("nil or zero Locker")
+	case l.redis == nil:
+		return invalid("%s: this store cannot do that, only one Redis can", what)
+	case ctx == nil:
+		return invalid("nil context")
+	}
+	return nil
+}
