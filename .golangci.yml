@@ -44,7 +44,7 @@ linters:
         - name: var-declaration
   exclusions:
     paths:
-      - internal/compat # as users might have written it
+      - internal/lab/compat # as users might have written it
     rules:
       - path: (_test\.go|internal/memredis/)
         text: error.strings # they imitate those of servers

@@ -35,11 +35,11 @@ fmt:
 
 # Side by side with other libraries; the table goes to standard output.
 bench: redis
-	cd internal/bench && go run .
+	cd internal/lab/bench && go run .
 	cd store/etcd && go test -run - -bench NextLeader -benchtime 5x
 
 bench-quick: redis
-	cd internal/bench && go run . -quick
+	cd internal/lab/bench && go run . -quick
 
 dist:
 	@internal/release/dist.sh

@@ -26,7 +26,7 @@ const (
 // ownHelpers are for tests: library code must not import them.
 var ownHelpers = []string{
 	module + "/internal/redistest", module + "/internal/leaktest", module + "/internal/faultproxy",
-	module + "/internal/zktest", module + "/internal/memredis", module + "/internal/harness",
+	module + "/internal/zktest", module + "/internal/memredis",
 }
 
 // source is one Go file.
@@ -40,7 +40,7 @@ type source struct {
 func (s *source) line(p token.Pos) int { return s.fset.Position(p).Line }
 
 // sources parses the Go files under dir, of nested modules too, that keep accepts; but not those of
-// internal/compat, which are as users might have written them.
+// internal/lab/compat, which are as users might have written them.
 func sources(t *testing.T, dir string, keep func(path string) bool) (all []*source) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 )
 
-// What needs a database is tested in internal/sqltest, a module of its own with the drivers.
+// What needs a database is tested in internal/lab/sqltest, whose module has the drivers.
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
