@@ -46,6 +46,8 @@ linters:
     paths:
       - internal/lab/compat # as users might have written it
     rules:
+      - path: internal/tests/
+        text: dot.imports # of package holdfast, which they test
       - path: (_test\.go|internal/memredis/)
         text: error.strings # they imitate those of servers
 issues:

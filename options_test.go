@@ -2,52 +2,42 @@ package holdfast
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"math"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// untouchable returns a Store that must not be asked anything.
-func untouchable(t *testing.T) Store {
-	s := &fakeStore{}
-	t.Cleanup(func() { assert.Empty(t, s.calls, "nothing may be sent") })
-	return s
-}
+// The tests in this file read the private config. All tests of the public API are in internal/tests.
 
-func untouchedLocker(t *testing.T, opts ...Option) *Locker {
+// requireInvalid asserts that NewWithStore and each call refuse opts with an ErrInvalid that contains all words.
+func requireInvalid(t *testing.T, words []string, opts ...Option) {
 	t.Helper()
-	l, err := NewWithStore(untouchable(t), append([]Option{quiet()}, opts...)...)
-	require.NoError(t, err)
-	return closeAtEnd(t, l)
-}
-
-// requireInvalid asserts that opts are ErrInvalid, for New and for a call, that the text
-// has all words, and that nothing was sent.
-func requireInvalid(t *testing.T, words []any, opts ...Option) {
-	t.Helper()
-	_, atNew := NewWithStore(untouchable(t), opts...)
-	l := untouchedLocker(t)
-	k, atAcquire := l.Acquire(t.Context(), "k", opts...)
-	require.Nil(t, k)
-	k, atTry := l.TryAcquire(t.Context(), "k", opts...)
-	require.Nil(t, k)
-	atDo := l.Do(t.Context(), "k", func(context.Context) error { t.Error("ran"); return nil }, opts...)
+	s := &stubStore{}
+	l := stubLocker(t, s)
+	_, atNew := NewWithStore(s, opts...)
+	_, atAcquire := l.Acquire(t.Context(), "k", opts...)
+	_, atTry := l.TryAcquire(t.Context(), "k", opts...)
+	atDo := l.Do(t.Context(), "k", func(context.Context) error { return nil }, opts...)
 	for _, err := range []error{atNew, atAcquire, atTry, atDo} {
-		requireError(t, err, append(words, ErrInvalid)...)
-		require.True(t, strings.HasPrefix(err.Error(), "holdfast: "), err.Error())
+		require.ErrorIs(t, err, ErrInvalid)
+		require.Regexp(t, "^holdfast: ", err.Error())
+		for _, word := range words {
+			require.ErrorContains(t, err, word)
+		}
 	}
+	require.Zero(t, s.acquisitions.Load())
 }
+
+func words(w ...string) []string { return w }
 
 // resolved returns the settings that opts give, to a Locker without options.
 func resolved(t *testing.T, opts ...Option) *config {
@@ -57,8 +47,6 @@ func resolved(t *testing.T, opts ...Option) *config {
 	require.NoError(t, err)
 	return c
 }
-
-func words(w ...any) []any { return w }
 
 func TestDefaults(t *testing.T) {
 	c := resolved(t)
@@ -138,14 +126,6 @@ func TestMaxHoldOption(t *testing.T) {
 	}
 }
 
-func TestWaitersAndLeastHold(t *testing.T) {
-	requireInvalid(t, words("WithMaxWaiters(0)", "at least 1"), WithMaxWaiters(0))
-	requireInvalid(t, words("WithMaxWaiters(-1)"), WithMaxWaiters(-1))
-	requireInvalid(t, words("WithMinHold(0s)", "positive"), WithMinHold(0))
-	requireInvalid(t, words("WithMinHold(-1ns)"), WithMinHold(-1))
-	requireInvalid(t, words("WithMinHold"), WithMinHold(Unlimited))
-}
-
 func TestReplicas(t *testing.T) {
 	requireInvalid(t, words("WithReplicas(-1, 1s)"), WithReplicas(-1, time.Second))
 	for _, d := range []time.Duration{-1, 0, time.Millisecond - 1} {
@@ -155,15 +135,6 @@ func TestReplicas(t *testing.T) {
 	resolved(t, WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond-1))
 	c := resolved(t, WithReplicas(2, time.Second), WithReplicas(0, 0))
 	require.Zero(t, c.replicas, "0 switches it off")
-}
-
-func TestContradictions(t *testing.T) {
-	both := words("WithRenewEvery", "WithoutRenewal", "contradict")
-	requireInvalid(t, both, WithRenewEvery(time.Second), WithoutRenewal())
-	requireInvalid(t, both, WithoutRenewal(), WithRenewEvery(time.Second))
-	requireInvalid(t, words("nil option"), nil)
-	requireInvalid(t, words("nil option"), WithTTL(time.Second), nil)
-	requireInvalid(t, words("nil logger"), WithLogger(nil))
 }
 
 // What a call says overrides what New said; the Locker stays as it was.
@@ -198,19 +169,6 @@ func TestCallOverridesNew(t *testing.T) {
 	require.Same(t, base, same)
 }
 
-func TestOverridingReachesTheServer(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		l := fakeLocker(t, s, WithTTL(time.Minute), WithPrefix("p:"), WithHolder("a"))
-		k := hold(t, l, "k", WithTTL(time.Second), WithPrefix("q:"), WithHolder("b"))
-		require.Equal(t, "k", k.Key())
-		require.True(t, strings.HasPrefix(k.Owner(), "b/"))
-		require.Equal(t, time.Second, s.server.left("q:k"))
-		k2 := hold(t, l, "k")
-		require.True(t, strings.HasPrefix(k2.Owner(), "a/"))
-		require.Equal(t, time.Minute, s.server.left("p:k"))
-	})
-}
-
 func TestHolderNames(t *testing.T) {
 	for _, name := range []string{
 		"", strings.Repeat("a", identity.MaxHolder+1), strings.Repeat("я", identity.MaxHolder/2) + "a", "a/b", "/", "a\nb", "\x00", "a\x7f", "a\u200bb",
@@ -227,71 +185,6 @@ func TestHolderNames(t *testing.T) {
 	require.Regexp(t, `^.*-\d+-[0-9a-f]{4}$`, name)
 }
 
-func TestKeys(t *testing.T) {
-	c := resolved(t)
-	for _, key := range []string{"k", "order:1", "a b", "\x00", "a\x00b", "\xff", "ключ", "{", "}", "{}", "a}b", strings.Repeat("k", maxKey)} {
-		full, err := c.fullKey(key)
-		require.NoError(t, err)
-		require.Equal(t, key, full)
-	}
-	l := untouchedLocker(t)
-	for _, key := range []string{"", strings.Repeat("k", maxKey+1)} {
-		acquire(t.Context(), l, key).fails(t, ErrInvalid)
-		tryAcquire(t.Context(), l, key, WithPrefix("p")).fails(t, ErrInvalid) // a prefix does not make a key
-	}
-}
-
-func TestPrefixCountsAsKey(t *testing.T) {
-	c := resolved(t, WithPrefix("p:"))
-	full, err := c.fullKey(strings.Repeat("k", maxKey-2))
-	require.NoError(t, err)
-	require.Len(t, full, maxKey)
-	_, err = c.fullKey(strings.Repeat("k", maxKey-1))
-	require.ErrorIs(t, err, ErrInvalid)
-
-	// Prefix and key together decide about hash tags.
-	tagged := resolved(t, WithPrefix("{app}:"), WithFencing())
-	full, err = tagged.fullKey("a}b")
-	require.NoError(t, err)
-	fence, ok := keyspace.Companion(full, "fence")
-	require.True(t, ok)
-	require.Equal(t, "{app}:a}b:fence", fence)
-	require.Equal(t, keyspace.Slot(full), keyspace.Slot(fence))
-}
-
-func TestKeysWithCompanion(t *testing.T) {
-	l := untouchedLocker(t, WithFencing())
-	for _, key := range []string{"}", "a}b", "{}", "{}a", "a{}{b}"} {
-		acquire(t.Context(), l, key).fails(t, ErrInvalid, fmt.Sprintf("%q", key))
-	}
-	c := resolved(t, WithFencing())
-	for _, key := range []string{"k", "a{b}c", "{a}", "a{b", "\x00"} {
-		_, err := c.fullKey(key)
-		require.NoError(t, err)
-	}
-}
-
-func TestInvalidCallsSendNothing(t *testing.T) {
-	l := untouchedLocker(t)
-	require.ErrorIs(t, l.Do(t.Context(), "k", nil), ErrInvalid)
-
-	_, err := NewWithStore(nil)
-	require.ErrorIs(t, err, ErrInvalid)
-	for _, client := range []redis.UniversalClient{nil, (*redis.Client)(nil), (*redis.ClusterClient)(nil), (*redis.Ring)(nil)} {
-		_, err = New(client)
-		require.ErrorIs(t, err, ErrInvalid, "%T", client)
-	}
-}
-
-func TestMillis(t *testing.T) {
-	for d, want := range map[time.Duration]int64{
-		0: 0, 1: 1, time.Millisecond - 1: 1, time.Millisecond: 1, time.Millisecond + 1: 2,
-		1500*time.Millisecond + 1: 1501, time.Second: 1000, maxTTL: 315360000000,
-	} {
-		require.Equal(t, want, clock.Millis(d), "%v", d)
-	}
-}
-
 func FuzzMillis(f *testing.F) {
 	for _, d := range []int64{0, 1, 999_999, 1_000_000, 1_000_001, int64(minTTL), int64(maxTTL), math.MaxInt64} {
 		f.Add(d)
@@ -304,7 +197,79 @@ func FuzzMillis(f *testing.F) {
 		}
 		require.Positive(t, d)
 		onServer := time.Duration(clock.Millis(d)) * time.Millisecond
-		requireBetween(t, onServer, d, d+time.Millisecond-1)
-		requireBetween(t, validityOf(d, d/10), 1, d-1)
+		require.GreaterOrEqual(t, onServer, d)
+		require.Less(t, onServer, d+time.Millisecond)
+		require.Positive(t, validityOf(d, d/10))
+		require.Less(t, validityOf(d, d/10), d)
 	})
+}
+
+// withMargin returns the default settings with a margin.
+func withMargin(margin time.Duration) *config {
+	c := defaults()
+	c.margin = margin
+	return &c
+}
+
+// validityOf is the validity of a lease by default settings but for the margin.
+func validityOf(d, margin time.Duration) time.Duration { return withMargin(margin).validity(d) }
+
+// The arithmetic, written out.
+func TestValidity(t *testing.T) {
+	for _, c := range []struct{ ttl, margin, drift, validity time.Duration }{
+		{30 * time.Second, 3 * time.Second, 302 * time.Millisecond, 26698 * time.Millisecond},
+		{10 * time.Millisecond, time.Millisecond, 2100 * time.Microsecond, 6900 * time.Microsecond},
+		{time.Second, 0, 12 * time.Millisecond, 988 * time.Millisecond},
+		{time.Second, 988 * time.Millisecond, 12 * time.Millisecond, 0},
+		{time.Second, 2 * time.Second, 12 * time.Millisecond, -1012 * time.Millisecond},
+	} {
+		require.Equal(t, c.drift, withMargin(0).driftOf(c.ttl))
+		require.Equal(t, c.validity, validityOf(c.ttl, c.margin))
+	}
+}
+
+func TestDrift(t *testing.T) {
+	c := resolved(t, WithDrift(0.25, 5*time.Millisecond))
+	require.Equal(t, 255*time.Millisecond, c.driftOf(time.Second))
+	require.Equal(t, 645*time.Millisecond, c.validity(time.Second))
+	require.Equal(t, 3*time.Millisecond, resolved(t, WithDrift(0.25, 0)).driftOf(12*time.Millisecond-3), "rounded up")
+	require.Zero(t, resolved(t, WithDrift(0, 0)).driftOf(time.Hour))
+	require.Equal(t, 900*time.Millisecond, resolved(t, WithDrift(0, 0)).validity(time.Second))
+	require.Positive(t, resolved(t, WithDrift(math.Nextafter(0.5, 0), 0), WithTTL(maxTTL), WithoutRenewal()).validity(maxTTL))
+	for _, share := range []float64{math.NaN(), math.Inf(1), math.Inf(-1), -0.01, -math.SmallestNonzeroFloat64, 0.5, 1} {
+		requireInvalid(t, words("WithDrift(", "share"), WithDrift(share, 0))
+	}
+	for _, plus := range []time.Duration{-1, math.MinInt64, maxTTL + 1, Unlimited} {
+		requireInvalid(t, words("WithDrift(0.1, "+plus.String()+")"), WithDrift(0.1, plus))
+	}
+	requireInvalid(t, words("WithMargin(100ms)", "drift of 900ms", "WithTTL(1s)"), WithTTL(time.Second), WithDrift(0.4, 500*time.Millisecond))
+	requireInvalid(t, words("WithRenewEvery", "validity 50ms"), WithTTL(time.Second), WithDrift(0.35, 500*time.Millisecond))
+}
+
+// Validity never reaches to the end of the lease or beyond the cap.
+func TestValidityProperty(t *testing.T) {
+	for range 10_000 {
+		sent := clock.Instant(rand.Int64N(1 << 60))
+		ttl := minTTL + time.Duration(rand.Float64()*rand.Float64()*float64(maxTTL-minTTL))
+		margin := time.Duration(rand.Int64N(int64(ttl)))
+		limit := sent.Add(rand.N(2 * ttl))
+		until := withMargin(margin).validUntil(sent, ttl, limit)
+		require.LessOrEqual(t, until, limit)
+		require.LessOrEqual(t, until, sent.Add(ttl-margin-ttl/100-2*time.Millisecond))
+		require.Equal(t, min(limit, sent.Add(ttl-margin-ttl/100-2*time.Millisecond)), until)
+	}
+}
+
+func TestFencingOption(t *testing.T) {
+	source := struct{ fencing.Source }{}
+	c := defaults()
+	n, err := c.with([]Option{WithFencing(source), WithFencing(fencing.ClockFloor)})
+	require.NoError(t, err)
+	require.True(t, n.fencing && n.counterExpires && n.source == nil)
+	n, err = n.with([]Option{WithFencing()})
+	require.NoError(t, err)
+	require.True(t, n.fencing && !n.counterExpires)
+	n, err = n.with([]Option{WithFencing(source)})
+	require.NoError(t, err)
+	require.True(t, !n.fencing && n.source != nil)
 }

@@ -1,0 +1,307 @@
+package tests
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// Close releases what is held, ends the contexts and the waits; further calls do
+// nothing. The bubble proves that no goroutine is left.
+func TestClose(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		require.NoError(t, m.Set("taken", "somebody/else"))
+		locks := []*Lock{hold(t, l, "a"), hold(t, l, "b"), hold(t, l, "c")}
+		var wg sync.WaitGroup
+		for range 50 {
+			for _, key := range []string{"a", "taken"} {
+				wg.Go(func() { acquire(t.Context(), l, key).fails(t, ErrClosed) })
+			}
+		}
+		time.Sleep(3 * time.Second)
+		for range 8 {
+			wg.Go(func() { require.NoError(t, l.Close()) })
+		}
+		start := time.Now()
+		wg.Wait()
+		require.LessOrEqual(t, time.Since(start), defaultTTL/10+time.Second, "the margin, and a further look")
+		for _, k := range locks {
+			require.ErrorIs(t, k.Err(), ErrClosed)
+			require.NotErrorIs(t, k.Err(), ErrLost)
+			require.False(t, m.Exists(k.Key()))
+			require.ErrorIs(t, k.Release(), ErrNotHeld)
+		}
+		require.NoError(t, l.Close())
+		n := m.CommandCount()
+		acquire(t.Context(), l, "x").fails(t, ErrClosed)
+		tryAcquire(t.Context(), l, "x").fails(t, ErrClosed)
+		require.ErrorIs(t, l.Do(t.Context(), "x", func(context.Context) error { panic("not reached") }), ErrClosed)
+		require.ErrorIs(t, locks[0].Extend(t.Context(), time.Minute), ErrNotHeld)
+		require.Equal(t, n, m.CommandCount())
+	})
+}
+
+// Close is bounded when the store hangs, however many locks are held.
+func TestCloseWhileStoreHangs(t *testing.T) {
+	for _, n := range []int{1, 16, 100} {
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				s.inject("release", newGate(t).holdAndFail)
+				l := fakeLocker(t, s)
+				locks := held(t, l, n)
+				start := time.Now()
+				require.ErrorIs(t, l.Close(), ErrUnavailable)
+				require.LessOrEqual(t, time.Since(start), 5*time.Second+slack)
+				for _, k := range locks {
+					require.ErrorIs(t, k.Err(), ErrClosed)
+				}
+			})
+		})
+	}
+}
+
+// Close while an Acquire hangs in the store: the caller is told at once, and what
+// the attempt may have taken is settled.
+func TestCloseDuringAcquire(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", delayReply(time.Second))
+		l := fakeLocker(t, s)
+		failed := acquiring(t.Context(), l, "k")
+		time.Sleep(500 * time.Millisecond)
+		start := time.Now()
+		go func() { _ = l.Close() }()
+		require.ErrorIs(t, (<-failed).err, ErrClosed)
+		require.Zero(t, time.Since(start))
+		require.NoError(t, l.Close())
+		require.LessOrEqual(t, time.Since(start), 5*time.Second)
+		require.Zero(t, s.server.left("k"))
+		time.Sleep(3 * time.Second)
+		require.Zero(t, s.server.left("k"))
+	})
+}
+
+// Close waits for a settlement under way.
+func TestCloseSettles(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", loseReply)
+		s.inject("release", nextCalls(1, failWith(errDead)))
+		l := fakeLocker(t, s)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrUnavailable)
+		synctest.Wait()
+		require.Positive(t, s.server.left("k"))
+		require.NoError(t, l.Close())
+		require.Zero(t, s.server.left("k"))
+	})
+}
+
+// The error of a release is Close's, and such a lock can be released later.
+func TestCloseError(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		boom := refusal.Final(errors.New("MISCONF"))
+		s.inject("release", failWith(boom))
+		l := fakeLocker(t, s)
+		k := hold(t, l, "k")
+		err := l.Close()
+		requireError(t, err, ErrUnavailable, "MISCONF")
+		require.Equal(t, err, l.Close())
+		s.inject("release", nil)
+		require.NoError(t, k.Release())
+		require.Zero(t, s.server.left("k"))
+	})
+}
+
+// What the background could not settle by the end of Close is given up: nothing is
+// sent long after it.
+func TestCloseEndsSettling(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", failWith(errors.New("EOF")))
+		s.inject("release", func(*fakeCall) error {
+			time.Sleep(3 * time.Second)
+			return errors.New("i/o timeout")
+		})
+		l := fakeLocker(t, s, WithTTL(10*time.Minute))
+		orphans(t, l, "down", 200)
+		require.NoError(t, l.Close())
+		time.Sleep(10 * time.Second)
+		n := s.count("release")
+		require.Positive(t, n)
+		time.Sleep(time.Hour)
+		require.Equal(t, n, s.count("release"))
+		idleSoon(t)
+	})
+}
+
+// An observer that ends its goroutine (a test's FailNow does) keeps Close from
+// releasing nothing.
+func TestCloseDespiteGoexit(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		l := fakeLocker(t, s, WithObserver(Observer{Released: func(string, time.Duration) { runtime.Goexit() }}))
+		locks := held(t, l, 40)
+		require.NoError(t, l.Close())
+		for _, k := range locks {
+			require.Zero(t, s.server.left(k.Key()))
+		}
+	})
+}
+
+// Work that Close cuts off is told so, and a lock that is taken from it is logged.
+func TestCloseTellsWhatItCutsOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var logged bytes.Buffer
+		l := fakeLocker(t, &fakeStore{}, WithLogger(slog.New(slog.NewTextHandler(&logged, nil))))
+		hold(t, l, "slow")
+		time.AfterFunc(time.Second, func() { _ = l.Close() })
+		err := l.Do(t.Context(), "quick", func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
+		require.ErrorIs(t, err, ErrClosed)
+		require.NoError(t, l.Close())
+		require.Contains(t, logged.String(), "key=slow")
+		require.NotContains(t, logged.String(), "key=quick")
+	})
+}
+
+// Close gives back more locks than a server that is far away could release one after the other.
+func TestCloseManyFarAway(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t), WithTTL(time.Hour))
+		held(t, l, 600)
+		n.Slow(200 * time.Millisecond)
+		require.NoError(t, l.Close())
+		require.Empty(t, m.Keys())
+	})
+}
+
+// However a service stops, the next process gets the lock when its holder has finished or has had its margin.
+func TestWaysToStop(t *testing.T) {
+	const s, never = time.Second, time.Hour
+	type step func(l *Locker, signal func()) error
+	signal := func(_ *Locker, signal func()) error { signal(); return nil }
+	closing := func(l *Locker, _ func()) error { return l.Close() }
+	shutdown := func(l *Locker, _ func()) error {
+		ctx, cancel := context.WithTimeout(context.Background(), 60*s)
+		defer cancel()
+		return l.Shutdown(ctx)
+	}
+	for name, c := range map[string]struct {
+		steps             []step // half a second apart, each on its own goroutine
+		work, stop, freed time.Duration
+		err               error
+	}{
+		"Close":                     {[]step{closing}, never, s, s, nil},
+		"Close, holder stuck":       {[]step{closing}, never, never, 3 * s, nil},
+		"Close twice":               {[]step{closing, closing}, never, s, s, nil},
+		"signal, Close":             {[]step{signal, closing}, never, s, s, nil},
+		"signal, Close, stuck":      {[]step{signal, closing}, never, never, 3*s + s/2, nil},
+		"Close, signal":             {[]step{closing, signal}, never, s, s, nil},
+		"Close, Shutdown":           {[]step{closing, shutdown}, never, s, s, nil},
+		"Shutdown outlasts the TTL": {[]step{shutdown}, 45 * s, 0, 45 * s, nil},
+		"Shutdown twice":            {[]step{shutdown, shutdown}, 5 * s, 0, 5 * s, nil},
+		"Shutdown, Close":           {[]step{shutdown, closing}, never, s, s + s/2, nil},
+		"signal, Shutdown":          {[]step{signal, shutdown}, never, 15 * s, 15 * s, nil},
+		"Shutdown runs out of time": {[]step{shutdown}, never, s, 61 * s, context.DeadlineExceeded},
+		"Shutdown, holder is stuck": {[]step{shutdown}, never, never, 63 * s, context.DeadlineExceeded},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				l, start := memLocker(t, m), time.Now()
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				k := holdIn(t, ctx, l, "k")
+				own := acquiring(t.Context(), l, "k")
+				synctest.Wait()
+				next := acquiring(t.Context(), memLocker(t, m), "k")
+				work, done := context.WithTimeout(k.Context(), c.work)
+				defer done()
+				context.AfterFunc(work, func() { time.AfterFunc(c.stop, func() { _ = k.Release() }) })
+				var wg sync.WaitGroup
+				for i, step := range c.steps {
+					wg.Go(func() {
+						time.Sleep(time.Duration(i) * s / 2)
+						assert.ErrorIs(t, step(l, cancel), c.err)
+					})
+				}
+				require.ErrorIs(t, (<-own).err, ErrClosed)
+				require.LessOrEqual(t, time.Since(start), s/2)
+				require.NoError(t, granted(t, next, never).Release())
+				require.Equal(t, c.freed, time.Since(start))
+				wg.Wait()
+				require.Less(t, time.Since(start), c.freed+s, "it is back when all is done")
+				require.Empty(t, m.Keys())
+			})
+		})
+	}
+}
+
+func TestShutdownServesOnlyHolders(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, done := memLocker(t, m), make(chan error, 1)
+		outer := hold(t, l, "outer")
+		before := hold(t, l, "inner") // the holder's next lock was contended a moment ago
+		waiter := acquiring(t.Context(), l, "inner")
+		synctest.Wait()
+		go func() { done <- l.Shutdown(t.Context()) }()
+		require.ErrorIs(t, (<-waiter).err, ErrClosed)
+		acquire(outer.Context(), l, "inner").fails(t, ErrClosed) // no wait
+		require.NoError(t, before.Release())
+		time.Sleep(100 * time.Millisecond)
+		acquire(t.Context(), l, "inner").fails(t, ErrClosed)
+		for range 20 {
+			require.NoError(t, l.Do(outer.Context(), "inner", context.Context.Err))
+		}
+		require.NoError(t, outer.Release())
+		require.NoError(t, <-done)
+		require.Empty(t, m.Keys())
+	})
+}
+
+// A lock that was handed over lasts for the whole margin.
+func TestCloseJustAfterAHandOver(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		first, l := hold(t, memLocker(t, m), "k"), memLocker(t, m)
+		next := acquiring(t.Context(), l, "k")
+		synctest.Wait()
+		k := handOver(t, first, next, time.Second)
+		time.AfterFunc(2900*time.Millisecond, func() { assert.NoError(t, k.Release()) })
+		require.NoError(t, l.Close())
+	})
+}
+
+func TestCloseKeepsALongMargin(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, start := memLocker(t, m), time.Now()
+		hold(t, l, "k", WithMargin(10*time.Second))
+		require.ErrorContains(t, l.Close(), `"k"`)
+		require.LessOrEqual(t, time.Since(start), 5*time.Second)
+		require.Equal(t, 10*time.Second, time.Since(start)+m.TTL("k"))
+	})
+}
+
+func TestCloseNamesWhatIsLeft(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l, start := newTestLocker(t, n.client(t)), time.Now()
+		for i := range 25 {
+			if k := hold(t, l, fmt.Sprint("k", i)); i%2 == 0 {
+				context.AfterFunc(k.Context(), func() { time.Sleep(time.Second); _ = k.Release() })
+			}
+		}
+		n.Hang()
+		err := l.Close()
+		require.LessOrEqual(t, time.Since(start), 5*time.Second)
+		require.ErrorIs(t, err, ErrUnavailable)
+		require.Regexp(t, `(?s)"k0".*"k1".*and 5 more`, err.Error())
+	})
+}

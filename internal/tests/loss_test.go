@@ -1,0 +1,190 @@
+package tests
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+)
+
+// Without any answer the context ends exactly at validUntil, and Err
+// is not nil from that moment on.
+func TestLossAtValidUntil(t *testing.T) {
+	for _, n := range []int{1, 1000} {
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				s.inject("renew", newGate(t).holdAndFail)
+				l := fakeLocker(t, s, WithTTL(3*time.Second))
+				locks := make([]*Lock, n)
+				for i := range locks {
+					locks[i] = hold(t, l, fmt.Sprint(i))
+					time.Sleep(200 * time.Microsecond)
+				}
+				for _, k := range locks {
+					expires(t, k)
+				}
+				require.LessOrEqual(t, s.count("renew"), maxCalls)
+			})
+		})
+	}
+}
+
+// A renewal that is confirmed after the end does not revive the lock, and its
+// key is compare-and-deleted, when its holder has had the margin to stop.
+func TestLateRenewalDoesNotRevive(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		g := newGate(t)
+		s.inject("renew", g.holdReply) // the server renews, the answer is on its way
+		l := fakeLocker(t, s, WithTTL(3*time.Second))
+		k := hold(t, l, "k")
+		ends(k)
+		g.open()
+		lostBecause(t, k, LostExpired)
+		time.Sleep(300*time.Millisecond - 1) // the margin
+		synctest.Wait()
+		require.Positive(t, s.server.left("k"), "what the holder has begun may still be on its way")
+		time.Sleep(time.Nanosecond)
+		synctest.Wait()
+		require.Zero(t, s.server.left("k"), "settled")
+		s.server.set("k", "somebody/else", time.Hour)
+		time.Sleep(5 * time.Second)
+		require.Positive(t, s.server.left("k"), "by compare-and-delete")
+		require.ErrorIs(t, k.Release(), ErrLost)
+	})
+}
+
+// "not yours" ends the lock at the next renewal, and no
+// renewal follows. The foreign value stays.
+func TestNotYours(t *testing.T) {
+	for reason, admin := range map[string]func(m *miniredis.Miniredis){
+		LostGone:  func(m *miniredis.Miniredis) { m.Del("k") },
+		LostTaken: func(m *miniredis.Miniredis) { require.NoError(t, m.Set("k", "data")) },
+	} {
+		t.Run(reason, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				l := memLocker(t, m, WithTTL(3*time.Second))
+				k := hold(t, l, "k")
+				time.Sleep(1500 * time.Millisecond)
+				admin(m)
+				start := time.Now()
+				require.LessOrEqual(t, ends(k).Sub(start), time.Second)
+				lostBecause(t, k, reason)
+				before := m.CommandCount()
+				time.Sleep(time.Minute)
+				require.Equal(t, before, m.CommandCount(), "no command follows")
+				require.Equal(t, reason == LostTaken, m.Exists("k"))
+				require.ErrorIs(t, k.Release(), ErrLost)
+				require.Equal(t, before, m.CommandCount(), "a known loss asks nothing")
+				require.Equal(t, reason == LostTaken, m.Exists("k"))
+			})
+		})
+	}
+}
+
+// The cap on the hold.
+func TestMaxHold(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, WithTTL(2*time.Second))
+		k := hold(t, l, "k", WithMaxHold(7*time.Second))
+		start := time.Now()
+		require.Equal(t, 7*time.Second, ends(k).Sub(start))
+		lostBecause(t, k, LostMaxHold)
+		require.ErrorIs(t, k.Err(), ErrMaxHold)
+		other := memLocker(t, m)
+		hold(t, other, "k")
+		require.LessOrEqual(t, time.Since(start), 9*time.Second)
+		require.ErrorIs(t, k.Release(), ErrLost, "somebody else has it")
+
+		k = hold(t, l, "default")
+		start = time.Now()
+		require.Equal(t, 10*time.Minute, ends(k).Sub(start))
+		require.NoError(t, k.Release(), "the key was its own until then")
+	})
+}
+
+// A fixed lease.
+func TestWithoutRenewal(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, WithTTL(3*time.Second), WithoutRenewal())
+		k := hold(t, l, "k")
+		start := time.Now()
+		deadline, ok := k.Context().Deadline()
+		require.True(t, ok)
+		require.Equal(t, k.ValidUntil(), deadline)
+		require.Equal(t, deadline, ends(k))
+		lostBecause(t, k, LostExpired)
+		time.Sleep(time.Until(start.Add(2999 * time.Millisecond)))
+		require.True(t, m.Exists("k"))
+		time.Sleep(2 * time.Millisecond)
+		require.False(t, m.Exists("k"))
+		require.ErrorIs(t, k.Release(), ErrLost)
+		// A parent's earlier deadline counts.
+		k = holdIn(t, timeoutAfter(t, time.Second), l, "k")
+		deadline, _ = k.Context().Deadline()
+		require.Equal(t, time.Now().Add(time.Second), deadline)
+		// With renewal there is none.
+		_, ok = hold(t, l, "other", WithRenewEvery(time.Second)).Context().Deadline()
+		require.False(t, ok)
+	})
+}
+
+// When the parent context ends, the lock's has ended with the parent's cause;
+// nothing is renewed; the key stays, and Release deletes it.
+func TestParentEnds(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var lost atomic.Int32
+		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{Lost: func(string, error) { lost.Add(1) }}))
+		ctx, cancel := context.WithCancelCause(t.Context())
+		k := holdIn(t, ctx, l, "k")
+		time.Sleep(1500 * time.Millisecond)
+		cancel(errCause)
+		require.ErrorIs(t, k.Err(), errCause)
+		require.ErrorIs(t, context.Cause(k.Context()), errCause)
+		require.NotErrorIs(t, k.Err(), ErrLost)
+		n := s.count("renew")
+		time.Sleep(2400 * time.Millisecond)
+		require.Equal(t, n, s.count("renew"))
+		require.Positive(t, s.server.left("k"))
+		require.NoError(t, k.Release())
+		require.Zero(t, s.server.left("k"))
+		require.ErrorIs(t, k.Err(), errCause, "the first cause stays")
+		require.Zero(t, lost.Load())
+		idleSoon(t)
+	})
+}
+
+// What a renewal's own limit ended is not the caller's context error.
+func TestLossIsNoContextError(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("renew", failWith(fmt.Errorf("dial: %w", context.DeadlineExceeded)))
+		var told error
+		l := fakeLocker(t, s, WithTTL(2*time.Second), WithObserver(Observer{Lost: func(_ string, err error) { told = err }}))
+		k := hold(t, l, "k")
+		expires(t, k)
+		synctest.Wait()
+		for _, err := range []error{k.Err(), told} {
+			require.ErrorContains(t, err, "dial")
+			require.NotErrorIs(t, err, context.DeadlineExceeded)
+		}
+	})
+}
+
+func TestHoldAndRelease(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, WithTTL(3*time.Second))
+		k := hold(t, l, "a")
+		staysHeld(t, 5*time.Minute, k) // the watchdog renews
+		tryAcquire(t.Context(), l, "a").fails(t, ErrNotAcquired)
+		require.NoError(t, k.Release())
+		require.False(t, m.Exists("a"))
+		require.ErrorIs(t, k.Err(), ErrReleased)
+		require.ErrorIs(t, k.Release(), ErrNotHeld)
+	})
+}

@@ -1,0 +1,153 @@
+package tests
+
+import (
+	"go/ast"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// readFiles returns the texts of files by their paths. Each pattern must match some.
+func readFiles(t *testing.T, patterns ...string) map[string]string {
+	t.Helper()
+	texts := map[string]string{}
+	for _, pattern := range patterns {
+		paths, err := fs.Glob(repository, pattern)
+		require.NoError(t, err)
+		require.NotEmpty(t, paths, pattern)
+		for _, path := range paths {
+			text, err := fs.ReadFile(repository, path)
+			require.NoError(t, err)
+			texts[path] = string(text)
+		}
+	}
+	return texts
+}
+
+// manual returns README.md and the pages of docs.
+func manual(t *testing.T) map[string]string { return readFiles(t, "docs/*.md", "README.md") }
+
+// manualText returns the text of all pages.
+func manualText(t *testing.T) (text string) {
+	pages := manual(t)
+	for _, path := range slices.Sorted(maps.Keys(pages)) {
+		text += pages[path] + "\n"
+	}
+	return text
+}
+
+// trimLines removes the indentation of each line, and what is behind its end.
+func trimLines(text string) string {
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		b.WriteString(strings.TrimSpace(line) + "\n")
+	}
+	return b.String()
+}
+
+// Go code in the manual is compiled: each block is a part of a test or an example.
+func TestManualShowsCodeThatCompiles(t *testing.T) {
+	var code strings.Builder
+	for _, s := range sources(t, ".", func(path string) bool { return isTest(path) || strings.HasPrefix(path, "examples/") }) {
+		code.WriteString("\n" + trimLines(s.text))
+	}
+	goBlock := regexp.MustCompile("(?ms)^[ \t]*```go\n(.*?)^[ \t]*```$")
+	found := 0
+	for page, text := range manual(t) {
+		for _, block := range goBlock.FindAllStringSubmatch(text, -1) {
+			found++
+			if !strings.Contains(code.String(), "\n"+trimLines(block[1])) {
+				t.Errorf("%s: this is in no test and no example:\n%s", page, block[1])
+			}
+		}
+	}
+	require.NotZero(t, found)
+}
+
+// Every relative link of the manual leads to a file, and to a heading if it names one.
+func TestManualLinksLeadSomewhere(t *testing.T) {
+	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	for page, text := range manual(t) {
+		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
+			if strings.Contains(found[1], "://") {
+				continue
+			}
+			path, anchor, _ := strings.Cut(found[1], "#")
+			target := page
+			if path != "" {
+				target = filepath.ToSlash(filepath.Join(filepath.Dir(page), path))
+			}
+			if _, err := fs.Stat(repository, target); err != nil {
+				t.Errorf("%s: %s leads nowhere", page, found[1])
+			} else if anchor != "" && !slices.Contains(anchors(readFiles(t, target)[target]), anchor) {
+				t.Errorf("%s: %s names no heading", page, found[1])
+			}
+		}
+	}
+}
+
+// withoutCode returns a page without its blocks of code.
+func withoutCode(text string) string {
+	return regexp.MustCompile("(?ms)^[ \t]*```.*?^[ \t]*```$").ReplaceAllString(text, "")
+}
+
+// anchors returns those that GitHub gives to the headings of a page.
+func anchors(text string) (all []string) {
+	heading := regexp.MustCompile(`(?m)^#+ +(.*)$`)
+	dropped := regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
+	times := map[string]int{}
+	for _, found := range heading.FindAllStringSubmatch(withoutCode(text), -1) {
+		anchor := strings.ReplaceAll(dropped.ReplaceAllString(strings.ToLower(found[1]), ""), " ", "-")
+		if n := times[anchor]; n > 0 {
+			all = append(all, anchor+"-"+strconv.Itoa(n))
+		} else {
+			all = append(all, anchor)
+		}
+		times[anchor]++
+	}
+	return all
+}
+
+// What the scripts call is in the manual's ACL lines: of one Redis, and of a majority.
+func TestManualNamesAllCommands(t *testing.T) {
+	majority := []string{"accept", "extend", "floor", "giveup", "keep", "renew", "acquire"}
+	isMajority := func(name string) bool { return slices.Contains(majority, name) }
+	isSingle := func(name string) bool { return !slices.Contains(majority[:5], name) || name == "extend" }
+	for user, commands := range map[string][]string{
+		"locks":    append(scriptCommands(t, isSingle), "set", "eval", "evalsha", "wait", "subscribe"),
+		"majority": append(scriptCommands(t, isMajority), "eval", "evalsha", "info", "subscribe", "unsubscribe", "script|load"),
+	} {
+		line := regexp.MustCompile("(?m)^ACL SETUSER " + user + " .*$").FindString(manualText(t))
+		require.NotEmpty(t, line, user)
+		rights := strings.Fields(line)
+		for _, command := range commands {
+			if user == "majority" && (command == "incr" || command == "hset") {
+				continue // of a lock with a token or a description, on one Redis
+			}
+			require.Contains(t, rights, "+"+command, "of %s", user)
+		}
+	}
+}
+
+// Every option and every error is in the manual.
+func TestManualIsComplete(t *testing.T) {
+	text := manualText(t)
+	isPublic := func(path string) bool { return isRootCode(path) || strings.HasPrefix(path, "redlock/") && isCode(path) }
+	for _, s := range sources(t, ".", isPublic) {
+		for _, d := range s.file.Decls {
+			if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && strings.HasPrefix(f.Name.Name, "With") {
+				require.Contains(t, text, "`"+f.Name.Name+"(")
+			}
+		}
+	}
+	for name := range sentinels {
+		require.Contains(t, text, "`"+name+"`")
+	}
+}

@@ -1,0 +1,240 @@
+package tests
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// events is an Observer that writes down what it is told.
+type events struct {
+	mu   sync.Mutex
+	list []string
+}
+
+func (e *events) add(format string, args ...any) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.list = append(e.list, fmt.Sprintf(format, args...))
+}
+
+// take returns what was told since it was last called.
+func (e *events) take() []string {
+	synctest.Wait()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	list := e.list
+	e.list = nil
+	return list
+}
+
+func (e *events) observer() Observer {
+	return Observer{
+		Acquired:      func(key string, wait time.Duration, n int) { e.add("acquired %s %v %d", key, wait, n) },
+		Refused:       func(key string, err error) { e.add("refused %s %v", key, errors.Is(err, ErrNotAcquired)) },
+		Renewed:       func(key string) { e.add("renewed %s", key) },
+		RenewalFailed: func(key string, err error) { e.add("failed %s %v", key, err) },
+		Lost:          func(key string, err error) { e.add("lost %s %v", key, errors.As(err, new(*LostError))) },
+		Released:      func(key string, d time.Duration) { e.add("released %s %v", key, d) },
+	}
+}
+
+// Every event is told, once.
+func TestObserver(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var e events
+		var log bytes.Buffer
+		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(e.observer()),
+			WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		k := hold(t, l, "k")
+		require.Equal(t, []string{"acquired k 0s 1"}, e.take())
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
+		require.Equal(t, []string{"refused k true"}, e.take())
+		time.Sleep(1500 * time.Millisecond)
+		require.Equal(t, []string{"renewed k"}, e.take())
+		s.inject("renew", failWith(errors.New("BUSY")))
+		time.Sleep(550 * time.Millisecond)
+		require.Equal(t, []string{"failed k BUSY"}, e.take())
+		s.inject("renew", nil)
+		time.Sleep(150 * time.Millisecond)
+		require.Equal(t, []string{"renewed k"}, e.take())
+		require.NoError(t, k.Release())
+		require.Equal(t, []string{"released k 2.2s"}, e.take())
+		require.Empty(t, log.String())
+
+		k = hold(t, l, "k")
+		e.take()
+		s.server.set("k", "", 0)
+		ends(k)
+		require.Equal(t, []string{"lost k true"}, e.take())
+		require.Equal(t, 1, bytes.Count(log.Bytes(), []byte("level=WARN")))
+		require.Contains(t, log.String(), k.Owner())
+		require.ErrorIs(t, k.Release(), ErrLost)
+		require.NotContains(t, e.take(), "lost k true", "one loss is told once")
+
+		// A loss that only Release finds.
+		k = hold(t, l, "k")
+		e.take()
+		log.Reset()
+		s.server.set("k", "", 0)
+		require.ErrorIs(t, k.Release(), ErrLost)
+		require.Contains(t, e.take(), "lost k true")
+		require.Equal(t, 1, bytes.Count(log.Bytes(), []byte("level=WARN")))
+	})
+}
+
+// Refused tells of every Acquire that ended without the lock.
+func TestObserverRefused(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var e events
+		l := fakeLocker(t, s, WithObserver(e.observer()))
+		k := hold(t, l, "k")
+		e.take()
+		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
+		require.Equal(t, []string{"refused k true"}, e.take())
+		acquire(k.Context(), l, "k").fails(t, ErrDeadlock)
+		require.Equal(t, []string{"refused k false"}, e.take())
+		s.inject("acquire", failWith(errDead))
+		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable)
+		require.Equal(t, []string{"refused other false"}, e.take())
+	})
+}
+
+// An observer that blocks delays neither renewals nor the loss.
+func TestObserverBlocks(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		g := newGate(t)
+		l := fakeLocker(t, s, WithTTL(3*time.Second), WithObserver(Observer{
+			Renewed:       func(string) { g.wait() },
+			RenewalFailed: func(string, error) { g.wait() },
+			Lost:          func(string, error) { g.wait() },
+		}))
+		a, b := hold(t, l, "a"), hold(t, l, "b")
+		staysHeld(t, 9*time.Minute, a)
+		s.server.set("a", "", 0)
+		start := time.Now()
+		require.LessOrEqual(t, ends(a).Sub(start), time.Second)
+		s.inject("renew", failWith(errDead))
+		time.Sleep(time.Until(b.ValidUntil()) - 1)
+		expires(t, b)
+	})
+}
+
+// An observer that panics harms nothing.
+func TestObserverPanics(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var log bytes.Buffer
+		l := fakeLocker(t, s, WithTTL(3*time.Second), WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
+			WithObserver(Observer{
+				Acquired:      func(string, time.Duration, int) { panic("boo") },
+				Refused:       func(string, error) { panic("boo") },
+				Renewed:       func(string) { panic("boo") },
+				RenewalFailed: func(string, error) { panic("boo") },
+				Lost:          func(string, error) { panic("boo") },
+				Released:      func(string, time.Duration) { panic("boo") },
+			}))
+		k := hold(t, l, "k")
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
+		staysHeld(t, time.Minute, k)
+		require.NoError(t, k.Release())
+		k = hold(t, l, "k")
+		s.inject("renew", failWith(errDead))
+		expires(t, k)
+		synctest.Wait()
+		require.Contains(t, log.String(), "observer panicked")
+	})
+}
+
+// A store that panics is an error, not the end of the process.
+func TestStorePanics(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		panics := func(*fakeCall) error { panic("boo") }
+		s.inject("renew", panics)
+		s.inject("extend", panics)
+		l := fakeLocker(t, s, WithTTL(3*time.Second))
+		k := hold(t, l, "k")
+		require.ErrorContains(t, k.Extend(t.Context(), time.Minute), "boo")
+		ends(k)
+		s.inject("acquire", panics)
+		s.inject("release", panics)
+		tryAcquire(t.Context(), l, "x").fails(t, ErrUnavailable, "boo")
+		require.ErrorContains(t, k.Release(), "boo")
+		s.faults.Clear()
+		s.inject("renew", func(c *fakeCall) error { c.errs = nil; return nil })
+		k = hold(t, l, "y")
+		ends(k)
+		require.ErrorContains(t, k.Err(), "wrong number")
+	})
+}
+
+// A caller that waits without a limit for a server that cannot be reached learns it from the log, once.
+func TestSilenceIsLogged(t *testing.T) {
+	down := errors.New("no such host")
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		c := memClient(t, miniredis.NewMiniRedis())
+		c.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error { return down }))
+		l := newTestLocker(t, c, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		for range 3 {
+			go func() { _, _ = l.Acquire(t.Context(), "k") }() // ended by Close
+		}
+		time.Sleep(time.Minute)
+		require.NoError(t, l.Close())
+		require.Regexp(t, `^time=\S+:0[5-9]\.`, log.String(), "some seconds later")
+		require.Equal(t, 1, strings.Count(log.String(), "no answer"))
+		require.Contains(t, log.String(), down.Error())
+	})
+}
+
+// Short outages are not logged, and a long one is counted from its own start.
+func TestSilenceCountsFromThisOutage(t *testing.T) {
+	for name, wait := range map[string]func(context.Context, *Locker){
+		"waiter":   func(ctx context.Context, l *Locker) { _, _ = l.Acquire(ctx, "k") },
+		"follower": func(ctx context.Context, l *Locker) { _ = l.Lead(ctx, "k", noWork) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				var down atomic.Bool
+				client := func() *redis.Client {
+					c := memClient(t, m)
+					c.AddHook(redistest.Hook(func(_ []redis.Cmder, send func() error) error {
+						if down.Load() {
+							return errDead
+						}
+						return send()
+					}))
+					return c
+				}
+				leadOnce(t, newTestLocker(t, client(), WithTTL(time.Hour)))
+				var log bytes.Buffer
+				l := newTestLocker(t, client(), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+				go wait(t.Context(), l) // ends with the test
+				for _, outage := range []time.Duration{3 * time.Second, 3 * time.Second, 10 * time.Second} {
+					down.Store(false)
+					time.Sleep(12 * time.Second)
+					down.Store(true)
+					time.Sleep(outage)
+				}
+				down.Store(false)
+				time.Sleep(time.Second)
+				require.NoError(t, l.Close())
+				require.Regexp(t, `^time=\S+:4[6-9]\.\S+ .*no answer from the server.* for=[56]s `, log.String())
+			})
+		})
+	}
+}

@@ -1,0 +1,134 @@
+package tests
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/alicebob/miniredis/v2/server"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+)
+
+// listeners are the connections on which somebody has subscribed. They can die without an error, as behind
+// a firewall that forgets those on which nothing is said: what is written arrives nowhere, and nothing comes.
+type listeners struct {
+	count atomic.Int32
+	dead  atomic.Int32 // so many of the first ones
+}
+
+func (a *listeners) client(t *testing.T, m *miniredis.Miniredis) *redis.Client {
+	return memClient(t, m, func(o *redis.Options) {
+		o.Dialer = func(context.Context, string, string) (net.Conn, error) {
+			c, err := m.Dial()
+			return &droppableConn{Conn: c, all: a}, err
+		}
+	})
+}
+
+func (a *listeners) die() { a.dead.Store(a.count.Load()) }
+
+// droppableConn is a connection that may become one of the listeners.
+type droppableConn struct {
+	net.Conn
+	all    *listeners
+	number atomic.Int32 // among them, from 1
+}
+
+func (c *droppableConn) dead() bool {
+	return c.number.Load() > 0 && c.number.Load() <= c.all.dead.Load()
+}
+
+func (c *droppableConn) Write(b []byte) (int, error) {
+	if c.dead() {
+		return len(b), nil
+	}
+	if c.number.Load() == 0 && bytes.Contains(b, []byte("subscribe")) {
+		c.number.Store(c.all.count.Add(1))
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *droppableConn) Read(b []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(b)
+		if err != nil || !c.dead() {
+			return n, err
+		}
+	}
+}
+
+// A holder hears that its lock was broken also when the connection on which it listens has died long ago
+// without an error.
+func TestBrokenIsHeardAfterSilence(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var all listeners
+		l, operator := newTestLocker(t, all.client(t, m)), memLocker(t, m)
+		k := hold(t, l, "k", WithTTL(time.Hour), WithoutRenewal(), WithMaxHold(time.Hour))
+		staysHeld(t, time.Minute, k)
+		require.EqualValues(t, 1, all.count.Load(), "a connection that lives is kept")
+		all.die()
+		time.Sleep(time.Minute)
+		require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
+		time.Sleep(time.Second)
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// Waiters hear of their grants again, too, however rare these are.
+func TestRareGrantsAreHeardAfterSilence(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var all listeners
+		l, other := newTestLocker(t, all.client(t, m)), memLocker(t, m)
+		k := hold(t, other, "k")
+		got := acquiring(t.Context(), l, "k")
+		time.Sleep(time.Minute)
+		all.die()
+		time.Sleep(time.Minute + 10*time.Millisecond)
+		passThrough(t, k, slack-1, got) // no call was needed
+	})
+}
+
+// Grants whose messages come before anybody listens, or are found by a call before their message, are no
+// reason to listen on another connection: among many waiters there are always some, and so there would be no end of it.
+func TestManyWaitersKeepTheirSubscription(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var far atomic.Bool
+		dialer := func(o *redis.Options) {
+			o.Dialer = func(context.Context, string, string) (net.Conn, error) {
+				if far.Load() {
+					time.Sleep(300 * time.Millisecond) // virtual time
+				}
+				return m.Dial()
+			}
+		}
+		lockers := []*Locker{newTestLocker(t, memClient(t, m, dialer)), newTestLocker(t, memClient(t, m, dialer))}
+		for _, l := range lockers {
+			cycles(t, l, 20, 1) // which opens connections
+		}
+		far.Store(true)
+		var subscribed atomic.Int64
+		m.Server().SetPreHook(func(_ *server.Peer, cmd string, _ ...string) bool {
+			if cmd == "SUBSCRIBE" {
+				subscribed.Add(1)
+			}
+			return false
+		})
+		together(200, func(i int) {
+			err := lockers[i/20%2].Do(t.Context(), fmt.Sprint("k", i%20), func(context.Context) error {
+				time.Sleep(50 * time.Millisecond)
+				return nil
+			})
+			assert.NoError(t, err)
+		})
+		require.EqualValues(t, 2, subscribed.Load())
+	})
+}
