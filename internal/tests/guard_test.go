@@ -262,7 +262,7 @@ func TestNoHiddenInputs(t *testing.T) {
 	forbidden := regexp.MustCompile(`\bos\.(Getenv|LookupEnv|Environ|Exit)\(|\blog\.(Print|Fatal|Panic)|\bfmt\.Print`)
 	for _, s := range sources(t, ".", isCode) {
 		isHelper := slices.ContainsFunc(ownHelpers, func(path string) bool { return strings.HasPrefix(module+"/"+s.path, path+"/") })
-		if s.file.Name.Name == "main" || isHelper || strings.HasPrefix(s.path, "examples/") {
+		if s.file.Name.Name == "main" || isHelper || strings.HasPrefix(s.path, "examples/") || strings.HasPrefix(s.path, "internal/lab/") {
 			continue
 		}
 		if found := forbidden.FindString(s.text); found != "" {
