@@ -1,3 +1,5 @@
+//go:build unix
+
 // Command http-inventory shows fencing tokens between services. One process keeps the
 // inventory, with one item, and serves it by HTTP; two workers sell from it. The first takes
 // the lock, reads the stock, asks once more whether it still has the lock, and is stopped by
@@ -15,8 +17,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"time"
-
-	"github.com/holdfast-go/holdfast/internal/stage"
 )
 
 // ttl is the lease. It is short, so that the program is; services use 10 to 60 s.
@@ -39,13 +39,13 @@ func run(ctx context.Context) error {
 	if name := os.Getenv(workerVariable); name != "" {
 		return work(ctx, name)
 	}
-	st, err := stage.New(ctx, workerVariable, os.Getenv("REDIS_URL"))
+	st, err := newStage()
 	if err != nil {
 		return err
 	}
-	defer st.Close()
+	defer st.close()
 	for _, fenced := range []bool{true, false} {
-		if err := scene(st, fenced); err != nil {
+		if err := scene(ctx, st, fenced); err != nil {
 			return err
 		}
 	}
@@ -53,8 +53,8 @@ func run(ctx context.Context) error {
 }
 
 // scene is the whole story, behind the middleware or not.
-func scene(st *stage.Stage, fenced bool) error {
-	st.Say("--- %s tokens checked by the service, one item in stock", map[bool]string{true: "with", false: "without"}[fenced])
+func scene(ctx context.Context, st *stage, fenced bool) error {
+	st.say("--- %s tokens checked by the service, one item in stock", map[bool]string{true: "with", false: "without"}[fenced])
 	shop := newShop()
 	handler, err := shop.handler(fenced)
 	if err != nil {
@@ -62,8 +62,8 @@ func scene(st *stage.Stage, fenced bool) error {
 	}
 	server := httptest.NewServer(handler)
 	defer server.Close()
-	if err := st.Overtake("order", "SHOP_URL="+server.URL); err != nil {
+	if err := st.overtake(ctx, "order", "SHOP_URL="+server.URL); err != nil {
 		return err
 	}
-	return st.CheckStock(shop.left("shoe"), fenced)
+	return st.checkStock(shop.left("shoe"), fenced)
 }

@@ -1,3 +1,5 @@
+//go:build unix
+
 // Command leader shows an election among three processes. The leader is stopped by the system
 // (SIGSTOP), and another takes over when its lease has ended. The first goes on, finds that it was
 // deposed, and stands again. Then the second shuts down, and hands over at once.
@@ -16,7 +18,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/stage"
 )
 
 const (
@@ -40,12 +41,12 @@ func main() {
 
 // run runs a candidate, or the whole story.
 func run(ctx context.Context) error {
-	st, err := stage.New(ctx, workerVariable, os.Getenv("REDIS_URL"))
+	st, err := newStage()
 	if err != nil {
 		return err
 	}
-	defer st.Close()
-	options, err := redis.ParseURL(st.RedisURL)
+	defer st.close()
+	options, err := redis.ParseURL(st.redisURL)
 	if err != nil {
 		return err
 	}
@@ -60,9 +61,9 @@ func run(ctx context.Context) error {
 		return stand(ctx, locker, name)
 	}
 
-	e := election{st, locker, map[string]*stage.Worker{}}
+	e := election{st, locker, map[string]*worker{}}
 	for _, name := range []string{"pod-a", "pod-b", "pod-c"} {
-		if e.pods[name], err = e.Start(name); err != nil {
+		if e.pods[name], err = e.startWorker(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -71,9 +72,9 @@ func run(ctx context.Context) error {
 
 // election watches the candidates from outside.
 type election struct {
-	*stage.Stage
+	*stage
 	locker *holdfast.Locker
-	pods   map[string]*stage.Worker
+	pods   map[string]*worker
 }
 
 func (e election) play(ctx context.Context) error {
@@ -81,21 +82,21 @@ func (e election) play(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.Say("--- %s is stopped (SIGSTOP); its lease lasts up to %v", first.Holder, ttl)
+	e.say("--- %s is stopped (SIGSTOP); its lease lasts up to %v", first.Holder, ttl)
 	stopped := e.pods[first.Holder]
-	if err := stopped.Pause(); err != nil {
+	if err := stopped.pause(); err != nil {
 		return err
 	}
 	second, err := e.successor(ctx, first)
 	if err != nil {
 		return err
 	}
-	e.Say("--- %s goes on (SIGCONT)", first.Holder)
-	if err := errors.Join(stopped.Continue(), stopped.Until("deposed")); err != nil {
+	e.say("--- %s goes on (SIGCONT)", first.Holder)
+	if err := errors.Join(stopped.resume(), stopped.until("deposed")); err != nil {
 		return err
 	}
-	e.Say("--- %s shuts down", second.Holder)
-	if err := e.pods[second.Holder].Finish(); err != nil {
+	e.say("--- %s shuts down", second.Holder)
+	if err := e.pods[second.Holder].finish(); err != nil {
 		return err
 	}
 	delete(e.pods, second.Holder)
@@ -103,13 +104,13 @@ func (e election) play(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.Say("--- all shut down, the leader last")
+	e.say("--- all shut down, the leader last")
 	for name, pod := range e.pods {
 		if name != third.Holder {
-			err = errors.Join(err, pod.Finish())
+			err = errors.Join(err, pod.finish())
 		}
 	}
-	return errors.Join(err, e.pods[third.Holder].Finish())
+	return errors.Join(err, e.pods[third.Holder].finish())
 }
 
 // successor waits until another than last works as the leader.
@@ -122,8 +123,8 @@ func (e election) successor(ctx context.Context, last holdfast.Leader) (holdfast
 		case leader.Term <= last.Term:
 			return leader, fmt.Errorf("term %d follows term %d", leader.Term, last.Term)
 		default:
-			e.Say("client: finds the leader at %s", leader.Announcement)
-			return leader, pod.Until("leading")
+			e.say("client: finds the leader at %s", leader.Announcement)
+			return leader, pod.until("leading")
 		}
 	}
 	return last, fmt.Errorf("nobody took over: %w", ctx.Err())

@@ -1,3 +1,5 @@
+//go:build unix
+
 // Command stale-writer shows what a lock alone cannot stop, and what fencing tokens do about
 // it. Two processes sell from an inventory in SQLite that holds one item. The first takes the
 // lock, reads the stock, asks once more whether it still has the lock, and is stopped by the
@@ -19,7 +21,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/stage"
 )
 
 // ttl is the lease. It is short, so that the program is; services use 10 to 60 s.
@@ -50,11 +51,11 @@ func run(ctx context.Context) error {
 		fmt.Println("done")
 		return nil
 	}
-	st, err := stage.New(ctx, workerVariable, os.Getenv("REDIS_URL"))
+	st, err := newStage()
 	if err != nil {
 		return err
 	}
-	defer st.Close()
+	defer st.close()
 	dir, err := os.MkdirTemp("", "stale-writer")
 	if err != nil {
 		return err
@@ -77,15 +78,15 @@ func run(ctx context.Context) error {
 }
 
 // scene is the whole story, with tokens or without.
-func scene(ctx context.Context, st *stage.Stage, shop *shop, fenced bool) error {
+func scene(ctx context.Context, st *stage, shop *shop, fenced bool) error {
 	how := map[bool]string{true: "with", false: "without"}[fenced]
-	st.Say("--- %s fencing tokens, one item in stock", how)
-	if err := st.Overtake("write", "TOKENS="+how, "SHOP_FILE="+shop.file); err != nil {
+	st.say("--- %s fencing tokens, one item in stock", how)
+	if err := st.overtake(ctx, "write", "TOKENS="+how, "SHOP_FILE="+shop.file); err != nil {
 		return err
 	}
 	stock, err := shop.stock(ctx)
 	if err != nil {
 		return err
 	}
-	return st.CheckStock(stock, fenced)
+	return st.checkStock(stock, fenced)
 }
