@@ -66,6 +66,9 @@ func requireEnded(t *testing.T, b *bench) {
 
 // Every workload of every subject, as short as can be: what the figures rest on.
 func TestSmoke(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it starts Sentinel and Cluster")
+	}
 	redistest.Need(t)
 	checkNoFilesLeft(t)
 	for _, w := range smokeScale.workloads() {
