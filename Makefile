@@ -3,18 +3,27 @@
 
 SHELL = /bin/sh
 
-.PHONY: help test test-all test-server lint fmt bench bench-quick dist check-install pin redis tools
+FUZZTIME = 10s
+
+.PHONY: help example test test-all test-server cover fuzz lint fmt bench bench-quick dist check-install pin redis tools
 
 help:
+	@echo "make example              run examples/quickstart"
 	@echo "make test                 the tests of the library, on a real redis-server; under three minutes"
 	@echo "make test-all             what CI runs: also the long tests, the race detector, databases, etcd, ZooKeeper"
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
-	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules"
+	@echo "make cover                how much of the library the tests of make test run"
+	@echo "make fuzz                 each fuzz target for FUZZTIME=$(FUZZTIME); FUZZ= selects targets by name"
+	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules; actionlint"
 	@echo "make fmt                  format all Go files"
 	@echo "make bench                the benchmark beside other libraries, about 15 minutes; bench-quick: under a minute"
 	@echo "make dist                 the command for the usual systems, in dist/"
 	@echo "make check-install        install the modules and the command as users do"
 	@echo "make pin                  let the nested modules require the root module as it is at HEAD"
+
+# With the flags of "make test", so that the two compile go-redis once.
+example:
+	. .ci/buildflags && GOWORK=off go run ./examples/quickstart
 
 # "make lint" runs go vet. Here it would first analyse every dependency.
 test: redis
@@ -26,6 +35,12 @@ test-all:
 test-server:
 	@test -n "$(SERVER)" || { echo "say which: make test-server SERVER=/path/to/redis-server" >&2; exit 2; }
 	. .ci/buildflags && GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 ./internal/tests ./internal/redis/diagnosis ./redlock
+
+cover: redis
+	@.ci/cover
+
+fuzz:
+	@.ci/fuzz "$(FUZZTIME)" "$(FUZZ)"
 
 lint:
 	@.ci/lint
