@@ -1,0 +1,27 @@
+version: 2
+updates:
+  - package-ecosystem: gomod
+    directories:
+      - /
+      - /cmd/holdfast
+      - /examples/same-service
+      - /examples/stale-writer
+      - /fencing/s3fence
+      - /internal/lab
+      - /store/etcd
+      - /store/zookeeper
+    schedule:
+      interval: monthly
+    groups: # one pull request, because the modules require each other
+      go:
+        patterns: ["*"]
+    ignore:
+      - dependency-name: github.com/holdfast-go/holdfast* # "make pin" sets these
+
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
+    groups:
+      actions:
+        patterns: ["*"]

@@ -1,0 +1,44 @@
+# What can break without a commit, and what takes too long for each one.
+name: Weekly
+
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: newest go-redis
+            run: |
+              GOWORK=off go get github.com/redis/go-redis/v9@latest
+              GOWORK=off go mod tidy
+              make test test-server SERVER=redis-server
+          - name: govulncheck
+            run: |
+              go install golang.org/x/vuln/cmd/govulncheck@v1.11.0
+              govulncheck ./... ./cmd/holdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/zookeeper/...
+          - name: fuzz
+            run: make redis fuzz FUZZTIME=1m
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@4a3601121dd01d1626a1e23e37211e3254c1c06c # v6.4.0
+        with:
+          go-version: stable
+          check-latest: true
+          cache-dependency-path: "**/go.sum"
+      - run: ${{ matrix.run }}
+      - name: Print the inputs that fuzzing has found
+        if: failure()
+        run: git ls-files -z --others '*/fuzz/*' | xargs -0 -r tail -v -n +1
