@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/plain"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -54,11 +53,8 @@ func (l *Locker) acquire(ctx context.Context, key string, opts []Option, wait bo
 
 // settings checks the arguments of a call, and returns its settings.
 func (l *Locker) settings(ctx context.Context, opts []Option) (*config, error) {
-	if l == nil || l.config == nil {
-		return nil, invalid("nil or zero Locker")
-	}
-	if ctx == nil {
-		return nil, invalid("nil context")
+	if err := l.check(ctx); err != nil {
+		return nil, err
 	}
 	cfg, err := l.config.with(opts)
 	if err == nil && cfg != l.config {
@@ -182,11 +178,11 @@ type acquisition struct {
 	scoped    bool            // see Lock.scoped
 	k         *Lock
 	start     clock.Instant
-	end       clock.Instant        // of WithWait; 0: none
-	finishing bool                 // the Locker is shutting down, and this flow holds one of its locks
-	from      *string              // of Attach, see call.from
-	taken     *takenLock           // of AcquireAll
-	follower  *redisstore.Follower // of Lead on one Redis
+	end       clock.Instant     // of WithWait; 0: none
+	finishing bool              // the Locker is shutting down, and this flow holds one of its locks
+	from      *string           // of Attach, see call.from
+	taken     *takenLock        // of AcquireAll
+	follower  contract.Follower // of Lead, if the store has a leader feed
 	attempts  int
 
 	lastSeen  contract.LastSeen
@@ -220,7 +216,7 @@ func (a *acquisition) begin(wait bool) {
 // rest. It returns nil when the lock is held, and in the watchdog's care.
 func (a *acquisition) makeAttempt(c call) error {
 	sent := clock.Early()
-	if c.hints.About = a.k.config.description; !a.completeCall(&c, sent) {
+	if !a.completeCall(&c, sent) {
 		return errWaitOver
 	}
 	a.attempts++
@@ -278,7 +274,7 @@ func (a *acquisition) newRequest(contended bool) Request {
 	cfg := a.k.config
 	r := Request{
 		Lease: a.k.lease(), Attempt: a.attempts, Contended: contended, Fencing: cfg.fencing, ClockFloor: cfg.counterExpires,
-		MaxWaiters: cfg.maxWaiters, Replicas: cfg.replicas, ReplicaLimit: cfg.replicaLimit,
+		MaxWaiters: cfg.maxWaiters, Replicas: cfg.replicas, ReplicaLimit: cfg.replicaLimit, Description: cfg.description,
 	}
 	if cfg.leads {
 		r.Announcement = cfg.announcement
@@ -294,7 +290,7 @@ func (a *acquisition) failed(err error) error {
 		a.earlier = cmp.Or(a.lastSeen.Failure, a.earlier)
 		a.lastSeen.Record(err)
 	case !errors.Is(err, ErrInvalid): // else nothing was sent
-		a.unknown = a.unknown || !a.l.settlesAcquires()
+		a.unknown = a.unknown || !a.l.features.selfCleaner
 		// An attempt that the end of the wait has cut short does not outweigh what was known.
 		if !a.timeIsUp() || a.lastSeen.Failure == nil && (a.lastSeen.Held == nil || a.lastSeen.Outdated()) {
 			a.lastSeen.Record(err)
@@ -383,6 +379,9 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 		l.acquiring.Remove(k)
 		k.owner, k.stage, k.attemptMayRun = owner, live, k.attemptMayRun || a.unknown
 		l.arm(k, sent.Add(k.renewEvery()))
+		if k.doubted {
+			l.verify([]*Lock{k})
+		}
 	}
 	l.mu.Unlock()
 	if err != nil {

@@ -11,12 +11,12 @@ import "context"
 // was not ours any more. ErrUnavailable: no answer came, and whether it can be attached to is not
 // known; Detach may be called again, or Release, after which a lock that was left all the same ends
 // with its TTL. ErrInvalid, and the lock is held on: other Locks stand on the same grant (Reentrant),
-// or the store is not one Redis. After success the handle holds nothing: ErrNotHeld.
+// or the store is neither one Redis nor in memory. After success the handle holds nothing: ErrNotHeld.
 func (k *Lock) Detach() error {
 	switch {
 	case k == nil || k.l == nil:
 		return ErrNotHeld
-	case k.l.redis == nil:
+	case k.l.features.attacher == nil:
 		return invalid("Detach: on this store locks cannot change hands")
 	case k.root != nil:
 		return errSharedGrant("Detach", k)
@@ -40,7 +40,7 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	switch {
 	case err != nil:
 		return nil, err
-	case l.redis == nil:
+	case l.features.attacher == nil:
 		return nil, invalid("Attach: on this store locks cannot change hands")
 	case !cfg.kind.Exclusive():
 		return nil, invalid("Attach: only an exclusive lock can change hands")

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Errors to be used with errors.Is. Details come with errors.As.
@@ -19,7 +20,7 @@ var (
 	// the end of the wait from Acquire (it then also matches the context's error
 	// and cause, if the context ended the wait). Go without, or try later. The
 	// detail is *HeldError.
-	ErrNotAcquired = contract.ErrNotAcquired
+	ErrNotAcquired = store.ErrNotAcquired
 
 	// ErrUnavailable says that the outcome could not be learned: network, timeout,
 	// a server that refuses. It never means that somebody has the lock. The
@@ -28,16 +29,16 @@ var (
 
 	// ErrNotHeld says that the handle holds nothing (nil, released). ErrLost is a
 	// kind of it.
-	ErrNotHeld = contract.ErrNotHeld
+	ErrNotHeld = store.ErrNotHeld
 
 	// ErrLost says that the lock ended without the caller's doing. As the cause of
 	// the context: stop, do not write. From Release: the critical section may have
 	// overlapped with another; reconcile. The detail is *LostError.
-	ErrLost = contract.ErrLost
+	ErrLost = store.ErrLost
 
 	// ErrMaxHold says that the cap on the hold (WithMaxHold) ended it. It is a kind
 	// of ErrLost: stop.
-	ErrMaxHold = contract.ErrMaxHold
+	ErrMaxHold = store.ErrMaxHold
 
 	// ErrReleased is the cause of a lock's context after Release.
 	ErrReleased = errors.New("holdfast: lock released")
@@ -49,49 +50,40 @@ var (
 
 	// ErrInvalid says that the call makes no sense (empty key, impossible TTL,
 	// contradicting options). Nothing was sent. Fix the call.
-	ErrInvalid = errors.New("holdfast: invalid argument")
+	ErrInvalid = store.ErrInvalid
 
 	// ErrClosed comes after Locker.Close or Locker.Shutdown, and only then.
 	ErrClosed = errors.New("holdfast: locker closed")
 )
 
-// HeldError tells who has the lock. A *HeldError matches ErrNotAcquired. Its fields:
-//
-//	Key    string        // as given to Acquire
-//	Holder string        // the holder's name; "" if it was gone when asked, or there was no time to ask
-//	TTL    time.Duration // what was left of its lease; 0 unknown, negative: no expiry
-//	Full   bool          // there was no place in the queue (WithMaxWaiters)
-//	Self   bool          // Holder is the name of the Locker that has asked
-type HeldError = contract.HeldError
+// HeldError tells who has the lock. A *HeldError matches [ErrNotAcquired]. See [store.HeldError] for its
+// fields Key, Holder, TTL, Full and Self.
+type HeldError = store.HeldError
 
-// LostError tells why a lock ended without the caller's doing. A *LostError matches ErrLost and
-// ErrNotHeld. Its method Kind returns the LossKind, for programs to compare. Its fields:
-//
-//	Key    string // as given to Acquire
-//	Reason string // one of the Lost constants: a sentence for people
-//	Err    error  // what stood behind it, such as the last failed renewal; may be nil
-type LostError = contract.LostError
+// LostError tells why a lock ended without the caller's doing. A *LostError matches [ErrLost] and
+// [ErrNotHeld]. See [store.LostError] for its fields Key, Reason and Err, and its method Kind, for programs to compare.
+type LostError = store.LostError
 
 // LossKind says how a lock was lost. Its String is one word, such as a label of a metric needs.
-type LossKind = contract.LossKind
+type LossKind = store.LossKind
 
 // The kinds of losses.
 const (
-	LossOther   = contract.LossOther   // a reason of a store's own
-	LossExpired = contract.LossExpired // validity ended without a confirmed renewal
-	LossGone    = contract.LossGone    // the key is gone
-	LossTaken   = contract.LossTaken   // the key carries another value
-	LossMaxHold = contract.LossMaxHold // the cap on the hold was reached
-	LossBroken  = contract.LossBroken  // it was broken by force
+	LossOther   = store.LossOther   // a reason of a store's own
+	LossExpired = store.LossExpired // validity ended without a confirmed renewal
+	LossGone    = store.LossGone    // the key is gone
+	LossTaken   = store.LossTaken   // the key carries another value
+	LossMaxHold = store.LossMaxHold // the cap on the hold was reached
+	LossBroken  = store.LossBroken  // it was broken by force
 )
 
 // The reasons of a LostError, one for each LossKind but LossOther. Stores set them.
 const (
-	LostExpired = contract.LostExpired
-	LostGone    = contract.LostGone
-	LostTaken   = contract.LostTaken
-	LostMaxHold = contract.LostMaxHold
-	LostBroken  = contract.LostBroken
+	LostExpired = store.LostExpired
+	LostGone    = store.LostGone
+	LostTaken   = store.LostTaken
+	LostMaxHold = store.LostMaxHold
+	LostBroken  = store.LostBroken
 )
 
 // DeadlockError describes a nested wait that could never end: the flow asks for a lock that
@@ -140,10 +132,8 @@ func (e *DeadlockError) Is(target error) bool { return target == ErrDeadlock }
 
 // ReplicaError says that fewer replicas than WithReplicas asks for had
 // acknowledged the lock in time. The lock was given back. It comes inside an
-// error that matches ErrUnavailable.
-//
-// Its fields Acked and Wanted are the two numbers.
-type ReplicaError = contract.ReplicaError
+// error that matches [ErrUnavailable]. See [store.ReplicaError] for its fields Acked and Wanted.
+type ReplicaError = store.ReplicaError
 
 // errOverloaded: whoever cannot renew what it holds takes no more.
 var errOverloaded = errors.New("overloaded: this Locker holds more locks than it can renew in time; hold fewer, or give them a longer TTL")
@@ -160,9 +150,7 @@ var errInterrupted = errors.New("interrupted before an answer came")
 // errSilent: the last that was heard of a lock is a lease that has ended since.
 var errSilent = errors.New("no answer since the holder's lease has ended")
 
-func invalid(format string, args ...any) error {
-	return &chain{texts: "holdfast: " + fmt.Sprintf(format, args...), errs: []error{ErrInvalid}}
-}
+func invalid(format string, args ...any) error { return contract.Invalid(format, args...) }
 
 // unavailable makes the error of an operation whose outcome is not known.
 func unavailable(op, key string, err error) error {

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 const (
@@ -74,15 +74,16 @@ type WaiterInfo struct {
 	Waits time.Duration
 }
 
-// Inspect tells who holds the lock of key and who waits for it, on one Redis. It changes
-// nothing. It comes back within 5 seconds (or with the client's own timeouts), or when ctx ends.
-// Errors: ErrInvalid, also for other stores; ErrUnavailable.
+// Inspect tells who holds the lock of key and who waits for it. It changes
+// nothing. A majority has no queue, and so reports no waiters.
+// It comes back within 5 seconds (or with the client's own timeouts), or when ctx ends.
+// Errors: ErrInvalid, also on etcd and ZooKeeper, which do not support it; ErrUnavailable.
 func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
 	return l.inspect(ctx, "Inspect", key)
 }
 
 func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error) {
-	if err := l.needRedis(ctx, what); err != nil {
+	if err := l.checkInspector(ctx, what); err != nil {
 		return LockInfo{}, err
 	}
 	full, err := l.config.fullKey(key)
@@ -91,18 +92,38 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	}
 	limited, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
-	var found redisstore.Info
-	if err := refusal.Contain(func() error { found, err = l.redis.Inspect(limited, full); return err }); err != nil {
+	var found store.LockState
+	err = refusal.Contain(func() (err error) {
+		found, err = l.features.inspector.Inspect(limited, full)
+		return err
+	})
+	if err != nil {
 		return LockInfo{}, withContext(ctx, unavailable(strings.ToLower(what), key, err))
 	}
-	found.Key = key
+	found.Key = full
 	return l.lockInfo(found), nil
 }
 
-func (l *Locker) lockInfo(found redisstore.Info) LockInfo {
-	info := LockInfo{Key: found.Key, TTL: -1, Token: found.Token}
+func (l *Locker) checkInspector(ctx context.Context, method string) error {
+	err := l.check(ctx)
+	if err == nil && l.features.inspector == nil {
+		return unsupported(method)
+	}
+	return err
+}
+
+func (l *Locker) checkBreaker(ctx context.Context, method string) error {
+	err := l.check(ctx)
+	if err == nil && l.features.breaker == nil {
+		return unsupported(method)
+	}
+	return err
+}
+
+func (l *Locker) lockInfo(found store.LockState) LockInfo {
+	info := LockInfo{Key: strings.TrimPrefix(found.Key, l.config.prefix), TTL: -1, Token: found.Token}
 	for _, h := range found.Holders {
-		told := parseDescription(h.About)
+		told := contract.ParseDescription(h.Description)
 		info.Holders = append(info.Holders, HolderInfo{
 			Owner: h.Owner, Holder: identity.Holder(h.Owner), Kind: h.Kind, Slots: h.Slots, TTL: h.TTL, Token: h.Token,
 			Since: h.Since, Host: told.Host, PID: told.PID, Labels: told.Labels,
@@ -114,10 +135,11 @@ func (l *Locker) lockInfo(found redisstore.Info) LockInfo {
 		info.Since, info.Host, info.PID, info.Labels = h.Since, h.Host, h.PID, h.Labels
 	}
 	for _, w := range found.Waiters {
-		for i := range w.Holds {
-			w.Holds[i] = strings.TrimPrefix(w.Holds[i], l.config.prefix)
+		waiter := WaiterInfo{Owner: w.Owner, Holder: identity.Holder(w.Owner), Waited: w.Waited, Waits: w.Waited, Kind: w.Kind}
+		for _, key := range w.Holds {
+			waiter.Holds = append(waiter.Holds, strings.TrimPrefix(key, l.config.prefix))
 		}
-		info.Waiters = append(info.Waiters, WaiterInfo{Owner: w.Owner, Holder: w.Holder, Waited: w.Waits, Waits: w.Waits, Holds: w.Holds, Kind: w.Kind})
+		info.Waiters = append(info.Waiters, waiter)
 	}
 	return info
 }
@@ -129,12 +151,12 @@ func (l *Locker) lockInfo(found redisstore.Info) LockInfo {
 //
 //	for info, err := range locker.List(ctx, "order:*") {
 //
-// An error is the last that it yields: ErrInvalid for an empty pattern and for other stores than
-// one Redis, else ErrUnavailable. What it yields before that is true, but not all: a master that
+// An error is the last that it yields: ErrInvalid for an empty pattern and on etcd and
+// ZooKeeper, else ErrUnavailable. What it yields before that is true, but not all: a master that
 // fails does not keep it from asking the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
-		err := l.needRedis(ctx, "List")
+		err := l.checkInspector(ctx, "List")
 		if err == nil && pattern == "" {
 			err = invalid("List: empty pattern")
 		}
@@ -143,16 +165,12 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return
 		}
 		stopped := false
-		err = l.redis.List(ctx, l.config.prefix, pattern, func(page []redisstore.Info) bool {
-			for _, info := range page {
-				if strings.Contains(info.Key, holderKey) {
-					continue // a key of ReleaseHolder is no lock of anybody's
-				}
-				if stopped = !yield(l.lockInfo(info), nil); stopped {
-					return false
-				}
+		err = l.features.inspector.List(ctx, l.config.prefix, pattern, func(found store.LockState) bool {
+			info := l.lockInfo(found)
+			if !strings.Contains(info.Key, holderKey) { // a key of ReleaseHolder is no lock of anybody's
+				stopped = !yield(info, nil)
 			}
-			return true
+			return !stopped
 		})
 		if err != nil && !stopped {
 			yield(LockInfo{}, withContext(ctx, unavailable("list", pattern, err)))
@@ -162,40 +180,35 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 
 const describeTime = 2 * time.Second
 
-func parseDescription(text string) (a description) {
-	_ = json.Unmarshal([]byte(text), &a) // of what is not ours nothing is told
-	return a
-}
-
 // describeLeader adds the announcement to what is told of the lock.
 func (c *config) describeLeader() {
 	_ = WithInspect().apply(c) // only labels can be refused
-	a := parseDescription(c.description)
+	a := contract.ParseDescription(c.description)
 	a.Announcement = c.announcement
 	c.setDescription(a)
 }
 
 // setDescription stores a, and records in it whether the lock draws a token from the counter beside it.
-func (c *config) setDescription(a description) {
+func (c *config) setDescription(a contract.Description) {
 	a.NoToken = !c.fencing || c.source != nil
 	text, _ := json.Marshal(a) // strings and numbers
 	c.description = string(text)
 }
 
-// writeLabels writes the labels of locks that have some. What cannot be told is left out:
-// only what Inspect shows depends on it.
+// writeLabels writes the labels of locks that have some, if the store does not keep them by itself. What cannot be
+// told is left out: only what Inspect shows depends on it.
 func (l *Locker) writeLabels(locks ...*Lock) {
-	var all []redisstore.Description
-	for _, k := range locks {
-		all = append(all, redisstore.Description{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, About: k.config.description, Since: k.since.Wall()})
-	}
-	if len(all) == 0 {
+	if len(locks) == 0 || l.features.describer == nil {
 		return
+	}
+	var all []contract.Described
+	for _, k := range locks {
+		all = append(all, contract.Described{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, Description: k.config.description, Since: k.since.Wall()})
 	}
 	l.group.Start(func() { // ends with describeTime
 		ctx, cancel := context.WithTimeout(l.open, describeTime)
 		defer cancel()
-		_ = refusal.Contain(func() error { l.redis.Describe(ctx, all); return nil })
+		_ = refusal.Contain(func() error { l.features.describer.Describe(ctx, all); return nil })
 	})
 }
 
@@ -203,14 +216,17 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // to the first waiter. It is for an operator who knows that the holder does not need it any
 // more, or must not have it. The holder's context ends with ErrLost, Reason LostBroken: at once, or
 // half a second after the grant if that is later (then the Reason may be another); or at its next
-// renewal, where it may not subscribe. What it still writes until then only a fencing token can stop.
+// renewal, on a majority and where it may not subscribe. What it still writes until then only a fencing token can stop.
 //
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
-// by a call whose answer was lost; ErrInvalid, also for other stores than one Redis;
+// by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
 // ErrUnavailable.
 func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	if owner == "" {
 		return invalid("Break: empty owner")
+	}
+	if err := l.checkBreaker(ctx, "Break"); err != nil {
+		return err
 	}
 	end := time.Now().Add(inspectLimit)
 	// A waiter would lose its place by a release. That comes all the same if nobody
@@ -224,15 +240,10 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	}
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
-	full := l.config.prefix + key
-	member := len(now.Holders) > 0 && !now.Holders[0].Exclusive()
-	tell := func() error { l.redis.TellAll(limited, full, owner); return nil }
-	err = l.breakLock(limited, full, owner, member, tell)
+	lease := Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)}
+	err = refusal.Contain(func() error { return l.features.breaker.Break(limited, lease) })
+	l.turns.Wake(lease.Key)
 	var lost *LostError
-	if errors.As(err, &lost) && lost.Reason == LostTaken && !member && keyspace.HasCompanions(full) {
-		// The kind may have been read from an old primary, or before a Share.
-		err = l.breakLock(limited, full, owner, true, tell)
-	}
 	switch {
 	case errors.As(err, &lost):
 		other := ""
@@ -246,16 +257,13 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	return nil
 }
 
-// breakLock releases for another owner, and has its holder told. member says that the lock is not
-// exclusive; one Redis need not know which other kind it is.
-func (l *Locker) breakLock(ctx context.Context, key, owner string, member bool, tell func() error) error {
-	_, err := l.ask(ctx, &call{op: opRelease, request: Request{Lease: Lease{Key: key, Owner: owner, Kind: Kind{Shared: member}}}})
-	if err == nil || refusal.MayHaveRun(err) { // also by an earlier call, whose answer was lost: a holder that is told asks
-		l.turns.Wake(key)
-		l.verifyOwner(owner, true)
-		_ = refusal.Contain(tell) // else it hears with its next renewal
+// kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.
+func (i LockInfo) kindOf(owner string) Kind {
+	if len(i.Holders) == 0 {
+		return Kind{}
 	}
-	return err
+	at := slices.IndexFunc(i.Holders, func(h HolderInfo) bool { return h.Owner == owner })
+	return i.Holders[max(at, 0)].Kind
 }
 
 const (
@@ -276,8 +284,8 @@ const (
 //
 // It looks at all locks with the prefix of the Locker, see List, and takes each away as Break does.
 // Keys that stay for WithMinHold, and locks that were left by Detach, stay as they are.
-// Errors: ErrNotAcquired, a *HeldError, if the name is in use; ErrInvalid, also for other stores
-// than one Redis; ErrUnavailable, with the number that was freed before.
+// Errors: ErrNotAcquired, a *HeldError, if the name is in use; ErrInvalid, also on etcd and
+// ZooKeeper; ErrUnavailable, with the number that was freed before.
 func (l *Locker) ReleaseHolder(ctx context.Context, holder string) (int, error) {
 	if err := l.checkHolder(ctx, "ReleaseHolder", holder); err != nil {
 		return 0, err
@@ -299,7 +307,7 @@ func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
 }
 
 func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
-	if err := l.needRedis(ctx, what); err != nil {
+	if err := l.checkBreaker(ctx, what); err != nil {
 		return err
 	}
 	var c config
@@ -323,6 +331,9 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	cfg := defaults()
 	cfg.holder, cfg.prefix, cfg.logger = l.config.holder, l.config.prefix, l.config.logger
 	cfg.ttl, cfg.wait, cfg.maxHold, cfg.internal = holderTTL, holderWait, Unlimited, true
+	if err := l.checkStore(&cfg, cfg.ttl); err != nil {
+		return err
+	}
 	// It is held by the Locker, not by a flow, and not for the time of this call.
 	base, cancel := context.WithCancel(context.Background())
 	stop := context.AfterFunc(ctx, cancel)

@@ -50,10 +50,10 @@ func (k *Lock) Share(ctx context.Context) error {
 	if err == nil {
 		err = k.l.checkStore(cfg, cfg.ttl)
 	}
-	switch _, shares := k.l.store.(sharer); {
+	switch {
 	case err != nil:
 		return err
-	case !shares:
+	case k.l.features.sharer == nil:
 		return invalid("Share: this store cannot do that")
 	case k.root != nil:
 		return errSharedGrant("Share", k)

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -59,8 +59,9 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	c := candidate{l: l, cfg: cfg, key: key, ctx: ctx}
 	waits, _, done := l.waitContext(ctx, 0)
 	defer done()
-	if c.waits = waits; l.redis != nil {
-		c.follower = l.redis.Follow(cfg.prefix + key)
+	c.waits = waits
+	if feed := l.features.leaderFeed; feed != nil {
+		c.follower = feed.Follow(cfg.prefix + key)
 		defer c.follower.Close()
 	}
 	for {
@@ -92,7 +93,7 @@ func (l *Locker) leadSettings(ctx context.Context, key string, opts []Option) (*
 		fenced.fencing = true
 		cfg.fencing = l.guarantees(&fenced).Tokens != TokensNone && l.checkCall(&fenced) == nil
 	}
-	if l.redis != nil {
+	if l.features.leaderFeed != nil {
 		cfg.describeLeader()
 	}
 	_, err = cfg.fullKey(key)
@@ -105,10 +106,10 @@ type candidate struct {
 	cfg      *config
 	key      string
 	ctx      context.Context
-	waits    context.Context      // ends with ctx, and when the Locker ends its waits
-	follower *redisstore.Follower // nil: the store is not one Redis
-	failures int                  // of the function, in a row
-	loss     error                // of the latest term's lock
+	waits    context.Context   // ends with ctx, and when the Locker ends its waits
+	follower contract.Follower // nil: the store has no leader feed
+	failures int               // of the function, in a row
+	loss     error             // of the latest term's lock
 }
 
 // term wins one election and runs fn. It reports whether to campaign again, and after what pause.
@@ -189,14 +190,14 @@ func (c *candidate) win() (*Lock, error) {
 // publishHeartbeats notifies the followers of the new leader, and then keeps checking its key and telling them
 // that it is held, so that they need not poll. It returns when ctx is canceled or the key is no longer the leader's.
 func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
-	lease := Lease{Key: k.key, Owner: k.owner}
+	feed, lease := l.features.leaderFeed, Lease{Key: k.key, Owner: k.owner}
 	// Stopping does not cancel a command in flight, which would cost its connection.
 	first, cancel := context.WithTimeout(l.open, attemptLimit)
-	l.redis.PublishChange(first, k.key, k.owner)
+	feed.PublishChange(first, k.key, k.owner)
 	cancel()
-	for bound.Sleep(ctx, min(redisstore.LeaderHeartbeat, k.config.ttl/4)) {
+	for bound.Sleep(ctx, min(contract.LeaderHeartbeat, k.config.ttl/4)) {
 		call, cancel := context.WithTimeout(l.open, attemptLimit)
-		err := l.redis.PublishHeartbeat(call, lease)
+		err := feed.PublishHeartbeat(call, lease)
 		cancel()
 		if errors.Is(err, ErrLost) {
 			l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
@@ -213,7 +214,7 @@ const leaderLook = 500 * time.Millisecond
 // seconds. The answer may be outdated when it comes: only the context of Lead's function says that
 // one may act as the leader. The Term of a holder that has not called Lead may be 0.
 //
-// Errors: ErrNotHeld if nobody leads; ErrUnavailable; ErrInvalid, also for a Store without the method Leader.
+// Errors: ErrNotHeld if nobody leads; ErrUnavailable; ErrInvalid, also for a store that is no store.LeaderReader.
 func (l *Locker) Leader(ctx context.Context, key string) (Leader, error) {
 	leader, _, err := l.leader(ctx, key)
 	return leader, err
@@ -232,9 +233,9 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 		}
 		waits, _, done := l.waitContext(ctx, 0)
 		defer done()
-		var follower *redisstore.Follower
-		if l.redis != nil {
-			follower = l.redis.Follow(l.config.prefix + key)
+		var follower contract.Follower
+		if feed := l.features.leaderFeed; feed != nil {
+			follower = feed.Follow(l.config.prefix + key)
 			defer follower.Close()
 		}
 		type state struct {
@@ -266,22 +267,16 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 		return Leader{}, 0, err
 	}
 	full, err := cfg.fullKey(key)
-	store, ok := l.store.(leaderTeller)
-	if err != nil || !ok && l.redis == nil {
+	if err != nil || l.features.leaders == nil {
 		return Leader{}, 0, cmp.Or(err, invalid("Leader: this store cannot tell who leads"))
 	}
 	var leader Leader
 	var left time.Duration
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: inspectLimit, other: func(ctx context.Context) (err error) {
-		if ok {
-			leader, err = store.Leader(ctx, full)
-			return err
-		}
-		h, err := l.redis.Holder(ctx, full)
-		about := parseDescription(h.About)
-		leader, left = Leader{Owner: h.Owner, Announcement: about.Announcement}, h.TTL
-		if h.About != "" && !about.NoToken { // else the counter may be an earlier holder's token
-			leader.Term = h.Token
+		if feed := l.features.leaderFeed; feed != nil {
+			leader, left, err = feed.LeaderAndTTL(ctx, full)
+		} else {
+			leader, err = l.features.leaders.Leader(ctx, full)
 		}
 		return err
 	}})

@@ -47,6 +47,7 @@ type Lock struct {
 	stage         stage
 	attemptMayRun bool // an abandoned try of this owner may still run at the server
 	awaiting      bool // the store's Await is under way
+	doubted       bool // the store doubted it before it was live, see verifyOwner
 	broken        bool // it was told that somebody has broken it
 	warned        bool // of the cap on the hold
 	unused        bool // it is released without having been given to the caller: WithMinHold does not count

@@ -22,11 +22,10 @@ import (
 // Close. It does not implement sync.Locker: a lock on a server can fail to be
 // taken and can be lost, and methods without errors could not tell.
 type Locker struct {
-	store       Store
-	redis       *redisstore.Store // the store, if it is one Redis
-	callsInline bool              // the store may be called on the caller's goroutine
-	resource    any               // what the keys live on, to tell nested locks of one key
-	config      *config           // defaults; not changed
+	store    Store
+	features features
+	resource any     // what the keys live on, to tell nested locks of one key
+	config   *config // defaults; not changed
 
 	group      group.Group
 	notify     notifier
@@ -86,12 +85,12 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 			"Active-Active replication does not prevent that: use a client of one database, or package redlock on independent ones")
 	}
 	l := newLocker(known.UniversalClient)
-	l.redis = redisstore.New(l.open, known, &l.group, redisstore.Events{
+	s := redisstore.New(l.open, known, &l.group, redisstore.Events{
 		Broken:     func(owner string) { l.verifyOwner(owner, true) },
 		Subscribed: l.subscribed,
 		Failing:    func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
 	})
-	l, err := l.useStore(redisStore{l.redis}, opts)
+	l, err := l.useStore(s, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -109,15 +108,15 @@ func checkClient(client redis.UniversalClient) error {
 	return nil
 }
 
-// NewWithStore returns a Locker on any other foundation.
-func NewWithStore(store Store, opts ...Option) (*Locker, error) {
-	switch s := store.(type) {
+// NewWithStore returns a Locker on a store of your own, see package [github.com/holdfast-go/holdfast/store].
+func NewWithStore(s Store, opts ...Option) (*Locker, error) {
+	switch s := s.(type) {
 	case nil:
 		return nil, invalid("nil store")
-	case redisStore: // of another Locker, with which it ends
+	case *redisstore.Store: // of another Locker, with which it ends
 		return New(s.Client.UniversalClient, opts...)
 	}
-	return newLocker(store).useStore(store, opts)
+	return newLocker(s).useStore(s, opts)
 }
 
 func newLocker(resource any) *Locker {
@@ -143,15 +142,14 @@ func newLocker(resource any) *Locker {
 }
 
 // useStore completes a Locker with its store and its options.
-func (l *Locker) useStore(store Store, opts []Option) (_ *Locker, err error) {
-	l.store = store
-	_, l.callsInline = store.(inlineCallable)
-	if w, ok := store.(watcher); ok {
-		l.turns.Watch = w.Watch
+func (l *Locker) useStore(s Store, opts []Option) (_ *Locker, err error) {
+	l.store, l.features = s, featuresOf(s)
+	if l.features.watcher != nil {
+		l.turns.Watch = l.features.watcher.Watch
 	}
 	serverOf := func(context.Context, string) any { return nil }
-	if s, ok := store.(locator); ok {
-		serverOf = s.ServerOf
+	if l.features.locator != nil {
+		serverOf = l.features.locator.ServerOf
 	}
 	l.settler = settle.New(settle.Config{
 		ServerOf: serverOf, MaxCalls: l.maxReleases(), Group: &l.group,
@@ -175,10 +173,11 @@ func (l *Locker) useStore(store Store, opts []Option) (_ *Locker, err error) {
 // configure tells the store the Locker's settings.
 func (l *Locker) configure() error {
 	cfg := l.config
-	if c, ok := l.store.(configurer); ok {
+	if c := l.features.configurer; c != nil {
 		err := c.Configure(StoreSettings{
 			TTL: cfg.ttl, Fencing: cfg.fencing, Logger: cfg.log(), Options: cfg.forStore, Drift: cfg.driftOf,
-			Doubt: func(owner string) { l.verifyOwner(owner, false) },
+			Doubt:  func(owner string) { l.verifyOwner(owner, false) },
+			Broken: func(owner string) { l.verifyOwner(owner, true) },
 		})
 		if err != nil {
 			return err

@@ -4,14 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"iter"
-	"strings"
+	"reflect"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
-	"github.com/holdfast-go/holdfast/internal/redis/deadlock"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -72,13 +71,6 @@ type flowContext struct {
 	caller context.Context
 }
 
-func (c *flowContext) String() string {
-	if described, ok := c.caller.(fmt.Stringer); ok {
-		return described.String()
-	}
-	return fmt.Sprintf("%T", c.caller)
-}
-
 // heldIn returns the locks on resource that ctx's flow holds, the innermost first. Nested
 // Locks are left out: their grant is that of another one.
 func heldIn(ctx context.Context, resource any) (held []*Lock) {
@@ -90,19 +82,43 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 	return held
 }
 
-// outlives reports whether ctx, which is derived from the context of k, was cut off from its end by
-// context.WithoutCancel, as that of a background task is. Once it has a timeout of its own, only its
-// description tells that.
+// outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
+// background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
 func outlives(ctx context.Context, k *Lock) bool {
-	if done := ctx.Done(); done == nil || done == k.ctx.Done() {
-		return done == nil
+	for ; ctx != nil; ctx = parentOf(ctx) {
+		if own, ok := ctx.(*flowContext); ok {
+			ctx = own.caller
+		}
+		switch ctx.Done() {
+		case k.ctx.Done():
+			return false
+		case nil:
+			return LockFrom(ctx) != nil // else the walk has passed all locks
+		}
 	}
-	described, ok := ctx.(fmt.Stringer)
-	if !ok {
-		return false
+	return false
+}
+
+// parentOf returns the context that ctx is derived from, or nil if that is not known. Package context has no
+// function for this, but by convention a derived context embeds its parent.
+func parentOf(ctx context.Context) context.Context {
+	if lock, ok := ctx.(*lockContext); ok {
+		return lock.ctx
 	}
-	_, since, _ := strings.Cut(described.String(), k.owner+")")
-	return strings.Contains(since, ".WithoutCancel")
+	derived := reflect.Indirect(reflect.ValueOf(ctx))
+	if derived.Kind() != reflect.Struct {
+		return nil
+	}
+	field, ok := derived.Type().FieldByName("Context")
+	if !ok || !field.Anonymous {
+		return nil
+	}
+	embedded, err := derived.FieldByIndexErr(field.Index)
+	if err != nil || !embedded.CanInterface() {
+		return nil
+	}
+	parent, _ := reflect.TypeAssert[context.Context](embedded)
+	return parent
 }
 
 // acquireNested deals with a lock that the flow holds already. It returns a nested Lock, an error, or neither
@@ -205,13 +221,20 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 //
 // It goes through all keys of each master by SCAN, as List does, and looks at those that somebody
 // waits for. It comes back when ctx ends (or with the client's own timeouts). Errors: ErrInvalid,
-// also for other stores than one Redis; ErrUnavailable.
+// unless the store is one Redis or in memory; ErrUnavailable.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
-	if err := l.needRedis(ctx, "Deadlocks"); err != nil {
+	if err := l.check(ctx); err != nil {
 		return nil, err
 	}
+	if l.features.deadlocks == nil {
+		return nil, unsupported("Deadlocks")
+	}
 	var found [][]deadlock.Edge
-	if err := refusal.Contain(func() error { found, err = l.redis.Deadlocks(ctx, l.config.prefix); return err }); err != nil {
+	err = refusal.Contain(func() (err error) {
+		found, err = l.features.deadlocks.Deadlocks(ctx, l.config.prefix)
+		return err
+	})
+	if err != nil {
 		return nil, withContext(ctx, unavailable("look for deadlocks", l.config.prefix, err))
 	}
 	for _, edges := range found {
@@ -234,7 +257,7 @@ func deadlockWait(e deadlock.Edge) DeadlockWait {
 // probeForDeadlock has a wait looked at for a deadlock if its flow holds locks, and else returns nil.
 func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCauseFunc) *deadlock.Prober {
 	l, k := a.l, a.k
-	if l.redis == nil || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
+	if l.features.deadlocks == nil || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
 		return nil
 	}
 	owner := k.owner
@@ -265,7 +288,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	for _, h := range held {
 		w.Held = append(w.Held, deadlock.Lock{Key: h.key, Name: h.Key(), Owner: h.owner, Since: h.since, Context: h.ctx, Member: !h.kind().Exclusive()})
 	}
-	return deadlock.Start(l.open, l.redis, &l.group, w) // ends with the wait
+	return deadlock.Start(l.open, l.features.deadlocks, &l.group, w) // ends with the wait
 }
 
 // breakDeadlock breaks the lock of a record. It may go to the very flow that breaks it: that ends its
@@ -273,12 +296,12 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 func (l *Locker) breakDeadlock(r deadlock.Record, held []*Lock) error {
 	ctx, cancel := context.WithTimeout(l.open, attemptLimit)
 	defer cancel()
-	return l.breakLock(ctx, r.Key, r.Owner, r.Member, func() error {
-		for _, k := range held {
-			if k.owner == r.Owner && k.l != l {
-				k.l.verifyOwner(k.owner, true)
-			}
+	err := refusal.Contain(func() error { return l.features.deadlocks.BreakRecorded(ctx, r) })
+	for _, k := range held {
+		if k.owner == r.Owner && k.l != l {
+			k.l.verifyOwner(k.owner, true)
 		}
-		return l.redis.TellBroken(ctx, r)
-	})
+	}
+	l.turns.Wake(r.Key)
+	return err
 }

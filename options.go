@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -255,9 +256,9 @@ func isFloor(s fencing.Source) bool {
 
 // WithInspect tells inspectors more of a lock: since when it is held, on which host and by which
 // process. That is kept in a hash beside the lock, with its TTL: written by the script that takes
-// the lock, by one of its own after a wait, and by one more with each renewal. See LockInfo. Only
-// one Redis has room for it: other stores refuse it with ErrInvalid, and keys whose braces leave
-// none take no notice.
+// the lock, by one of its own after a wait, and by one more with each renewal. See LockInfo. It requires one
+// Redis or the store in memory; the others return ErrInvalid. On Redis it has no effect for a key
+// with unbalanced or empty braces, which cannot have a companion key.
 func WithInspect() Option {
 	return optionFunc(func(c *config) error {
 		if c.description != "" {
@@ -283,8 +284,8 @@ func WithLabels(labels map[string]string) Option {
 // whose limits end together would all have waited in vain.
 //
 // A flow is all that runs under contexts derived from Lock.Context. Only locks on the same
-// client are seen, and only on one Redis: other stores cannot tell who waits for what, and refuse
-// this option and WithDeadlockBreak with ErrInvalid.
+// client are seen, and only on one Redis or in memory: other stores refuse this option and
+// WithDeadlockBreak with ErrInvalid.
 // That a wait can never end rests on the flow keeping its locks until all its waits have
 // returned, as contexts are meant to be used.
 //
@@ -481,7 +482,7 @@ type config struct {
 	breakDeadlocks bool           // a deadlock is ended by breaking a lock
 	reentrant      bool           // a flow may take what it holds
 	description    string         // what inspectors are told of a lock; "": nothing
-	kind           contract.Kind
+	kind           store.Kind
 	leads          bool // it is the lock of Lead
 	announcement   string
 	tick           time.Time     // of ForTick
@@ -523,7 +524,7 @@ func (c *config) with(opts []Option) (*config, error) {
 	}
 	changed := n.description != c.description || n.fencing != c.fencing || (n.source == nil) != (c.source == nil)
 	if n.description != "" && changed { // only now is it known whether the lock has a token
-		n.setDescription(parseDescription(n.description))
+		n.setDescription(contract.ParseDescription(n.description))
 	}
 	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))
 }
@@ -630,20 +631,10 @@ func capAt(now clock.Instant, d time.Duration) clock.Instant {
 	return now.Add(d)
 }
 
-// description is what is told of a lock besides its value.
-type description struct {
-	Host   string            `json:"host"`
-	PID    int               `json:"pid"`
-	Labels map[string]string `json:"labels,omitempty"`
-
-	Announcement string `json:"announcement,omitempty"`
-	NoToken      bool   `json:"no_token,omitempty"` // the counter beside the lock is not this holder's token
-}
-
 // setLabels makes the text that is written for each lock.
 func (c *config) setLabels(labels map[string]string) error {
 	host, _ := os.Hostname() // "" if it has none
-	text, err := json.Marshal(description{Host: host, PID: os.Getpid(), Labels: labels})
+	text, err := json.Marshal(contract.Description{Host: host, PID: os.Getpid(), Labels: labels})
 	if err != nil {
 		return invalid("WithLabels: %v", err)
 	}

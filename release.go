@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
@@ -19,7 +18,7 @@ const (
 	releaseLimit = 5 * time.Second        // Release comes back within this
 	releaseLeast = 250 * time.Millisecond // for the one try that it always makes
 
-	briefHold = 50 * time.Millisecond // see redisstore.Store.ReleaseBrief
+	briefHold = 50 * time.Millisecond // see contract.BriefReleaser
 )
 
 // Release ends the lock: renewal stops, the context ends with ErrReleased, and the
@@ -172,7 +171,7 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		left := end.Sub(now)
 		c.limit = min(left, max(left/3, least))
 		c.request.Keep = max(0, k.keepUntil().Sub(now))
-		c.brief = k.l.redis != nil && now.Sub(k.since) < briefHold
+		c.brief = k.l.features.briefReleaser != nil && now.Sub(k.since) < briefHold
 		_, err := k.l.run(c)
 		if err != nil {
 			err = k.interpret(err)
@@ -199,12 +198,12 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 	return unavailable("release", k.Key(), failure)
 }
 
-// publishEnd tells the followers on one Redis that a leader's lock has been released or lost.
+// publishEnd tells the followers that a leader's lock has been released or lost.
 func (k *Lock) publishEnd(limit time.Duration) {
-	if k.l.redis != nil {
+	if feed := k.l.features.leaderFeed; feed != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		k.l.redis.PublishChange(ctx, k.key, k.owner)
+		feed.PublishChange(ctx, k.key, k.owner)
 	}
 }
 
@@ -239,7 +238,7 @@ func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
 	if !k.release.unsure || k.release.taken || clock.Now() >= k.validUntil() {
 		return false
 	}
-	handed := k.l.redis != nil && keyspace.HasCompanions(k.key)
+	handed := k.l.features.handsOver(k.key)
 	return lost.Reason == LostGone || lost.Reason == LostTaken && (handed || k.config.minHold > 0)
 }
 
@@ -267,8 +266,9 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	if l.group.Done(); !definite {
 		return err
 	}
-	if l.turns.Wake(k.key); unsure && l.redis != nil {
-		l.redis.Queue.Recheck(k.key) // the answer that was lost may have named a waiter here
+	l.turns.Wake(k.key)
+	if unsure && l.features.handOver != nil {
+		l.features.handOver.Recheck(k.key)
 	}
 	if tell {
 		k.config.released(k.Key(), k.since)

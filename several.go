@@ -124,7 +124,7 @@ func (a *acquisition) acquireNext(caller context.Context, key string, cfg *confi
 // takeAtOnce takes all locks by one command if it can. If it returns neither locks nor an error, they
 // are to be taken one by one.
 func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wait bool) ([]takenLock, error) {
-	if l.redis == nil || len(keys) < 2 || len(keys) > maxBatch || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
+	if l.features.batchAcquirer == nil || len(keys) < 2 || len(keys) > maxBatch || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
 		ctx.Err() != nil || l.serving.Err() != nil || l.watch.overloaded.Load() {
 		return nil, nil
 	}
@@ -141,7 +141,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 	var repeated bool
 	c := call{op: opOther}
 	c.other = func(ctx context.Context) (err error) {
-		tokens, repeated, err = l.redis.AcquireAll(ctx, c.request, leases, cfg.prefix)
+		tokens, repeated, err = l.features.batchAcquirer.AcquireAll(ctx, c.request, leases, cfg.prefix)
 		return err
 	}
 	a.completeCall(&c, a.start)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -22,24 +23,25 @@ const recordLimit = 30 * time.Second
 // Invariant: a success is recorded before the tick's lock is released, and the record is read after it
 // was taken. So no run begins after a recorded success.
 func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context) error, cfg *config) error {
-	store, ok := l.store.(tickKeeper)
 	full, err := cfg.fullKey(key)
 	switch {
 	case err != nil:
 		return err
-	case !ok:
+	case l.features.ticks == nil:
 		return invalid("ForTick, EachTick: this store cannot remember ticks")
 	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
 		return ErrClosed
 	}
-	j := job{l: l, store: store, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
+	j := job{l: l, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
 	if err := j.checkDue(ctx); err != nil {
 		cfg.refused(key, j.start, err)
 		return err
 	}
 	one := *cfg
 	one.tick, one.tickEvery, one.reentrant = time.Time{}, 0, false
-	one.counterExpires = one.counterExpires || one.fencing && l.redis != nil // each tick has a counter, which must not stay
+	if _, keepsCounters := l.store.(*redisstore.Store); keepsCounters && one.fencing {
+		one.counterExpires = true // each tick has a counter, which must not stay
+	}
 	a := acquisition{l: l, ctx: ctx, scoped: true}
 	if cfg.wait > 0 {
 		a.end = max(capAt(j.start, cfg.wait), clock.Now().Add(briefAttempt))
@@ -63,7 +65,6 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 // job is one call of Do for a tick.
 type job struct {
 	l         *Locker
-	store     tickKeeper
 	cfg       *config
 	key, full string
 	start     clock.Instant
@@ -105,7 +106,7 @@ func (j *job) readLast(ctx context.Context) (time.Time, error) {
 		limit = min(limit, max(j.cfg.wait-waited, briefAttempt))
 	}
 	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
-		last, now, err = j.store.LastTick(ctx, j.full)
+		last, now, err = j.l.features.ticks.LastTick(ctx, j.full)
 		return err
 	}}); err != nil {
 		return time.Time{}, err
@@ -121,7 +122,7 @@ func (j *job) record(ctx context.Context) error {
 	start := clock.Now()
 	for n := 1; ; n++ {
 		_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
-			return j.store.RecordTick(ctx, j.full, j.tick, max(tickMemory, j.cfg.tickEvery))
+			return j.l.features.ticks.RecordTick(ctx, j.full, j.tick, max(tickMemory, j.cfg.tickEvery))
 		}})
 		if err == nil {
 			return nil

@@ -9,32 +9,25 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/queue"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/turns"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// waitingPlace is a waiter's place in a queue: at one Redis (package queue), in a store that has Await
-// (storePlace), or else in this process (package turns). A candidate of Lead on one Redis only follows.
-type waitingPlace interface {
-	// Await returns nil when an attempt is to be made, and an error when the wait is over. last is
-	// the error of the last attempt, or nil before the first.
-	Await(ctx context.Context, last error) error
-	// Leave ends the wait, and returns what was heard of the lock besides the attempts.
-	Leave() contract.LastSeen
-}
+// A waiter has a place in one of four queues: on a server that hands locks over (one Redis), in a store that is
+// an Awaiter (storePlace), or else in this process (package turns). A candidate of Lead may only follow the leader.
 
 // waitForLock makes attempts until the lock is held, the wait ends, or a refusal is final.
 func (a *acquisition) waitForLock() (err error) {
 	l, key := a.l, a.k.key
-	atServer := l.redis != nil && a.follower == nil && keyspace.HasCompanions(key)
+	atServer := a.follower == nil && l.features.handsOver(key)
 	brief := a.isBrief(clock.Early()) // there may be time for one attempt only
-	if contended := atServer && !brief && l.redis.Queue.Contended(key) || !atServer && l.turns.Contended(key); !contended || a.finishing {
-		if err = a.makeAttempt(call{hints: redisstore.Hints{Queues: atServer && !brief}}); !a.keepsWaiting(err) {
+	joins := atServer && !brief
+	contended := (joins && l.features.handOver.Contended(key)) || (!atServer && l.turns.Contended(key))
+	if !contended || a.finishing {
+		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
 		}
 	}
@@ -85,25 +78,23 @@ func (a *acquisition) waitForAnswer() error {
 }
 
 // joinQueue takes a place, or returns nil if the queue of this process is full.
-func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
+func (a *acquisition) joinQueue(atServer bool, held []*Lock) contract.Place {
 	l, cfg := a.l, a.k.config
-	if atServer {
-		keys := make([]string, len(held))
-		for i, k := range held {
-			keys[i] = k.key
-		}
+	holds := make([]string, len(held))
+	for i, k := range held {
+		holds[i] = k.key
+	}
+	switch {
+	case atServer:
 		a.queued = true
-		return l.redis.Queue.Join(queue.Waiter{
-			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
-			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(keys)},
+		return l.features.handOver.Join(contract.Waiter{
+			Request: a.newRequest(true), Terms: cfg.terms(), Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 		})
-	}
-	if a.follower != nil {
+	case a.follower != nil:
 		return a.follower
-	}
-	if s, ok := l.store.(awaiter); ok {
+	case l.features.awaiter != nil:
 		a.queued = true
-		return &storePlace{store: s, k: a.k, values: a.ctx, request: a.newRequest(true)}
+		return &storePlace{store: l.features.awaiter, k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
 	}
 	if turn := l.turns.Join(a.k.key, cfg.maxWaiters); turn != nil {
 		return turn
@@ -112,8 +103,8 @@ func (a *acquisition) joinQueue(atServer bool, held []*Lock) waitingPlace {
 }
 
 // tryFrom makes the attempt of a waiter. After a hand-over there is nothing to ask.
-func (a *acquisition) tryFrom(p waitingPlace) error {
-	atServer, _ := p.(*queue.Place)
+func (a *acquisition) tryFrom(p contract.Place) error {
+	atServer, _ := p.(contract.HandOverPlace)
 	if atServer != nil {
 		if g, sent, ok := atServer.Handed(); ok {
 			return a.acceptFromQueue(g, sent)
@@ -200,13 +191,13 @@ func (a *acquisition) admit(wait bool) error {
 // minLook is the least time between two looks of a waiter at who has the lock.
 const minLook = time.Second
 
-// storePlace is a place in the queue of a store that has Await.
+// storePlace is a place in the queue of a [store.Awaiter].
 //
 // Invariant: of one acquisition at most one Await is under way, and no Acquire with it. One
 // that comes back when nobody waits for it any more is followed by a Release, which gives
 // up the place that it may have left.
 type storePlace struct {
-	store   awaiter
+	store   store.Awaiter
 	k       *Lock
 	values  context.Context
 	request Request

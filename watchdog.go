@@ -99,7 +99,9 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	// It stays for one more sleep: a service that takes one short lock after the other need not start it each time.
 	none := d.expiries.Len() == 0
 	d.running, d.idle = !none || !d.idle && l.open.Err() == nil, none
-	l.redis.Holding(!none)
+	if l.features.connections != nil {
+		l.features.connections.Holding(!none)
+	}
 	sleep, more = d.next.Sub(now), d.running
 	l.mu.Unlock()
 	for _, k := range lost {
@@ -393,18 +395,18 @@ const subscribeAfter = 500 * time.Millisecond
 
 // listenForBreaks keeps a subscription while a lock is held for long; l.mu is held.
 func (l *Locker) listenForBreaks(now clock.Instant) {
-	d := &l.watch
+	d, listener := &l.watch, l.features.breakListener
 	if d.listensFor != nil && !d.listensFor.held() {
-		l.redis.Unsubscribe(d.channel)
+		listener.Unsubscribe(d.channel)
 		d.listensFor, d.channel = nil, ""
 	}
-	if l.redis == nil || d.listensFor != nil || now < d.searchAt {
+	if listener == nil || d.listensFor != nil || now < d.searchAt {
 		return
 	}
 	d.searchAt = now.Add(subscribeAfter / 4) // there may be many to look through
 	for _, k := range d.expiries.All() {
 		if k.needsSubscription() && now >= k.since.Add(subscribeAfter) {
-			d.listensFor, d.channel = k, l.redis.Subscribe(k.key)
+			d.listensFor, d.channel = k, listener.Subscribe(k.key)
 			return
 		}
 	}
@@ -434,6 +436,11 @@ func (l *Locker) verifyOwner(owner string, broken bool) {
 			k.broken = k.broken || broken
 			l.verify([]*Lock{k})
 			return
+		}
+	}
+	for _, k := range l.acquiring.All() { // its grant may be on the way
+		if k.owner == owner {
+			k.doubted, k.broken = true, k.broken || broken
 		}
 	}
 }

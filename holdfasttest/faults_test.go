@@ -8,12 +8,16 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // fault is one way to break a store, the check that must find it, and what that says.
@@ -31,30 +35,30 @@ var faults = map[string]fault{
 	}), nil},
 	"results in another order": {"owners", "with others", func(f *faulty) {
 		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
-			errs := f.store.Renew(ctx, leases)
+			errs := f.client.Renew(ctx, leases)
 			slices.Reverse(errs)
 			return append(errs[1:], errs[0])
 		}
 	}, nil},
 	"anybody extends": {"owners", "Extend by another", func(f *faulty) {
-		f.extend = func(ctx context.Context, l holdfast.Lease) error { return f.store.Extend(ctx, f.as(l)) }
+		f.extend = func(ctx context.Context, l holdfast.Lease) error { return f.client.Extend(ctx, f.as(l)) }
 	}, nil},
 	"anybody releases": {"owners", "Release by another", func(f *faulty) {
-		f.release = func(ctx context.Context, l holdfast.Lease) error { return f.store.Release(ctx, f.as(l)) }
+		f.release = func(ctx context.Context, l holdfast.Lease) error { return f.client.Release(ctx, f.as(l)) }
 	}, nil},
 	"does not know its own": {"acquire again", "was refused", func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 			if f.as(r.Lease).Owner == r.Owner {
 				return holdfast.Grant{}, &holdfast.HeldError{Key: r.Key}
 			}
-			return f.store.Acquire(ctx, r)
+			return f.client.Acquire(ctx, r)
 		}
 	}, nil},
 	"a second attempt shortens": {"acquire again", "does not shorten", func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
+			g, err := f.client.Acquire(ctx, r)
 			if err == nil {
-				err = f.store.Extend(ctx, r.Lease)
+				err = f.client.Extend(ctx, r.Lease)
 			}
 			return g, err
 		}
@@ -69,36 +73,36 @@ var faults = map[string]fault{
 		return f.renewOne(ctx, l)
 	}), nil},
 	"renewing shortens": {"renew", "the lock was free after", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
-		return f.store.Extend(ctx, l)
+		return f.client.Extend(ctx, l)
 	}), nil},
 	"extending never shortens": {"extend", "the lock ends sooner", func(f *faulty) { f.extend = f.renewOne }, nil},
-	"leases end too soon":      {"expiry", "has ended after", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL /= 2 }), nil},
-	"leases never end":         {"expiry", "Acquire: ", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL = time.Hour }), nil},
+	"leases end too soon":      {"expiry", "has ended after", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 2 }), nil},
+	"leases never end":         {"expiry", "Acquire: ", beforeAcquire(func(r *holdfast.Request) { r.TTL = time.Hour }), nil},
 	"released at once": {"min hold", "the lock was free after", func(f *faulty) {
-		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep = 0; return f.store.Release(ctx, l) }
+		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep = 0; return f.client.Release(ctx, l) }
 	}, nil},
 	"cannot keep": {"min hold", "Release with Keep succeeds", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error {
 			if l.Keep > 0 && f.as(l).Owner == l.Owner {
 				return errors.New("syntax error")
 			}
-			return f.store.Release(ctx, l)
+			return f.client.Release(ctx, l)
 		}
 	}, nil},
 	"kept for its owner": {"min hold", "Renew after Release with Keep", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error {
 			if l.Keep > 0 {
 				l.TTL = l.Keep
-				return f.store.Extend(ctx, l)
+				return f.client.Extend(ctx, l)
 			}
-			return f.store.Release(ctx, l)
+			return f.client.Release(ctx, l)
 		}
 	}, nil},
 
 	"contexts are ignored": {"contexts", "Release does not heed", func(f *faulty) {
 		f.release = func(ctx context.Context, l holdfast.Lease) error {
 			time.Sleep(time.Hour)
-			return f.store.Release(ctx, l)
+			return f.client.Release(ctx, l)
 		}
 	}, nil},
 	"places stay": {"given up", "have given up", func(f *faulty) {
@@ -106,28 +110,35 @@ var faults = map[string]fault{
 			if f.as(l).Owner != l.Owner {
 				return &holdfast.LostError{Reason: holdfast.LostTaken}
 			}
-			return f.store.Release(ctx, l)
+			return f.client.Release(ctx, l)
 		}
 	}, nil},
 	"places of the dead stay": {"places", "the lock is free", func(f *faulty) {
 		f.await = func(ctx context.Context, r holdfast.Request) error {
 			r.TTL = 24 * time.Hour
-			return f.store.Await(ctx, r)
+			return f.client.Await(ctx, r)
 		}
 	}, nil},
 	"last come, first served": {"order", "in order", func(f *faulty) {
+		var known sync.Map // owners
 		f.await = func(ctx context.Context, r holdfast.Request) error {
-			time.AfterFunc(time.Millisecond, func() {
-				f.with(r.Key, func(l *lock) { slices.SortFunc(l.queue, func(a, b *place) int { return b.since.Compare(a.since) }) })
-			})
-			return f.store.Await(ctx, r)
+			if _, again := known.LoadOrStore(r.Owner, true); !again {
+				time.AfterFunc(time.Millisecond, func() { // the others lose their places, and come back behind it
+					for _, w := range f.state(r.Key).Waiters {
+						if w.Owner != r.Owner {
+							_ = f.client.Release(context.Background(), holdfast.Lease{Key: r.Key, Owner: w.Owner})
+						}
+					}
+				})
+			}
+			return f.client.Await(ctx, r)
 		}
 	}, nil},
 	"a herd": {"herd", "attempts of 60 who wait", func(f *faulty) {
 		f.await = func(ctx context.Context, r holdfast.Request) error {
 			short, cancel := context.WithTimeout(ctx, time.Millisecond)
 			defer cancel()
-			_ = f.store.Await(short, r) // has a place now
+			_ = f.client.Await(short, r) // has a place now
 			for ctx.Err() == nil && f.as(r.Lease).Owner != "" {
 				time.Sleep(time.Millisecond)
 			}
@@ -135,25 +146,21 @@ var faults = map[string]fault{
 			return ctx.Err()
 		}
 	}, nil},
-	"tokens go back": {"tokens", "token 1 after", beforeAcquire(func(_ *holdfast.Request, l *lock) {
-		if ownerOf(l) == "" {
-			l.token = 0
-		}
-	}), nil},
-	"no tokens": {"options", "WithFencing is ignored", afterAcquire(func(g *holdfast.Grant) { g.Token = 0 }), nil},
+	"tokens go back": {"tokens", "token 1 after", afterAcquire(func(g *holdfast.Grant) { g.Token = min(g.Token, 1) }), nil},
+	"no tokens":      {"options", "WithFencing is ignored", afterAcquire(func(g *holdfast.Grant) { g.Token = 0 }), nil},
 	"options are ignored": {"options", "WithReplicas is ignored", func(f *faulty) {
-		f.check = func(holdfast.CallSettings) error { return nil }
+		f.guarantees = func(holdfast.CallSettings) holdfast.Guarantees { return holdfast.Guarantees{} }
 	}, nil},
-	"no floor": {"options", "ClockFloor is ignored", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.ClockFloor = false }), nil},
+	"no floor": {"options", "ClockFloor is ignored", beforeAcquire(func(r *holdfast.Request) { r.ClockFloor = false }), nil},
 	"never full": {"options", "WithMaxWaiters(1) of two", func(f *faulty) {
 		f.await = func(ctx context.Context, r holdfast.Request) error {
 			r.MaxWaiters = 0
-			return f.store.Await(ctx, r)
+			return f.client.Await(ctx, r)
 		}
 	}, nil},
 	"a refusal without a name": {"options", "does not name WithReplicas", func(f *faulty) {
 		f.check = func(c holdfast.CallSettings) error {
-			if f.store.CheckCall(c) != nil {
+			if c.Replicas > 0 {
 				return holdfast.ErrInvalid
 			}
 			return nil
@@ -161,12 +168,12 @@ var faults = map[string]fault{
 	}, nil},
 
 	"an unknown holder": {"refusal", "of a held lock", refuseWith(&holdfast.HeldError{}), nil},
-	"keys without case": {"odd keys", `key "A`, beforeAcquire(func(r *holdfast.Request, _ *lock) { r.Key = strings.ToLower(r.Key) }), nil},
+	"keys without case": {"odd keys", `key "A`, beforeAcquire(func(r *holdfast.Request) { r.Key = strings.ToLower(r.Key) }), nil},
 	"silence is a refusal": {"cut", "TryAcquire without the service", func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 			short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 			defer cancel()
-			g, err := f.store.Acquire(short, r)
+			g, err := f.client.Acquire(short, r)
 			if err != nil {
 				err = &holdfast.HeldError{Key: r.Key}
 			}
@@ -188,10 +195,9 @@ var faults = map[string]fault{
 		f.release = func(context.Context, holdfast.Lease) error { return nil }
 	}, nil},
 	"promises change": {"guarantees", "first ", func(f *faulty) {
+		later := madeOne.Swap(true)
 		f.guarantees = func(holdfast.CallSettings) holdfast.Guarantees {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			return holdfast.Guarantees{Fair: len(f.lockers) != 1}
+			return holdfast.Guarantees{Fair: later}
 		}
 	}, nil},
 	"lost in a failover": {"failover", "after a failover: ", nil, func(f *Foundation) {
@@ -209,27 +215,28 @@ var faults = map[string]fault{
 		go func() { select {} }()
 	}, func(f *Foundation) { f.Virtual, f.TTL = false, 50*time.Millisecond }},
 
-	"only the caller's limit counts": {"limit", "a fourth place", beforeAcquire(func(_ *holdfast.Request, l *lock) {
-		for _, h := range l.holders {
-			h.kind.Limit *= 10
+	"only the caller's limit counts": {"limit", "a fourth place", countPlaces(func(h store.Holder) int { return h.Places }), nil},
+	"holders count, not places":      {"several places", "two places of which one", countPlaces(func(store.Holder) int { return 1 }), nil},
+	"each reader has a token": {"readers", "claims", afterAcquire(func(g *holdfast.Grant) {
+		if g.Token > 0 {
+			g.Token += fencing.Token(grants.Add(1))
 		}
 	}), nil},
-	"holders count, not places": {"several places", "two places of which one", beforeAcquire(func(_ *holdfast.Request, l *lock) {
-		for _, h := range l.holders {
-			h.kind.Places = 1
-		}
-	}), nil},
-	"each reader has a token":    {"readers", "claims", beforeAcquire(func(_ *holdfast.Request, l *lock) { l.readers = false }), nil},
-	"leases of places are short": {"dead members", "has ended after", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.TTL /= 2 }), nil},
-	"no announcement":            {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request, _ *lock) { r.Announcement = "" }), nil},
+	"leases of places are short": {"dead members", "has ended after", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 2 }), nil},
+	"no announcement":            {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request) { r.Announcement = "" }), nil},
 	"ticks are forgotten": {"ticks", "step 2", func(f *faulty) {
 		f.release = func(ctx context.Context, lease holdfast.Lease) error {
 			job, _, _ := strings.Cut(lease.Key, ":tick:")
-			f.with(job, func(l *lock) { l.tick = time.Time{} })
-			return f.store.Release(ctx, lease)
+			_ = f.client.RecordTick(ctx, job, time.Now().AddDate(100, 0, 0), 0) // replaces the record, and expires at once
+			return f.client.Release(ctx, lease)
 		}
 	}, nil},
 }
+
+var (
+	madeOne atomic.Bool // a Locker was made in this process
+	grants  atomic.Int64
+)
 
 const faultEnv = "HOLDFASTTEST_FAULT"
 

@@ -5,11 +5,13 @@ import (
 	"errors"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // faulty is a store with a fault, on virtual time: a fault replaces one of its functions.
 type faulty struct {
-	*store
+	*client
+	server     *Server
 	acquire    func(context.Context, holdfast.Request) (holdfast.Grant, error)
 	renew      func(context.Context, []holdfast.Lease) []error
 	extend     func(context.Context, holdfast.Lease) error
@@ -19,9 +21,10 @@ type faulty struct {
 	guarantees func(holdfast.CallSettings) holdfast.Guarantees
 }
 
-// newFaulty returns s, without a fault yet.
-func newFaulty(s *store) *faulty {
-	return &faulty{s, s.Acquire, s.Renew, s.Extend, s.Release, s.Await, s.CheckCall, s.Guarantees}
+// newFaulty returns a store on server, without a fault yet.
+func newFaulty(server *Server) *faulty {
+	s := server.newClient()
+	return &faulty{s, server, s.Acquire, s.Renew, s.Extend, s.Release, s.Await, s.CheckCall, s.Guarantees}
 }
 
 func (f *faulty) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
@@ -42,36 +45,52 @@ func (f *faulty) CheckCall(c holdfast.CallSettings) error { return f.check(c) }
 
 func (f *faulty) Guarantees(c holdfast.CallSettings) holdfast.Guarantees { return f.guarantees(c) }
 
-// with runs fn on the lock of a key.
-func (f *faulty) with(key string, fn func(*lock)) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	fn(f.lock(key))
+// state returns what the server has of a key, also while it hangs.
+func (f *faulty) state(key string) store.LockState {
+	for _, l := range f.server.table().All() {
+		if l.Key == key {
+			return l
+		}
+	}
+	return store.LockState{}
 }
 
 // as returns a lease as if it were that of whoever has the lock.
 func (f *faulty) as(l holdfast.Lease) holdfast.Lease {
-	f.with(l.Key, func(x *lock) { l.Owner = ownerOf(x) })
+	l.Owner = ""
+	if holders := f.state(l.Key).Holders; len(holders) > 0 {
+		l.Owner = holders[0].Owner
+	}
 	return l
 }
 
-func ownerOf(l *lock) string {
-	if len(l.holders) == 0 {
-		return ""
+// countPlaces is the fault of a store that ignores the limits of holders, and counts count(h) places for each.
+func countPlaces(count func(store.Holder) int) func(*faulty) {
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+			taken := r.Places
+			for _, h := range f.state(r.Key).Holders {
+				taken += count(h)
+			}
+			if r.Limit > 0 && taken > r.Limit {
+				return holdfast.Grant{}, &holdfast.HeldError{Key: r.Key}
+			}
+			r.Limit *= 10
+			return f.client.Acquire(ctx, r)
+		}
 	}
-	return l.holders[0].owner
 }
 
 func (f *faulty) renewOne(ctx context.Context, l holdfast.Lease) error {
-	return f.store.Renew(ctx, []holdfast.Lease{l})[0]
+	return f.client.Renew(ctx, []holdfast.Lease{l})[0]
 }
 
-// beforeAcquire is the fault of a store that changes a request, or the lock, before each attempt.
-func beforeAcquire(change func(*holdfast.Request, *lock)) func(*faulty) {
+// beforeAcquire is the fault of a store that changes a request before each attempt.
+func beforeAcquire(change func(*holdfast.Request)) func(*faulty) {
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			f.with(r.Key, func(l *lock) { change(&r, l) })
-			return f.store.Acquire(ctx, r)
+			change(&r)
+			return f.client.Acquire(ctx, r)
 		}
 	}
 }
@@ -80,7 +99,7 @@ func beforeAcquire(change func(*holdfast.Request, *lock)) func(*faulty) {
 func afterAcquire(change func(*holdfast.Grant)) func(*faulty) {
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
+			g, err := f.client.Acquire(ctx, r)
 			change(&g)
 			return g, err
 		}
@@ -91,7 +110,7 @@ func afterAcquire(change func(*holdfast.Grant)) func(*faulty) {
 func refuseWith(answer error) func(*faulty) {
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
-			g, err := f.store.Acquire(ctx, r)
+			g, err := f.client.Acquire(ctx, r)
 			if errors.Is(err, holdfast.ErrNotAcquired) {
 				err = answer
 			}

@@ -2,21 +2,21 @@ package holdfasttest
 
 import (
 	"context"
-	"maps"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/memstore"
 )
 
 // New returns a Locker that needs no server, and the Server in the memory of this process
-// that it uses, with which a test makes things go wrong. The options are those of
-// holdfast.New, but for what only Redis has: WithReplicas, WithInspect, WithLabels,
-// WithDeadlockAfter and WithDeadlockBreak. It panics if they are refused, as holdfast.New
-// would refuse them with an error. For a bubble of testing/synctest call it within, and close the
-// Locker there too: else that ends with "main bubble goroutine has exited".
+// that it uses, with which a test makes things go wrong. It accepts all options of holdfast.New, and
+// panics where that would return an error. WithReplicas has no effect. For a bubble of testing/synctest call it
+// within, and close the Locker there too: else that ends with "main bubble goroutine has exited".
 func New(opts ...holdfast.Option) (*holdfast.Locker, *Server) {
 	s := new(Server)
 	first := s.Locker(opts...)
@@ -33,18 +33,25 @@ func New(opts ...holdfast.Option) (*holdfast.Locker, *Server) {
 type Server struct {
 	options []holdfast.Option // of New, for further Lockers
 
+	once  sync.Once
+	locks *memstore.Table // see table
+
 	mu sync.Mutex
 	// What follows is guarded by mu.
-	locks   map[string]*lock
-	lockers []*store
 	hangs   chan struct{} // closed when requests are answered again; nil: they are
 	refusal error         // of all requests; nil: none
+}
+
+// table returns the locks. It is the store of package memory, with small tokens and with faults.
+func (s *Server) table() *memstore.Table {
+	s.once.Do(func() { s.locks = memstore.NewTable(memstore.Config{CountPerKey: true, Before: s.ready}) })
+	return s.locks
 }
 
 // Locker returns another Locker on the same locks, such as another process would have. It has the
 // options that were given to New, except for the observer, and then opts.
 func (s *Server) Locker(opts ...holdfast.Option) *holdfast.Locker {
-	l, err := holdfast.NewWithStore(&store{Server: s}, slices.Concat(s.options, opts)...)
+	l, err := holdfast.NewWithStore(s.newClient(), slices.Concat(s.options, opts)...)
 	if err != nil {
 		panic("holdfasttest: " + err.Error())
 	}
@@ -54,28 +61,7 @@ func (s *Server) Locker(opts ...holdfast.Option) *holdfast.Locker {
 // Lose takes the lock of key away from its holders, as a failover or an operator may, and
 // reports whether there was one. The context of the Lock ends with holdfast.ErrLost a moment
 // later: wait for that by its Done. Whoever waits gets the lock.
-func (s *Server) Lose(key string) bool {
-	s.mu.Lock()
-	l := s.lock(key)
-	holders := slices.Clone(l.holders)
-	l.remove(func(*holder) bool { return true })
-	lockers := slices.Clone(s.lockers)
-	s.mu.Unlock()
-	tell := func() {
-		for _, m := range lockers {
-			for _, h := range holders {
-				m.doubt(h.owner)
-			}
-		}
-	}
-	tell()
-	if len(holders) > 0 { // a Locker that has just got the lock may not know of it yet
-		for _, later := range []time.Duration{10 * time.Millisecond, 100 * time.Millisecond, time.Second} {
-			time.AfterFunc(later, tell)
-		}
-	}
-	return len(holders) > 0
-}
+func (s *Server) Lose(key string) bool { return s.table().Lose(key) }
 
 // Hang lets the requests of all Lockers go without an answer, those under way too, until Answer
 // is called: holders lose their locks when their validity ends, in a synctest bubble at once.
@@ -85,7 +71,7 @@ func (s *Server) Hang() {
 	if s.hangs == nil {
 		s.hangs = make(chan struct{})
 	}
-	s.wakeAll()
+	s.table().WakeAll()
 }
 
 // Refuse answers the requests of all Lockers with err, those who wait too, until Answer is
@@ -95,7 +81,7 @@ func (s *Server) Refuse(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refusal = err
-	s.wakeAll()
+	s.table().WakeAll()
 }
 
 // Answer ends Hang and Refuse.
@@ -106,29 +92,24 @@ func (s *Server) Answer() {
 		close(s.hangs)
 	}
 	s.hangs, s.refusal = nil, nil
-	s.wakeAll()
+	s.table().WakeAll()
 }
 
 // Locks returns the locks that are held or waited for, by key. Of each it tells Key, Owner,
 // Holder, TTL and Token, the Holders, and the Waiters, the next first.
 func (s *Server) Locks() (all []holdfast.LockInfo) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, key := range slices.Sorted(maps.Keys(s.locks)) {
-		l := s.lock(key)
-		if len(l.holders)+len(l.queue) == 0 {
-			continue
-		}
-		info := holdfast.LockInfo{Key: key, TTL: -1, Token: l.token}
-		for _, h := range l.holders {
+	for _, l := range s.table().All() {
+		info := holdfast.LockInfo{Key: l.Key, TTL: -1, Token: l.Token}
+		for _, h := range l.Holders {
 			info.Holders = append(info.Holders, holdfast.HolderInfo{
-				Owner: h.owner, Holder: identity.Holder(h.owner), Kind: h.kind, Slots: slices.Clone(h.slots), TTL: time.Until(h.until), Token: h.token,
+				Owner: strings.TrimSuffix(h.Owner, identity.KeptSuffix), Holder: identity.Holder(h.Owner),
+				Kind: h.Kind, Slots: h.Slots, TTL: h.TTL, Token: h.Token,
 			})
 			info.Owner, info.Holder, info.TTL = info.Holders[0].Owner, info.Holders[0].Holder, info.Holders[0].TTL
 		}
-		for _, p := range l.queue {
+		for _, w := range l.Waiters {
 			info.Waiters = append(info.Waiters, holdfast.WaiterInfo{
-				Owner: p.owner, Holder: identity.Holder(p.owner), Kind: p.kind, Waited: time.Since(p.since), Waits: time.Since(p.since),
+				Owner: w.Owner, Holder: identity.Holder(w.Owner), Kind: w.Kind, Waited: w.Waited, Waits: w.Waited,
 			})
 		}
 		all = append(all, info)
@@ -136,45 +117,42 @@ func (s *Server) Locks() (all []holdfast.LockInfo) {
 	return all
 }
 
-// lock returns what there is of a key, after its lease may have ended; mu is held.
-func (s *Server) lock(key string) *lock {
-	l := s.locks[key]
-	if l == nil {
-		l = new(lock)
-		if s.locks == nil {
-			s.locks = make(map[string]*lock)
-		}
-		s.locks[key] = l
-	}
-	l.expire()
-	return l
-}
-
-// ready returns nil when the server answers a request, and else why not. mu is held, but not
-// while it waits.
+// ready returns nil when the server answers a request, and else why not.
 func (s *Server) ready(ctx context.Context) error {
-	for s.hangs != nil && ctx.Err() == nil {
-		hangs := s.hangs
-		s.mu.Unlock()
-		select {
-		case <-hangs:
-		case <-ctx.Done():
-		}
+	for ctx.Err() == nil {
 		s.mu.Lock()
-	}
-	if ctx.Err() == nil && s.refusal != nil {
-		return &refused{s.refusal}
+		hangs, refusal := s.hangs, s.refusal
+		s.mu.Unlock()
+		switch {
+		case hangs != nil:
+			select {
+			case <-hangs:
+			case <-ctx.Done():
+			}
+		case refusal != nil:
+			return &refused{refusal}
+		default:
+			return nil
+		}
 	}
 	return ctx.Err()
 }
 
-// wakeAll wakes all waiters; mu is held.
-func (s *Server) wakeAll() {
-	for _, l := range s.locks {
-		for _, p := range l.queue {
-			p.wake()
-		}
+// client is the store of one Locker on a Server.
+type client struct {
+	*memstore.Store
+	made time.Time // by the clock on the wall
+}
+
+func (s *Server) newClient() *client { return &client{s.table().NewStore(), time.Now().Round(0)} }
+
+// Acquire refuses a Locker from outside of the synctest bubble that uses it: what that waits for is not of the
+// bubble, whose time would stand still. There it is the year 2000 at first.
+func (c *client) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+	if time.Now().Before(c.made.AddDate(-1, 0, 0)) {
+		return holdfast.Grant{}, fmt.Errorf("holdfasttest: %w: the Locker was made outside of this synctest bubble: make it inside", holdfast.ErrInvalid)
 	}
+	return c.Store.Acquire(ctx, r)
 }
 
 // refused is the answer after Refuse.

@@ -193,12 +193,9 @@ func TestOptions(t *testing.T) {
 		k = <-got
 		require.Equal(t, time.Minute, time.Since(begun))
 		require.NoError(t, k.Release())
-		for _, o := range []holdfast.Option{
-			holdfast.WithReplicas(1, time.Second), holdfast.WithInspect(), holdfast.StoreOption(1), holdfast.WithTTL(0),
-		} {
+		for _, o := range []holdfast.Option{holdfast.StoreOption(1), holdfast.WithTTL(0)} {
 			require.Panics(t, func() { New(o) })
 		}
-		require.Len(t, s.lockers, 2)
 	})
 }
 
@@ -218,7 +215,6 @@ func TestOutsideOfBubble(t *testing.T) {
 	require.NoError(t, k.Err())
 	require.NoError(t, l.Close())
 	require.Empty(t, s.Locks())
-	require.Empty(t, s.lockers)
 }
 
 // Time would stand still in a bubble that uses a Locker from outside, so it is refused.

@@ -166,7 +166,9 @@ func options(s *suite) {
 		return k
 	}
 	if k := try("WithReplicas", holdfast.WithReplicas(1000, time.Millisecond)); k != nil {
-		s.t.Error("WithReplicas is ignored: there are no 1000 replicas")
+		if l.Guarantees().Failover < holdfast.KeptInFailover { // else it promises more than replicas can
+			s.t.Error("WithReplicas is ignored: there are no 1000 replicas")
+		}
 		s.release(k)
 	}
 	if k := try("ClockFloor", holdfast.WithFencing(fencing.ClockFloor)); k != nil {

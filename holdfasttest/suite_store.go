@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // process calls the methods of a store as the Locker of a process would: one that dies when
@@ -116,9 +117,7 @@ func (p *process) releases(keep time.Duration) error {
 // keeps reports whether the store does not refuse a setting.
 func (p *process) keeps(c holdfast.CallSettings) bool {
 	c.TTL = p.TTL
-	s, ok := p.store.(interface {
-		CheckCall(holdfast.CallSettings) error
-	})
+	s, ok := p.store.(store.CallChecker)
 	return !ok || s.CheckCall(c) == nil
 }
 
@@ -168,7 +167,7 @@ func owners(s *suite) {
 // own, with the same token, and does not shorten the lease.
 func acquireAgain(s *suite) {
 	mine, other := s.process(), s.process()
-	if _, ok := mine.store.(interface{ SettlesAcquires() }); ok {
+	if _, ok := mine.store.(store.SelfCleaner); ok {
 		s.t.Log("each attempt stands for itself (SettlesAcquires)")
 		return
 	}

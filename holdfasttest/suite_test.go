@@ -23,7 +23,7 @@ func memory(fault func(*faulty)) Foundation {
 	return Foundation{
 		Virtual: true,
 		New: func(t *testing.T, opts ...holdfast.Option) *holdfast.Locker {
-			s := newFaulty(&store{Server: server(t)})
+			s := newFaulty(server(t))
 			if fault != nil {
 				fault(s)
 			}
@@ -56,10 +56,10 @@ func TestOwnersDoNotComeBack(t *testing.T) {
 			if _, over := released.Load(r.Owner); over {
 				return holdfast.Grant{}, errors.New("it was given up")
 			}
-			return f.store.Acquire(ctx, r)
+			return f.client.Acquire(ctx, r)
 		}
 		f.release = func(ctx context.Context, l holdfast.Lease) error {
-			err := f.store.Release(ctx, l)
+			err := f.client.Release(ctx, l)
 			if err == nil {
 				released.Store(l.Owner, true)
 			}

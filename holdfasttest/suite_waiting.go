@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // givenUp: nobody waits for those who have given up waiting.
@@ -104,22 +105,17 @@ func herd(s *suite) {
 	}
 }
 
-// awaiter is a store with a queue.
-type awaiter interface {
-	Await(context.Context, holdfast.Request) error
-}
-
 // awaits lets p wait in the queue for d, and reports whether it was told that it is its turn.
 func (p *process) awaits(d, ttl time.Duration) (turn bool) {
 	p.t.Helper()
-	p.limited("Await", d, func(ctx context.Context) { turn = p.store.(awaiter).Await(ctx, p.request(ttl)) == nil })
+	p.limited("Await", d, func(ctx context.Context) { turn = p.store.(store.Awaiter).Await(ctx, p.request(ttl)) == nil })
 	return turn
 }
 
-// places: what holdfast.Store asks of an Await.
+// places: what store.Awaiter asks for.
 func places(s *suite) {
 	first, second, third := s.process(), s.process(), s.process()
-	if _, ok := first.store.(awaiter); !ok {
+	if _, ok := first.store.(store.Awaiter); !ok {
 		s.t.Log("the store has no Await")
 		return
 	}

@@ -63,6 +63,8 @@ var (
 	Floor = join("floor")
 	// Leader tells who has a lock on an instance, with its announcement.
 	Leader = join("read", "others", "leader")
+	// Peek reads keys on an instance, for an inspector.
+	Peek = join("peek")
 )
 
 // Announced returns a script of a majority for a lock with an announcement.

@@ -26,7 +26,7 @@ const (
 
 // Acquire makes one attempt. It tries again at once where that is likely to help: with a better token,
 // for another slot, on new connections, or after rivals of the same moment have split the votes.
-func (s *store) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+func (s *quorumStore) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 	if r.Key == floorKey {
 		return holdfast.Grant{}, invalid("%q is a key of redlock's own", r.Key)
 	}
@@ -68,7 +68,7 @@ func (s *store) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant
 }
 
 // tooYoung returns an error if it is known, without asking, that too few instances have a vote.
-func (s *store) tooYoung() error {
+func (s *quorumStore) tooYoung() error {
 	if !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.young() != nil }) {
 		return nil
 	}
@@ -87,7 +87,7 @@ func (s *store) tooYoung() error {
 
 // propose chooses the value and the token of a try. Each has a value of its own, so that a late request or
 // release of an earlier one cannot be taken for this one's.
-func (s *store) propose(r holdfast.Request, try int, slots *slotSearch) *hold {
+func (s *quorumStore) propose(r holdfast.Request, try int, slots *slotSearch) *hold {
 	value, token := r.Owner, int64(0)
 	if r.Attempt > 1 || try > 1 {
 		value += "." + strconv.Itoa(r.Attempt)
@@ -185,7 +185,7 @@ type tries struct {
 }
 
 // next reports whether to try again after q, and when. A waiter has its own pauses after split votes.
-func (t *tries) next(ctx context.Context, s *store, q *QuorumError, waiter bool) (pause time.Duration, again bool) {
+func (t *tries) next(ctx context.Context, s *quorumStore, q *QuorumError, waiter bool) (pause time.Duration, again bool) {
 	switch {
 	case t.tokens+1 < tokenTries && s.adjustLead(q):
 		t.tokens++

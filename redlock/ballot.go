@@ -27,7 +27,7 @@ type answer struct {
 
 // ballot collects the votes on one request until they decide it.
 type ballot struct {
-	s       *store
+	s       *quorumStore
 	start   clock.Instant
 	decides func(*ballot) bool // called with mu held
 	decided chan struct{}
@@ -39,7 +39,7 @@ type ballot struct {
 	took    time.Duration // until the latest yes or no: a timeout is no round trip
 }
 
-func (s *store) newBallot(decides func(*ballot) bool) *ballot {
+func (s *quorumStore) newBallot(decides func(*ballot) bool) *ballot {
 	return &ballot{
 		s: s, start: clock.Now(), decides: decides, decided: make(chan struct{}),
 		count: quorum.Count{Of: len(s.nodes)}, answers: make([]answer, len(s.nodes)),

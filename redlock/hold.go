@@ -17,7 +17,7 @@ const firstSweep = 1024
 
 // hold is what is known of one value of one key, from the first request for it to the last.
 type hold struct {
-	s *store
+	s *quorumStore
 	lockArgs
 	won atomic.Bool // a quorum had agreed, or it is not known
 
@@ -46,7 +46,7 @@ type instanceState struct {
 	ceiling  time.Duration // one that an Extend without an answer may yet set; 0: none
 }
 
-func (s *store) newHold(key, value string, token int64) *hold {
+func (s *quorumStore) newHold(key, value string, token int64) *hold {
 	return &hold{s: s, lockArgs: newLockArgs(key, value, token), instances: make([]instanceState, len(s.nodes))}
 }
 
@@ -96,7 +96,7 @@ func (h *hold) finished() bool {
 }
 
 // remember makes h known to find and to Drain.
-func (s *store) remember(h *hold) {
+func (s *quorumStore) remember(h *hold) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.holds) >= s.sweepAt {
@@ -108,7 +108,7 @@ func (s *store) remember(h *hold) {
 }
 
 // sweep forgets the holds that have expired; s.mu is held.
-func (s *store) sweep() {
+func (s *quorumStore) sweep() {
 	maps.DeleteFunc(s.holds, func(_ holdKey, h *hold) bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -119,7 +119,7 @@ func (s *store) sweep() {
 
 // find returns the hold of a lease. One that was forgotten may be on any instance, and an earlier
 // release may have deleted it without an answer.
-func (s *store) find(l holdfast.Lease) *hold {
+func (s *quorumStore) find(l holdfast.Lease) *hold {
 	s.mu.Lock()
 	h := s.holds[holdKey{l.Key, l.Owner}]
 	s.mu.Unlock()

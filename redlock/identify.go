@@ -23,7 +23,7 @@ type contact struct {
 
 // identifyAll finds two clients that reach the same server before anything is taken. Instances that
 // answer much later than a quorum are identified before their first request.
-func (s *store) identifyAll(ctx context.Context) error {
+func (s *quorumStore) identifyAll(ctx context.Context) error {
 	if s.identified.Load() {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (s *store) identifyAll(ctx context.Context) error {
 	}
 }
 
-func (s *store) findSameServer() (found error) {
+func (s *quorumStore) findSameServer() (found error) {
 	ctx, cancel := context.WithTimeout(s.open, s.timeout)
 	defer cancel()
 	errs := make(chan error, len(s.nodes))

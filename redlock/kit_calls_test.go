@@ -52,7 +52,7 @@ func lockerOn(t testing.TB, clients []redis.UniversalClient, opts ...holdfast.Op
 	return l
 }
 
-func storeOf(l *holdfast.Locker) *store { return l.Store().(*store) }
+func storeOf(l *holdfast.Locker) *quorumStore { return l.Store().(*quorumStore) }
 
 // remembered returns the holds that the store of l has not forgotten.
 func remembered(l *holdfast.Locker) map[holdKey]*hold {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
@@ -23,16 +24,26 @@ const groupHolder = "WithLimit"
 // No instance has more than two, and three have a majority. But two of the three must ask for the same
 // slot, and their majorities share an instance. So do those of a place and of an exclusive lock, and no
 // instance has both; see lua/slots.lua.
-func (s *store) KeepsKinds() {}
+func (s *quorumStore) KeepsKinds() {}
 
-// inSlot makes c the arguments for the place that its value names: that ends with "." and the slot, before any token.
+// inSlot makes c the arguments for the place that its value names.
 func (c *lockArgs) inSlot(limit int) {
-	slot, _, _ := strings.Cut(c.value[strings.LastIndexByte(c.value, '.')+1:], ":")
+	slot := slotOf(c.value)
 	companions, _ := keyspace.CompanionsOf(c.key) // the Locker has checked that there are some
 	key := companions.Named("slot:" + slot)
 	c.keyArg, c.fenceArg = key, fenceOf(key)
 	c.wrapping = &wrapping{slotted, []any{c.key, companions.Named("slots")}, []any{slot, limit}}
 }
+
+// slotOf returns the slot in the value of a place, which ends with "." and the slot, before any token.
+func slotOf(value string) string {
+	value = strings.TrimSuffix(value, identity.KeptSuffix)
+	slot, _, _ := strings.Cut(value[strings.LastIndexByte(value, '.')+1:], ":")
+	return slot
+}
+
+// isSlot reports whether key, which has this value, is that of one place of another key.
+func isSlot(key, value string) bool { return strings.Contains(key, ":slot:"+slotOf(value)) }
 
 // slotVerbs tell lua/slot.lua what a request does.
 var slotVerbs = map[operation]string{opAcquire: "take", opRestore: "restore"}

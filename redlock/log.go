@@ -15,7 +15,7 @@ import (
 const logPause = time.Minute
 
 // report logs on a goroutine of its own: no handler can delay an answer.
-func (s *store) report(level slog.Level, msg string, attrs ...slog.Attr) {
+func (s *quorumStore) report(level slog.Level, msg string, attrs ...slog.Attr) {
 	if s.log == nil {
 		return
 	}
@@ -62,7 +62,7 @@ func (n *node) logHealth(batch []*request) {
 
 // logYoung logs, once, for how long locks cannot be had because instances have been started a moment ago, if
 // that is the reason: so many votes are missing.
-func (s *store) logYoung(missing int, answers []answer) (isReason bool) {
+func (s *quorumStore) logYoung(missing int, answers []answer) (isReason bool) {
 	var lefts []time.Duration
 	for _, a := range answers {
 		if y := (*YoungError)(nil); errors.As(a.err, &y) {

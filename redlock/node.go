@@ -30,7 +30,7 @@ const (
 // fails with it, unsent: an instance that hangs costs few goroutines, and leaves little to clean up.
 type node struct {
 	transport
-	s     *store
+	s     *quorumStore
 	index int
 	wake  chan *queue // idle goroutines receive from it
 	idle  atomic.Int32

@@ -16,7 +16,7 @@ type query struct {
 }
 
 // ask sends q to all instances, and returns the ballot in which each reply is a yes.
-func (s *store) ask(q query, decides func(*ballot) bool) *ballot {
+func (s *quorumStore) ask(q query, decides func(*ballot) bool) *ballot {
 	q.ballot = s.newBallot(decides)
 	for _, n := range s.nodes {
 		n.enqueue(&request{op: opQuery, query: &q, to: &q})
@@ -25,7 +25,7 @@ func (s *store) ask(q query, decides func(*ballot) bool) *ballot {
 }
 
 // poll is ask, and waits. It returns an error unless a quorum has replied.
-func (s *store) poll(ctx context.Context, op string, q query, decides func(*ballot) bool) (*ballot, error) {
+func (s *quorumStore) poll(ctx context.Context, op string, q query, decides func(*ballot) bool) (*ballot, error) {
 	if err := s.identifyAll(ctx); err != nil {
 		return nil, err
 	}

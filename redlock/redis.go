@@ -19,7 +19,7 @@ import (
 // redisTransport leads to a Redis server.
 type redisTransport struct {
 	subscriptions
-	s       *store
+	s       *quorumStore
 	index   int
 	client  single
 	link    *link.Link // nil: commands go through the methods of client
@@ -34,7 +34,7 @@ type redisTransport struct {
 	votesAt    atomic.Int64 // a clock.Instant; 0: it is not known to be young
 }
 
-func newRedisTransport(c single, s *store, index int) *redisTransport {
+func newRedisTransport(c single, s *quorumStore, index int) *redisTransport {
 	o := c.Options()
 	t := &redisTransport{s: s, index: index, client: c, scripts: newScripts(s.maturity, s.durable, o.DB), loading: make(chan struct{}, 1)}
 	limited := c.WithTimeout(s.timeout) // which does not see hooks that are added later

@@ -50,7 +50,7 @@ func New(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Lo
 		}
 		singles[i] = one
 	}
-	s := &store{connect: func(s *store) []transport {
+	s := &quorumStore{clients: singles, connect: func(s *quorumStore) []transport {
 		all := make([]transport, len(singles))
 		for i, c := range singles {
 			all[i] = newRedisTransport(c, s, i)

@@ -26,7 +26,7 @@ const (
 
 // Release releases a lock on all instances. Answers to an earlier try count, and instances that do
 // not answer now are asked again in the background.
-func (s *store) Release(ctx context.Context, l holdfast.Lease) error {
+func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 	h := s.find(l)
 	err := h.release(l.Keep, byQuorum).result(ctx, "release")
 	if err == nil && l.Keep == 0 {

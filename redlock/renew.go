@@ -30,20 +30,20 @@ type renewal struct {
 
 // renewalBatch is the renewals that share one request to an instance.
 type renewalBatch struct {
-	s     *store
+	s     *quorumStore
 	all   []*renewal
 	ended *atomic.Bool // the call has returned
 	tries int
 }
 
 // Renew raises what is left of the leases to their TTLs.
-func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
+func (s *quorumStore) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 	results, _ := s.RenewAndMeasure(ctx, leases)
 	return results
 }
 
 // RenewAndMeasure also tells which leases have more left than their TTL on some instance.
-func (s *store) RenewAndMeasure(ctx context.Context, leases []holdfast.Lease) (results []error, overlong []int) {
+func (s *quorumStore) RenewAndMeasure(ctx context.Context, leases []holdfast.Lease) (results []error, overlong []int) {
 	var ended atomic.Bool
 	defer ended.Store(true)
 	all, parts := make([]renewal, len(leases)), slices.Repeat([]renewalBatch{{s: s, ended: &ended}}, len(s.nodes))
@@ -139,7 +139,7 @@ type extension struct {
 }
 
 // Extend sets what is left of a lease.
-func (s *store) Extend(ctx context.Context, l holdfast.Lease) error {
+func (s *quorumStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	e := &extension{s.find(l), l.TTL, s.newBallot(byQuorum)}
 	e.h.eachReady(l.TTL, e.ballot, e.send)
 	err := e.h.confirmed(ctx, e.ballot, "extend")

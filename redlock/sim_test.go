@@ -221,7 +221,7 @@ func (l *simTransport) transmit(ctx context.Context, requests []*request) {
 
 // simLocker returns a Locker on simulated instances.
 func simLocker(t *testing.T, servers []*simServer, net *simNet, opts ...holdfast.Option) *holdfast.Locker {
-	s := &store{connect: func(s *store) (links []transport) {
+	s := &quorumStore{connect: func(s *quorumStore) (links []transport) {
 		for _, server := range servers {
 			commands := &redisTransport{s: s, scripts: newScripts(s.maturity, s.durable, 0), client: optionsOnly{}}
 			links = append(links, &simTransport{server: server, net: net, redis: commands})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
@@ -19,14 +20,15 @@ const (
 	maxLongestTTL  = 10 * 365 * 24 * time.Hour
 )
 
-// store is the holdfast.Store on a majority of instances.
+// quorumStore is the holdfast.Store on a majority of instances.
 //
 // A call (acquire.go, renew.go, release.go) queues a request for each instance (node.go) and counts the
 // votes (ballot.go). What it has left on which instance is kept in a hold (hold.go). A transport (redis.go,
 // command.go) sends the requests, once it knows that its server is no other's (identify.go) and has
 // been up for long enough (vet.go).
-type store struct {
-	connect func(*store) []transport // called by Configure
+type quorumStore struct {
+	connect func(*quorumStore) []transport // called by Configure
+	clients []single                       // for SCAN
 
 	nodes    []*node
 	timeout  time.Duration // of one request to one instance
@@ -34,7 +36,8 @@ type store struct {
 	maturity time.Duration // an instance that has been up for longer has a vote
 	durable  bool
 	log      *slog.Logger
-	open     context.Context // ends with Drain
+	broken   func(owner string) // see store.Settings
+	open     context.Context    // ends with Drain
 	cancel   context.CancelFunc
 
 	group       group.Group
@@ -49,11 +52,27 @@ type store struct {
 	sweepAt int
 }
 
+var (
+	_ store.Store         = (*quorumStore)(nil)
+	_ store.Configurer    = (*quorumStore)(nil)
+	_ store.CallChecker   = (*quorumStore)(nil)
+	_ store.Guarantor     = (*quorumStore)(nil)
+	_ store.Drainer       = (*quorumStore)(nil)
+	_ store.Watcher       = (*quorumStore)(nil)
+	_ store.KindAware     = (*quorumStore)(nil)
+	_ store.LeaderReader  = (*quorumStore)(nil)
+	_ store.TickStore     = (*quorumStore)(nil)
+	_ store.Breaker       = (*quorumStore)(nil)
+	_ store.ContextAware  = (*quorumStore)(nil)
+	_ store.RenewMeasurer = (*quorumStore)(nil)
+	_ store.SelfCleaner   = (*quorumStore)(nil)
+)
+
 // Configure takes the settings of the Locker.
-func (s *store) Configure(set holdfast.StoreSettings) error {
+func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 	s.timeout = min(set.TTL/10, maxNodeTimeout)
 	s.longest = set.TTL
-	s.log = set.Logger
+	s.log, s.broken = set.Logger, set.Broken
 	s.open, s.cancel = context.WithCancel(context.Background())
 	for _, o := range set.Options {
 		switch o := o.(type) {
@@ -86,7 +105,7 @@ func (s *store) Configure(set holdfast.StoreSettings) error {
 }
 
 // CheckCall refuses what an instance might forget in a restart, and what no majority has.
-func (s *store) CheckCall(c holdfast.CallSettings) error {
+func (s *quorumStore) CheckCall(c holdfast.CallSettings) error {
 	switch {
 	case c.Replicas > 0:
 		return invalid("WithReplicas is for one Redis; a majority has no replicas")
@@ -99,18 +118,18 @@ func (s *store) CheckCall(c holdfast.CallSettings) error {
 }
 
 // Guarantees tells what a majority promises. Those who wait compete for it.
-func (s *store) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
+func (s *quorumStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensQuorum, Failover: holdfast.KeptInFailover}
 }
 
 // SettlesAcquires says that what a failed attempt has taken is given back here.
-func (s *store) SettlesAcquires() {}
+func (s *quorumStore) SettlesAcquires() {}
 
 // HeedsContext says that all calls return when their context ends.
-func (s *store) HeedsContext() {}
+func (s *quorumStore) HeedsContext() {}
 
 // Drain ends what goes on in the background. Each release that is to be repeated is sent once more.
-func (s *store) Drain(limit time.Duration) {
+func (s *quorumStore) Drain(limit time.Duration) {
 	s.cancel() // first, so that later holds see it
 	s.mu.Lock()
 	for _, h := range s.holds {
@@ -124,7 +143,7 @@ func (s *store) Drain(limit time.Duration) {
 }
 
 // after is time.AfterFunc for work that Drain waits for.
-func (s *store) after(d time.Duration, fn func()) *time.Timer {
+func (s *quorumStore) after(d time.Duration, fn func()) *time.Timer {
 	s.group.Add()
 	return time.AfterFunc(d, func() {
 		defer s.group.Done()
@@ -133,20 +152,20 @@ func (s *store) after(d time.Duration, fn func()) *time.Timer {
 }
 
 // stop stops a timer of after, if there is one.
-func (s *store) stop(timer *time.Timer) {
+func (s *quorumStore) stop(timer *time.Timer) {
 	if timer != nil && timer.Stop() {
 		s.group.Done()
 	}
 }
 
 // measure notes how long a quorum took to answer.
-func (s *store) measure(d time.Duration) {
+func (s *quorumStore) measure(d time.Duration) {
 	old := cmp.Or(s.roundTrip.Load(), int64(d))
 	s.roundTrip.Store(old + (int64(d)-old)/8)
 }
 
 // roundTrips returns a random time of at least, and at most, so many round trips.
-func (s *store) roundTrips(least, most float64) time.Duration {
+func (s *quorumStore) roundTrips(least, most float64) time.Duration {
 	trip := min(max(time.Duration(s.roundTrip.Load()), 100*time.Microsecond), s.timeout)
 	return time.Duration(float64(trip) * (least + (most-least)*rand.Float64()))
 }

@@ -24,7 +24,7 @@ func tickQuery(key string, args ...any) query {
 // A quorum must answer, but the first one is not enough: the instance that it shares with the quorum of the
 // record may have come back without its data, and a record outlasts the time in which that has no vote. So all
 // are waited for, and those that lack the record get it again.
-func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
+func (s *quorumStore) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	b, err := s.poll(ctx, "read tick", tickQuery(key), func(b *ballot) bool { return b.count.Complete() })
 	if err != nil {
 		return last, now, err
@@ -50,7 +50,7 @@ func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 }
 
 // RecordTick records a tick on all instances, and returns when a quorum has it or a later one.
-func (s *store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+func (s *quorumStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	_, err := s.poll(ctx, "record tick", tickQuery(key, tick.UnixMilli(), clock.Millis(keep)), byQuorum)
 	return err
 }

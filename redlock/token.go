@@ -47,7 +47,7 @@ func (e *tokenError) Error() string {
 }
 
 // adjustLead moves the next tokens to where instances accept them, and reports whether any has refused one.
-func (s *store) adjustLead(q *QuorumError) bool {
+func (s *quorumStore) adjustLead(q *QuorumError) bool {
 	var refusals quorum.Refusals
 	for _, n := range q.Nodes {
 		if e, ok := errors.AsType[*tokenError](n.Err); ok && e.low {

@@ -14,7 +14,7 @@ func channelOf(key string) string { return "holdfast:free:" + key }
 
 // Watch calls wake a moment after an instance has told of a release. The other instances are about to
 // get that release, and rivals should not all ask at once.
-func (s *store) Watch(key string, wake func()) (stop func()) {
+func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
 	var due, stopped atomic.Bool
 	released := func() {
 		if !due.Swap(true) {
@@ -44,7 +44,7 @@ type subscriptions struct {
 }
 
 // init prepares for subscriptions, which end with Close.
-func (u *subscriptions) init(s *store, server listen.Server, grade func(error) error) {
+func (u *subscriptions) init(s *quorumStore, server listen.Server, grade func(error) error) {
 	wake := func(channel string) {
 		if wake, ok := u.wakes.Load(channel); ok {
 			(*wake.(*func()))()

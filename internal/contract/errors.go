@@ -6,130 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/store"
 )
-
-// sentinel is an error that may be a special case of another one.
-type sentinel struct {
-	text string
-	kind error
-}
-
-func (s *sentinel) Error() string { return "holdfast: " + s.text }
-
-func (s *sentinel) Unwrap() error { return s.kind }
-
-// The errors that stores' errors match.
-var (
-	ErrNotAcquired error = &sentinel{text: "lock not acquired"}
-	ErrNotHeld     error = &sentinel{text: "lock not held"}
-	ErrLost        error = &sentinel{text: "lock lost", kind: ErrNotHeld}
-	ErrMaxHold     error = &sentinel{text: "lock held for longer than allowed", kind: ErrLost}
-)
-
-// HeldError tells who has the lock. It matches ErrNotAcquired.
-type HeldError struct {
-	Key    string        // as given to Acquire
-	Holder string        // the holder's name; "" if it was gone when asked, or there was no time to ask
-	TTL    time.Duration // what was left of its lease; 0 unknown, negative: no expiry
-	Full   bool          // there was no place in the queue (WithMaxWaiters)
-	Self   bool          // Holder is the name of the Locker that has asked
-}
-
-func (e *HeldError) Error() string {
-	if e.Self {
-		return e.text() + " (that is this process: if the call is nested in the holder's work, " +
-			"give it lock.Context() and the option Reentrant, or release first)"
-	}
-	return e.text()
-}
-
-func (e *HeldError) text() string {
-	switch {
-	case e.Full:
-		return fmt.Sprintf("holdfast: lock %q is held by %q, and as many wait for it as may", e.Key, e.Holder)
-	case e.Holder == "":
-		return fmt.Sprintf("holdfast: lock %q is held", e.Key)
-	case e.TTL == 0:
-		return fmt.Sprintf("holdfast: lock %q is held by %q", e.Key, e.Holder)
-	case e.TTL < 0:
-		return fmt.Sprintf("holdfast: lock %q is held by %q without expiry", e.Key, e.Holder)
-	}
-	return fmt.Sprintf("holdfast: lock %q is held by %q for another %v", e.Key, e.Holder, e.TTL.Round(time.Millisecond))
-}
-
-// Is makes the error match ErrNotAcquired.
-func (e *HeldError) Is(target error) bool { return target == ErrNotAcquired }
-
-// Reasons of a LostError.
-const (
-	LostExpired = "validity ended without a confirmed renewal"
-	LostGone    = "the key is gone"
-	LostTaken   = "the key carries another value"
-	LostMaxHold = "the cap on the hold was reached"
-	LostBroken  = "it was broken by force"
-)
-
-// LossKind says how a lock was lost.
-type LossKind uint8
-
-// The kinds of losses, one for each reason.
-const (
-	LossOther LossKind = iota
-	LossExpired
-	LossGone
-	LossTaken
-	LossMaxHold
-	LossBroken
-)
-
-var lossKinds = map[string]LossKind{
-	LostExpired: LossExpired, LostGone: LossGone, LostTaken: LossTaken, LostMaxHold: LossMaxHold, LostBroken: LossBroken,
-}
-
-// String returns one word, such as a label of a metric needs.
-func (k LossKind) String() string {
-	if k > LossBroken {
-		k = LossOther
-	}
-	return [...]string{"other", "expired", "gone", "taken", "max-hold", "broken"}[k]
-}
-
-// LostError tells why a lock ended without the caller's doing. It matches
-// ErrLost and ErrNotHeld.
-type LostError struct {
-	Key    string // as given to Acquire
-	Reason string // one of the Lost constants: a sentence for people. Programs compare Kind
-	Err    error  // what stood behind it, such as the last failed renewal; may be nil
-}
-
-func (e *LostError) Error() string {
-	text := fmt.Sprintf("holdfast: lock %q lost: %s", e.Key, e.Reason)
-	if e.Err != nil && e.Err != ErrMaxHold { //nolint:errorlint // by itself it only repeats the reason
-		text += ": " + plain.Text(e.Err.Error())
-	}
-	return text
-}
-
-// Kind says how the lock was lost.
-func (e *LostError) Kind() LossKind { return lossKinds[e.Reason] }
-
-// Is makes the error match ErrLost and ErrNotHeld.
-func (e *LostError) Is(target error) bool { return target == ErrLost || target == ErrNotHeld }
-
-// Unwrap returns e.Err.
-func (e *LostError) Unwrap() error { return e.Err }
-
-// ReplicaError says that fewer replicas than WithReplicas asks for had
-// acknowledged the lock in time. The lock was given back. It comes inside an
-// error that matches ErrUnavailable.
-type ReplicaError struct {
-	Acked, Wanted int
-}
-
-func (e *ReplicaError) Error() string {
-	return fmt.Sprintf("%d of %d replicas acknowledged the lock in time", e.Acked, e.Wanted)
-}
 
 // MoreInformative returns the later of two errors, unless it only says that a limit of ours has ended the try.
 // "Connection refused" tells more than that.
@@ -162,3 +40,11 @@ func (e *NoAnswerError) Timeout() bool { return true }
 
 // ErrLogged is in the chain of a failure that the store has explained in the log.
 var ErrLogged = errors.New("see the log")
+
+// Invalid returns an error that matches [store.ErrInvalid], without repeating its text.
+func Invalid(format string, args ...any) error { return &invalidError{fmt.Sprintf(format, args...)} }
+
+type invalidError struct{ text string }
+
+func (e *invalidError) Error() string { return "holdfast: " + e.text }
+func (e *invalidError) Unwrap() error { return store.ErrInvalid }

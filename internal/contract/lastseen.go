@@ -1,25 +1,28 @@
+// Package contract has what a Locker and its built-in stores share beyond the public contract of package store:
+// the interfaces of their fast paths, and some errors.
 package contract
 
 import (
 	"errors"
 
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // LastSeen is what waiters have last heard of a lock.
 type LastSeen struct {
-	Held    *HeldError    // the latest refusal; nil: none. It is not to be changed
-	Detail  error         // what the store has wrapped around Held; nil: nothing
-	Since   clock.Instant // when Held came
-	Failure error         // a failure to learn more that came after Held; nil: none
-	Silent  bool          // more should have been heard since
-	Calls   int           // made for the waiter, besides its own attempts
+	Held    *store.HeldError // the latest refusal; nil: none. It is not to be changed
+	Detail  error            // what the store has wrapped around Held; nil: nothing
+	Since   clock.Instant    // when Held came
+	Failure error            // a failure to learn more that came after Held; nil: none
+	Silent  bool             // more should have been heard since
+	Calls   int              // made for the waiter, besides its own attempts
 }
 
 // Record takes in the error of an attempt.
 func (n *LastSeen) Record(err error) {
-	held, ok := errors.AsType[*HeldError](err)
+	held, ok := errors.AsType[*store.HeldError](err)
 	if !ok {
 		n.Failure = MoreInformative(n.Failure, err)
 		return

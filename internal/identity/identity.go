@@ -99,9 +99,15 @@ var ownerValue = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-
 // IsOwner reports whether a value was written by a Locker.
 func IsOwner(value string) bool { return len(value) <= MaxOwner && ownerValue.MatchString(value) }
 
+// What is appended to the value of a lock that stays after its release, or was left by Detach.
+const (
+	KeptSuffix     = ".kept"
+	DetachedSuffix = ".detached"
+)
+
 // GivenUp reports whether a value is that of a key which stays after its release, or was left by Detach.
 func GivenUp(value string) bool {
-	return strings.HasSuffix(value, ".kept") || strings.HasSuffix(value, ".detached")
+	return strings.HasSuffix(value, KeptSuffix) || strings.HasSuffix(value, DetachedSuffix)
 }
 
 // IsGroup reports whether a value is that of a lock with several holders.

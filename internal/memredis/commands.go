@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -100,6 +101,14 @@ func (s *Server) do(name string, args ...string) any {
 			names = append(names, key)
 		}
 		return names
+	case "SCAN": // cursor MATCH pattern: all keys in one page
+		names := []any{}
+		for _, key := range slices.Sorted(maps.Keys(s.live())) {
+			if matches, _ := path.Match(args[2], key); matches {
+				names = append(names, key)
+			}
+		}
+		return []any{"0", names}
 	}
 	return s.keys.Do(time.Duration(s.now().UnixNano()), name, args...)
 }

@@ -11,9 +11,9 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -35,7 +35,7 @@ const (
 // Entry is something to give back.
 type Entry struct {
 	// Lease has the longest TTL that was asked for.
-	Lease contract.Lease
+	Lease store.Lease
 	// Delay is the time until the first try.
 	Delay time.Duration
 	// KeepUntil is the moment until which the key is to stay, see Lease.Keep.
@@ -56,7 +56,7 @@ type Entry struct {
 
 // Config is what a Settler needs.
 type Config struct {
-	Release  func(contract.Lease) error        // makes one try, within a limit
+	Release  func(store.Lease) error           // makes one try, within a limit
 	ServerOf func(context.Context, string) any // returns what stands for the server of a key
 	MaxCalls int                               // how many releases a server gets at once while it answers
 	Group    *group.Group
@@ -204,8 +204,8 @@ func (s *Settler) start(r *round) {
 
 // try makes one try, and puts the entry back unless it is settled.
 func (s *Settler) try(r *round, e *Entry) {
-	err := s.config.Release(contract.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))})
-	_, lost := errors.AsType[*contract.LostError](err)
+	err := s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))})
+	_, lost := errors.AsType[*store.LostError](err)
 	answered := err == nil || lost
 	if answered && e.Answered != nil {
 		e.Answered(err, !e.Deleted, e.unsure)

@@ -69,7 +69,7 @@ func TestAskedWhetherHeld(t *testing.T) {
 		require.NoError(t, client.Persist(t.Context(), "k").Err())
 		time.Sleep(2 * subscribeAfter)
 		require.NotEmpty(t, m.PubSubChannels(""))
-		redisStoreOf(l).TellAll(t.Context(), "k", k.Owner())
+		require.Equal(t, 1, m.Publish(m.PubSubChannels("")[0], "-1 0 "+k.Owner()))
 		time.Sleep(time.Second)
 		require.True(t, m.Exists("k"))
 		releaseHeld(t, k)

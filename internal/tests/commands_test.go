@@ -168,7 +168,7 @@ func TestNormalUseCountsNoErrors(t *testing.T) {
 		tryAcquire(ctx, l, "full", WithLimit(1)).fails(t, ErrNotAcquired)
 		require.ErrorIs(t, l.Do(ctx, "job", noWork, tick), ErrNotAcquired)
 		for _, key := range []string{"held", "free"} {
-			_, err := redisStoreOf(l).Holder(ctx, key)
+			_, err := redisStoreOf(l).Leader(ctx, key)
 			require.NoError(t, err)
 		}
 	}

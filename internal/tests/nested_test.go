@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"crypto/rand"
 	"testing"
 	"time"
 
@@ -267,5 +268,50 @@ func TestReentrantReleaseAfterClose(t *testing.T) {
 		require.NoError(t, l.Close())
 		require.ErrorIs(t, inner.Release(), ErrNotHeld)
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
+	})
+}
+
+// embeddingContext is a context of a framework. It has no method String.
+type embeddingContext struct{ context.Context }
+
+// handMadeDetach is what programs used before context.WithoutCancel.
+type handMadeDetach struct{ context.Context }
+
+func (handMadeDetach) Done() <-chan struct{} { return nil }
+func (handMadeDetach) Err() error            { return nil }
+
+// Work in the holder's flow shares its lock. A background task does not, whatever is wrapped around its context.
+func TestReentrantTellsBackgroundTasks(t *testing.T) {
+	type key string
+	type derive = func(context.Context) context.Context
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m, Reentrant())
+		k := hold(t, l, "k")
+		timeout := func(ctx context.Context) context.Context {
+			ctx, cancel := context.WithTimeout(ctx, time.Hour)
+			t.Cleanup(cancel)
+			return ctx
+		}
+		wrappers := map[string]derive{
+			"none":    func(ctx context.Context) context.Context { return ctx },
+			"timeout": timeout,
+			"value": func(ctx context.Context) context.Context {
+				return timeout(context.WithValue(ctx, key("name"), ".WithoutCancel"))
+			},
+			"framework": func(ctx context.Context) context.Context { return timeout(&embeddingContext{timeout(ctx)}) },
+			"lock":      func(ctx context.Context) context.Context { return holdIn(t, timeout(ctx), l, rand.Text()).Context() },
+			"lock that ignores cancellation": func(ctx context.Context) context.Context {
+				return holdIn(t, ctx, l, rand.Text(), WithoutCancel()).Context()
+			},
+		}
+		for name, wrap := range wrappers {
+			nested, err := l.TryAcquire(wrap(k.Context()), "k")
+			require.NoError(t, err, name)
+			require.NoError(t, nested.Release())
+			for _, task := range []context.Context{context.WithoutCancel(k.Context()), handMadeDetach{k.Context()}} {
+				_, err := l.TryAcquire(wrap(task), "k")
+				require.ErrorIs(t, err, ErrNotAcquired, name)
+			}
+		}
 	})
 }

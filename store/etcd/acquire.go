@@ -21,7 +21,7 @@ const leaseTries = 3
 
 // attempt is one call of Acquire or Await.
 type attempt struct {
-	*store
+	*etcdStore
 	names
 	holdfast.Request
 	begun clock.Instant
@@ -29,8 +29,8 @@ type attempt struct {
 
 // withLeaseRetry runs fn, and runs it again if the lease that it relied on had ended: then the key of the
 // owner is gone, and none can be put with that lease any more.
-func (s *store) withLeaseRetry(r holdfast.Request, fn func(*attempt) error) error {
-	x := &attempt{store: s, names: namesOf(r.Lease), Request: r, begun: clock.Now()}
+func (s *etcdStore) withLeaseRetry(r holdfast.Request, fn func(*attempt) error) error {
+	x := &attempt{etcdStore: s, names: namesOf(r.Lease), Request: r, begun: clock.Now()}
 	for tries := 1; ; tries++ {
 		err := fn(x)
 		if !errors.Is(err, rpctypes.ErrLeaseNotFound) || tries == leaseTries {
@@ -46,7 +46,7 @@ func (s *store) withLeaseRetry(r holdfast.Request, fn func(*attempt) error) erro
 func (x *attempt) covers(l lease) bool { return l.until >= x.begun.Add(x.TTL) }
 
 // Acquire puts the key of r.Owner if the lock has none, or finds that it is the first.
-func (s *store) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
+func (s *etcdStore) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	err = s.withLeaseRetry(r, func(x *attempt) error {
 		g, err = x.acquire(ctx)
 		return err
@@ -92,7 +92,7 @@ func (x *attempt) take(ctx context.Context) (holdfast.Grant, error) {
 		return holdfast.Grant{}, err
 	}
 	resp, err := x.whileRenewing(ctx, x.ifOld(c.lease), func() (*clientv3.TxnResponse, error) {
-		return retry(ctx, x.store, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return retry(ctx, x.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return x.put(x.Owner, x.client.Txn(ctx).
 				If(clientv3.Compare(clientv3.CreateRevision(x.lock), "=", 0).WithPrefix()).
 				Then(clientv3.OpPut(x.own, queue.New(x.Request).Text(), clientv3.WithLease(c.id))).

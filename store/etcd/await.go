@@ -27,7 +27,7 @@ const (
 // Await puts the key of r.Owner behind those that are there, and waits for its turn.
 // It watches the one directly before it alone: a release wakes one waiter, however many there are.
 // Only the first waiter for a place of a limit watches all.
-func (s *store) Await(ctx context.Context, r holdfast.Request) error {
+func (s *etcdStore) Await(ctx context.Context, r holdfast.Request) error {
 	return s.withLeaseRetry(r, func(x *attempt) error { return x.await(ctx) })
 }
 
@@ -129,7 +129,7 @@ func (x *attempt) join(ctx context.Context, c ownerState) (place, error) {
 	if whole {
 		others = x.all()
 	}
-	resp, err := retry(ctx, x.store, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := retry(ctx, x.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return x.put(x.Owner, x.client.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(x.own), "=", 0)).
 			Then(clientv3.OpPut(x.own, queue.New(x.Request).Text(), clientv3.WithLease(c.id)), others).Else(clientv3.OpGet(x.own)))
 	})

@@ -176,7 +176,7 @@ func TestRenewalSparesExtend(t *testing.T) {
 	long := l
 	long.TTL = time.Minute
 	require.NoError(t, s.Extend(t.Context(), long))
-	r := &renewal{store: s, term: new(atomic.Uint64)}
+	r := &renewal{etcdStore: s, term: new(atomic.Uint64)}
 	require.ErrorIs(t, r.replaceOne(t.Context(), l, seen.Kvs[0], false), errMoved)
 	require.EqualValues(t, seconds(long.TTL), x.leaseOf(namesOf(l).own).GrantedTTL)
 }

@@ -31,7 +31,7 @@ func (e *callError) MayHaveRun() bool { return !e.refused }
 
 // classify tells the Locker what an error of the client means. hold says that a lock is held: that is worth trying for
 // while a server that is full or was demoted may recover.
-func (s *store) classify(err error, hold bool) error {
+func (s *etcdStore) classify(err error, hold bool) error {
 	var held *holdfast.HeldError
 	var lost *holdfast.LostError
 	var done *callError

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -27,7 +28,7 @@ func New(client *clientv3.Client, opts ...holdfast.Option) (*holdfast.Locker, er
 	return holdfast.NewWithStore(newStore(client), opts...)
 }
 
-// store is a holdfast.Store on etcd.
+// etcdStore is a holdfast.Store on etcd.
 //
 // Invariant: the holder of an exclusive lock is the one whose key has the lowest create revision of all keys
 // of that lock. Revisions only grow, so a key that comes later never gets before one that is
@@ -40,7 +41,7 @@ func New(client *clientv3.Client, opts ...holdfast.Option) (*holdfast.Locker, er
 // grant and leases get and remember leases; term says when a renewal counts; keepalive
 // and stream send renewals; server detects old versions and proxies; txn and request send and
 // repeat all else.
-type store struct {
+type etcdStore struct {
 	client      *clientv3.Client
 	log         *slog.Logger
 	renewers    renewers
@@ -63,8 +64,21 @@ type store struct {
 	cancel context.CancelFunc
 }
 
-func newStore(client *clientv3.Client) *store {
-	s := &store{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
+var (
+	_ store.Store        = (*etcdStore)(nil)
+	_ store.Configurer   = (*etcdStore)(nil)
+	_ store.CallChecker  = (*etcdStore)(nil)
+	_ store.Guarantor    = (*etcdStore)(nil)
+	_ store.Drainer      = (*etcdStore)(nil)
+	_ store.Awaiter      = (*etcdStore)(nil)
+	_ store.KindAware    = (*etcdStore)(nil)
+	_ store.Sharer       = (*etcdStore)(nil)
+	_ store.LeaderReader = (*etcdStore)(nil)
+	_ store.TickStore    = (*etcdStore)(nil)
+)
+
+func newStore(client *clientv3.Client) *etcdStore {
+	s := &etcdStore{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
 	s.base, s.cancel = context.WithCancel(client.Ctx())
 	s.leases.owners = make(map[string]*ownerState)
 	for i := range s.renewers {
@@ -75,7 +89,7 @@ func newStore(client *clientv3.Client) *store {
 }
 
 // Configure takes the logger of the Locker.
-func (s *store) Configure(set holdfast.StoreSettings) error {
+func (s *etcdStore) Configure(set holdfast.StoreSettings) error {
 	if len(set.Options) > 0 {
 		return fmt.Errorf("holdfast: an option of another foundation: %w", holdfast.ErrInvalid)
 	}
@@ -85,17 +99,17 @@ func (s *store) Configure(set holdfast.StoreSettings) error {
 
 // CheckCall refuses WithReplicas, because a majority has stored each lock before it is granted,
 // and fencing.ClockFloor, because revisions are not lost.
-func (s *store) CheckCall(c holdfast.CallSettings) error {
+func (s *etcdStore) CheckCall(c holdfast.CallSettings) error {
 	return c.Allow("etcd", "WithFencing", "WithMinHold", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared")
 }
 
 // Guarantees tells what a cluster promises.
-func (s *store) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
+func (s *etcdStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensLinearizable, Failover: holdfast.KeptInFailover, Fair: true}
 }
 
 // Drain revokes the leases that are kept for later, and ends what goes on in the background.
-func (s *store) Drain(limit time.Duration) {
+func (s *etcdStore) Drain(limit time.Duration) {
 	end := clock.Now().Add(limit)
 	s.versionCheck.Do(func() { s.stopCheck = func() {} })
 	s.stopCheck()

@@ -11,7 +11,7 @@ import (
 )
 
 // Extend gives the key a lease of another length.
-func (s *store) Extend(ctx context.Context, l holdfast.Lease) error {
+func (s *etcdStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	if c, known := s.leases.of(l.Owner); known && c.secs == seconds(l.TTL) && len(c.others) == 0 {
 		if err := s.Renew(ctx, []holdfast.Lease{l})[0]; !errors.Is(err, errMoved) {
 			return err
@@ -32,7 +32,7 @@ var errMoved = errors.New("the lock has just got another lease")
 // Invariant: while a command that gives the key some lease is not answered, that lease is
 // renewed with the others, or it is revoked when the key has gone. So a command that runs late
 // neither shortens what the holder trusts in, nor brings back a key that was given up.
-func (s *store) replaceLease(ctx context.Context, l holdfast.Lease, x lease, condition clientv3.Cmp) error {
+func (s *etcdStore) replaceLease(ctx context.Context, l holdfast.Lease, x lease, condition clientv3.Cmp) error {
 	s.leases.add(l.Owner, x) // if it was forgotten
 	s.leases.change(l.Owner, func(c *ownerState) {
 		if c.id != x.id {
@@ -83,7 +83,7 @@ func (s *store) replaceLease(ctx context.Context, l holdfast.Lease, x lease, con
 
 // move puts the key with value and the lease x, if the condition is true. Its create revision, and so its place
 // before all waiters, stays. So does its value, if value is "".
-func (s *store) move(ctx context.Context, owner string, n names, value string, x lease, condition clientv3.Cmp) (*clientv3.TxnResponse, error) {
+func (s *etcdStore) move(ctx context.Context, owner string, n names, value string, x lease, condition clientv3.Cmp) (*clientv3.TxnResponse, error) {
 	opts := []clientv3.OpOption{clientv3.WithLease(x.id), clientv3.WithPrevKV()}
 	if value == "" {
 		opts = append(opts, clientv3.WithIgnoreValue())

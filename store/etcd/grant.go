@@ -12,7 +12,7 @@ import (
 )
 
 // leaseFor returns the lease that r's key is to be put with.
-func (s *store) leaseFor(ctx context.Context, r holdfast.Request) (ownerState, error) {
+func (s *etcdStore) leaseFor(ctx context.Context, r holdfast.Request) (ownerState, error) {
 	if c, known := s.leases.of(r.Owner); known {
 		return c, nil
 	}
@@ -32,7 +32,7 @@ func (s *store) leaseFor(ctx context.Context, r holdfast.Request) (ownerState, e
 }
 
 // grant asks for a new lease. One whose grant was not answered has no keys, and ends by itself.
-func (s *store) grant(ctx context.Context, secs int64) (lease, error) {
+func (s *etcdStore) grant(ctx context.Context, secs int64) (lease, error) {
 	sent, term := clock.Now(), s.term.Load()
 	resp, err := retry(ctx, s, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.client.Grant(ctx, secs)
@@ -45,7 +45,7 @@ func (s *store) grant(ctx context.Context, secs int64) (lease, error) {
 }
 
 // recycle keeps a lease without keys for later, or revokes it.
-func (s *store) recycle(x lease) {
+func (s *etcdStore) recycle(x lease) {
 	if s.proxied.Load() || !s.leases.keep(x) {
 		s.revoke(x.id)
 	}
@@ -53,7 +53,7 @@ func (s *store) recycle(x lease) {
 
 // revoke ends a lease in the background, and with it the key that may have it, or that a
 // command which was given up may yet put with it. If it fails the lease ends by itself.
-func (s *store) revoke(id clientv3.LeaseID) {
+func (s *etcdStore) revoke(id clientv3.LeaseID) {
 	if id == clientv3.NoLease {
 		return
 	}
@@ -76,7 +76,7 @@ func (s *store) revoke(id clientv3.LeaseID) {
 
 // freeLeases gives back the leases of an owner that needs none any more: those that are known, and
 // the one that its key had. Only the lease stays that a key has which was left.
-func (s *store) freeLeases(owner string, had, stays clientv3.LeaseID) {
+func (s *etcdStore) freeLeases(owner string, had, stays clientv3.LeaseID) {
 	c, known := s.leases.drop(owner)
 	spare := known && c.unanswered == 0 && c.id != stays
 	if spare {
@@ -92,7 +92,7 @@ func (s *store) freeLeases(owner string, had, stays clientv3.LeaseID) {
 }
 
 // lost is the error for an owner who does not have the lock; kv is its key, nil if that has gone.
-func (s *store) lost(l holdfast.Lease, kv *mvccpb.KeyValue) error {
+func (s *etcdStore) lost(l holdfast.Lease, kv *mvccpb.KeyValue) error {
 	if kv == nil {
 		s.freeLeases(l.Owner, clientv3.NoLease, clientv3.NoLease)
 		return &holdfast.LostError{Key: l.Key, Reason: holdfast.LostGone}

@@ -52,7 +52,7 @@ func (r *renewers) end() {
 // which validity counts. KeepAliveOnce opens a stream each time, for which a client with a
 // password logs in anew: that costs the server more than all else here.
 type renewer struct {
-	store *store
+	store *etcdStore
 
 	mu      sync.Mutex
 	current *stream // the stream in use; nil: none
@@ -155,7 +155,7 @@ type renewedLease struct {
 }
 
 // startRenewal renews a lease, unless it is none, while the caller asks something else.
-func (s *store) startRenewal(ctx context.Context, l lease) <-chan renewedLease {
+func (s *etcdStore) startRenewal(ctx context.Context, l lease) <-chan renewedLease {
 	done := make(chan renewedLease, 1)
 	if l.id == clientv3.NoLease {
 		done <- renewedLease{}

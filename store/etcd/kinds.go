@@ -12,7 +12,7 @@ import (
 )
 
 // KeepsKinds says that it has limits and shared locks. Package queue has their rules.
-func (s *store) KeepsKinds() {}
+func (s *etcdStore) KeepsKinds() {}
 
 // acquireBeside is acquire for a reader or a place of a limit, which hold beside others.
 func (x *attempt) acquireBeside(ctx context.Context, c ownerState) (holdfast.Grant, error) {
@@ -51,7 +51,7 @@ func (x *attempt) enter(ctx context.Context, l lease, v view, optimistic bool) (
 		}
 	}
 	return viewOf(x.whileRenewing(ctx, x.ifOld(l), func() (*clientv3.TxnResponse, error) {
-		return retry(ctx, x.store, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return retry(ctx, x.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return x.put(x.Owner, x.client.Txn(ctx).If(conditions...).
 				Then(clientv3.OpPut(x.own, e.Text(), clientv3.WithLease(l.id)), x.all()).Else(x.all()))
 		})
@@ -81,7 +81,7 @@ func (x *attempt) placeIn(ctx context.Context, v view) (_ place, err error) {
 }
 
 // Share makes the key of r.Owner that of a reader.
-func (s *store) Share(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+func (s *etcdStore) Share(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 	n := namesOf(r.Lease)
 	// This write changes nothing but the revision, see queue.Queue.Share.
 	v, err := s.commit(ctx, n, []clientv3.Cmp{n.inUse()}, clientv3.OpPut(n.own, "", clientv3.WithIgnoreValue(), clientv3.WithIgnoreLease()))

@@ -36,7 +36,7 @@ func TestTickRecord(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
 	f := x.faults()
-	s := x.locker(f.client()).Store().(*store)
+	s := x.locker(f.client()).Store().(*etcdStore)
 	spare := f.inject(1000, grants, pass)
 	ticks := []int64{1, 3, 2}
 	for _, tick := range ticks {

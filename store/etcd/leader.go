@@ -9,7 +9,7 @@ import (
 )
 
 // Leader tells of the first key of a lock, if that is an exclusive holder's.
-func (s *store) Leader(ctx context.Context, key string) (holdfast.Leader, error) {
+func (s *etcdStore) Leader(ctx context.Context, key string) (holdfast.Leader, error) {
 	n := namesOf(holdfast.Lease{Key: key})
 	v, err := viewOf(s.read(ctx, 0, clientv3.OpGet(n.lock, clientv3.WithFirstCreate()...)))
 	if len(v.Queue) == 0 || !v.Queue[0].Exclusive() || !inUse(v.kvs[0]) {

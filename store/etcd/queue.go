@@ -45,7 +45,7 @@ func unchanged(e queue.Entry) clientv3.Cmp {
 }
 
 // commit does ops, which create no key, if the conditions are true. It returns the queue after that.
-func (s *store) commit(ctx context.Context, n names, conditions []clientv3.Cmp, ops ...clientv3.Op) (view, error) {
+func (s *etcdStore) commit(ctx context.Context, n names, conditions []clientv3.Cmp, ops ...clientv3.Op) (view, error) {
 	ops = append(ops, n.all())
 	return viewOf(retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return s.client.Txn(ctx).If(conditions...).Then(ops...).Else(n.all()).Commit()
@@ -53,7 +53,7 @@ func (s *store) commit(ctx context.Context, n names, conditions []clientv3.Cmp, 
 }
 
 // apply writes changes of package queue, all or none.
-func (s *store) apply(ctx context.Context, n names, changes []queue.Entry) (view, error) {
+func (s *etcdStore) apply(ctx context.Context, n names, changes []queue.Entry) (view, error) {
 	conditions, ops := make([]clientv3.Cmp, len(changes)), make([]clientv3.Op, len(changes))
 	for i, e := range changes {
 		conditions[i], ops[i] = unchanged(e), clientv3.OpPut(e.Name, e.Text(), clientv3.WithIgnoreLease())

@@ -12,7 +12,7 @@ import (
 
 // Release deletes the key of l.Owner, whether it has the lock or waits for it. With l.Keep it
 // leaves the key to end by itself.
-func (s *store) Release(ctx context.Context, l holdfast.Lease) error {
+func (s *etcdStore) Release(ctx context.Context, l holdfast.Lease) error {
 	n := namesOf(l)
 	if l.Keep > 0 {
 		return s.classify(s.leaveBehind(ctx, l, n), true)
@@ -48,7 +48,7 @@ func (s *store) Release(ctx context.Context, l holdfast.Lease) error {
 }
 
 // leaveBehind marks the key as one that nobody holds, and gives it a lease of l.Keep.
-func (s *store) leaveBehind(ctx context.Context, l holdfast.Lease, n names) error {
+func (s *etcdStore) leaveBehind(ctx context.Context, l holdfast.Lease, n names) error {
 	value := left
 	if !l.Exclusive() { // it keeps its grant, and excludes no more than before
 		resp, err := s.read(ctx, 0, clientv3.OpGet(n.own))

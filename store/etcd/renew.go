@@ -20,14 +20,14 @@ const keysPerRead = 100
 
 // Renew renews the leases of the keys, and looks whether the keys are there: an operator may
 // have deleted one, whose lease lives on. Both go out at the same time.
-func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
+func (s *etcdStore) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 	var ids []clientv3.LeaseID
 	for _, l := range leases {
 		if c, known := s.leases.of(l.Owner); known {
 			ids = append(append(ids, c.id), c.others...)
 		}
 	}
-	x := &renewal{store: s, sent: clock.Now(), answers: make(map[clientv3.LeaseID]keepAliveResult)}
+	x := &renewal{etcdStore: s, sent: clock.Now(), answers: make(map[clientv3.LeaseID]keepAliveResult)}
 	var wg sync.WaitGroup
 	wg.Go(func() { x.keepAlive(ctx, ids) }) // ends with ctx, at the latest
 	kvs, errs := s.find(ctx, leases)
@@ -62,7 +62,7 @@ var (
 
 // renewal is one call of Renew.
 type renewal struct {
-	*store
+	*etcdStore
 	sent    clock.Instant
 	kvs     []*mvccpb.KeyValue // of the leases
 	answers map[clientv3.LeaseID]keepAliveResult
@@ -83,7 +83,7 @@ func (x *renewal) keepAlive(ctx context.Context, ids []clientv3.LeaseID) {
 }
 
 // find returns the keys of the leases, nil for those that are not there.
-func (s *store) find(ctx context.Context, leases []holdfast.Lease) (kvs []*mvccpb.KeyValue, errs []error) {
+func (s *etcdStore) find(ctx context.Context, leases []holdfast.Lease) (kvs []*mvccpb.KeyValue, errs []error) {
 	kvs, errs = make([]*mvccpb.KeyValue, len(leases)), make([]error, len(leases))
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -94,7 +94,7 @@ func (s *store) find(ctx context.Context, leases []holdfast.Lease) (kvs []*mvccp
 	return kvs, errs
 }
 
-func (s *store) findSome(ctx context.Context, leases []holdfast.Lease, kvs []*mvccpb.KeyValue, errs []error) {
+func (s *etcdStore) findSome(ctx context.Context, leases []holdfast.Lease, kvs []*mvccpb.KeyValue, errs []error) {
 	ops := make([]clientv3.Op, len(leases))
 	for i, l := range leases {
 		ops[i] = clientv3.OpGet(namesOf(l).own)

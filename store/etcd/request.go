@@ -31,7 +31,7 @@ type reply[T any] struct {
 
 // retry sends a request that may be repeated, and repeats it when no answer comes for a while, or
 // an error that may pass. Earlier tries go on: the first answer counts.
-func retry[T any](ctx context.Context, s *store, send func(context.Context) (T, error)) (T, error) {
+func retry[T any](ctx context.Context, s *etcdStore, send func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := s.withTimeout(ctx, requestTimeout(ctx))
 	defer cancel()
 	s.inFlight.Add(1)
@@ -112,23 +112,23 @@ func (q semaphore) leave() { <-q }
 // late or never. A cluster that is slow must not get more to do for it, so it follows from how long
 // answers have taken lately. (Twice that: if a third of the members does not answer, time that is
 // waited in vain must not make it grow without end.)
-func (s *store) resendAfter() time.Duration {
+func (s *etcdStore) resendAfter() time.Duration {
 	return min(max(2*time.Duration(s.latency.Load()), minResendAfter), maxResendAfter)
 }
 
 // overloaded reports whether so many requests are under way more than once that the cluster rather
 // has too much to do than a member that does not answer: one of three costs a third of them a try.
-func (s *store) overloaded() bool { return s.resent.Load() > 1+s.inFlight.Load()/3 }
+func (s *etcdStore) overloaded() bool { return s.resent.Load() > 1+s.inFlight.Load()/3 }
 
 // took takes in how long an answer has taken, or was waited for in vain. Of two at once one may be
 // forgotten.
-func (s *store) took(sent clock.Instant) {
+func (s *etcdStore) took(sent clock.Instant) {
 	latency := s.latency.Load()
 	s.latency.Store(latency + (int64(clock.Now().Sub(sent))-latency)/8)
 }
 
 // withTimeout returns a context that ends with the client, too: it goes on trying when it was closed.
-func (s *store) withTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+func (s *etcdStore) withTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	stop := context.AfterFunc(s.client.Ctx(), cancel)
 	return ctx, func() { stop(); cancel() }
@@ -154,7 +154,7 @@ func sleep(ctx context.Context, d time.Duration) {
 }
 
 // unconnected says that there is no connection, nil if there is one. The client keeps to itself why.
-func (s *store) unconnected() error {
+func (s *etcdStore) unconnected() error {
 	c := s.client.ActiveConnection()
 	if c == nil || c.GetState() == connectivity.Ready || c.GetState() == connectivity.Idle {
 		return nil

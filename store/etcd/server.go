@@ -12,7 +12,7 @@ import (
 
 // checkVersions warns, in the background, if a member has a version with stale reads. It uses the
 // client's connections, which take requests in turn: Client.Status would dial one for each member.
-func (s *store) checkVersions() {
+func (s *etcdStore) checkVersions() {
 	ctx, cancel := context.WithTimeout(s.base, time.Minute)
 	s.stopCheck = cancel
 	conn := s.client.ActiveConnection()
@@ -48,7 +48,7 @@ func readsStale(version string) bool {
 // The proxy does not pass renewals on. It renews by its own timer while the stream is open, and hands out the
 // next answer that it gets, which may be older than our request. So behind it no renewal extends validity: each
 // gives the lock a new lease, as after an election.
-func (s *store) detectProxy(first *pb.LeaseKeepAliveResponse) bool {
+func (s *etcdStore) detectProxy(first *pb.LeaseKeepAliveResponse) bool {
 	proxy := first.ID != 0 || first.TTL != 0
 	if proxy && !s.proxied.Swap(true) {
 		s.log.Warn("etcd: the cluster is behind a gRPC proxy, so each renewal costs three writes; connect to the members instead")

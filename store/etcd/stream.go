@@ -54,7 +54,7 @@ type keepAliveResult struct {
 var errBroken = status.Error(codes.Unavailable, "the stream of renewals has ended")
 
 // run opens the stream and sends what is to be sent.
-func (st *stream) run(s *store) {
+func (st *stream) run(s *etcdStore) {
 	// Waiting for a connection is the client's default for its own requests.
 	remote, err := clientv3.RetryLeaseClient(s.client).LeaseKeepAlive(st.ctx, grpc.WaitForReady(true))
 	if err != nil {
@@ -87,7 +87,7 @@ func (st *stream) run(s *store) {
 	}
 }
 
-func (st *stream) receive(s *store, remote pb.Lease_LeaseKeepAliveClient) {
+func (st *stream) receive(s *etcdStore, remote pb.Lease_LeaseKeepAliveClient) {
 	for first := true; ; first = false {
 		resp, err := remote.Recv()
 		if first && err == nil && s.detectProxy(resp) {

@@ -18,7 +18,7 @@ const minElection = 250 * time.Millisecond
 // caller has asked something else to which a majority has agreed, and so s.term was the latest at some moment since sent.
 // If there was no time for an election after that, s.term is the answer. Else it takes another question. took is how long
 // the leader has taken to answer.
-func (s *store) termOf(ctx context.Context, sent clock.Instant, took time.Duration, key string) *atomic.Uint64 {
+func (s *etcdStore) termOf(ctx context.Context, sent clock.Instant, took time.Duration, key string) *atomic.Uint64 {
 	term := new(atomic.Uint64)
 	if s.proxied.Load() { // nobody knows when, see detectProxy
 		return term

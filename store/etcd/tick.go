@@ -10,7 +10,7 @@ import (
 )
 
 // LastTick returns the recorded tick, and the time of this machine: etcd tells none.
-func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
+func (s *etcdStore) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	now = time.Now()
 	resp, err := s.read(ctx, 0, clientv3.OpGet(tickKey(key)))
 	if err != nil {
@@ -20,7 +20,7 @@ func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 }
 
 // RecordTick records tick with a lease of keep, unless it or a later one is recorded.
-func (s *store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+func (s *etcdStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	x, err := s.grant(ctx, seconds(keep))
 	if err != nil {
 		return s.classify(err, false)

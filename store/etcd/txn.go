@@ -10,7 +10,7 @@ import (
 
 // read asks for keys, all at one revision. If that need not be the latest one, but seen or later,
 // any member can tell, also one that hears nothing from the leader; 0: it must be the latest.
-func (s *store) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*clientv3.TxnResponse, error) {
+func (s *etcdStore) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*clientv3.TxnResponse, error) {
 	if seen > 0 {
 		local := slices.Clone(ops)
 		for i := range local {
@@ -30,7 +30,7 @@ func (s *store) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*clie
 }
 
 // put commits a transaction that puts the key of owner, and counts those without an answer.
-func (s *store) put(owner string, txn clientv3.Txn) (*clientv3.TxnResponse, error) {
+func (s *etcdStore) put(owner string, txn clientv3.Txn) (*clientv3.TxnResponse, error) {
 	s.leases.change(owner, func(c *ownerState) { c.unanswered++ })
 	resp, err := txn.Commit()
 	if err == nil {
@@ -51,7 +51,7 @@ func firstKey(resp *clientv3.TxnResponse, i int) *mvccpb.KeyValue {
 }
 
 // noteTerm notes the term that an answer has named.
-func (s *store) noteTerm(term uint64) {
+func (s *etcdStore) noteTerm(term uint64) {
 	for known := s.term.Load(); known < term && !s.term.CompareAndSwap(known, term); known = s.term.Load() {
 	}
 }

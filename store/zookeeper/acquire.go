@@ -14,7 +14,7 @@ import (
 
 // Acquire takes the lock if it is the turn of its owner. A waiter keeps its place, see
 // Await; nobody else gets one.
-func (s *store) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
+func (s *zkStore) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	start := clock.Now()
 	p, err := s.reservePlace(ctx, r.Lease, false)
 	if err != nil {
@@ -68,7 +68,7 @@ func (p *place) grant(ctx context.Context, c *connection, r holdfast.Request, en
 }
 
 // connected waits until requests can be sent. It refuses a lease that the session cannot carry.
-func (s *store) connected(ctx context.Context, ttl time.Duration) (*connection, error) {
+func (s *zkStore) connected(ctx context.Context, ttl time.Duration) (*connection, error) {
 	c, err := s.link.connected(ctx)
 	if err != nil {
 		return nil, err

@@ -13,7 +13,7 @@ import (
 // Await takes a place at the end of the queue, or keeps the one that the owner has, and returns
 // when it is its turn. It watches only the one before: of many waiters, one wakes. Only the first
 // waiter for a place of a limit watches all.
-func (s *store) Await(ctx context.Context, r holdfast.Request) error {
+func (s *zkStore) Await(ctx context.Context, r holdfast.Request) error {
 	defer s.awaited(r.Lease)
 	for {
 		gone, c, err := s.await(ctx, r)
@@ -31,7 +31,7 @@ func (s *store) Await(ctx context.Context, r holdfast.Request) error {
 
 // awaited lets a place, if there still is one, last for another lease: its owner is about to
 // acquire, or to release.
-func (s *store) awaited(l holdfast.Lease) {
+func (s *zkStore) awaited(l holdfast.Lease) {
 	s.mu.Lock()
 	p := s.places[placeKey{l.Key, l.Owner}]
 	s.mu.Unlock()
@@ -42,7 +42,7 @@ func (s *store) awaited(l holdfast.Lease) {
 
 // await returns a channel that tells when it may be the owner's turn, and the connection that
 // this depends on; nil: it is now.
-func (s *store) await(ctx context.Context, r holdfast.Request) (<-chan struct{}, *connection, error) {
+func (s *zkStore) await(ctx context.Context, r holdfast.Request) (<-chan struct{}, *connection, error) {
 	p, err := s.reservePlace(ctx, r.Lease, false)
 	if err != nil {
 		return nil, nil, err
@@ -116,7 +116,7 @@ func (p *place) watch(c *connection, path string) (<-chan struct{}, error) {
 
 // shareWatch notes that event tells when a node has changed. The client keeps a watch until it fires, also over
 // connections, and when nobody waits for it any more: so all waiters for a node share one.
-func (s *store) shareWatch(path string, event <-chan zk.Event) <-chan struct{} {
+func (s *zkStore) shareWatch(path string, event <-chan zk.Event) <-chan struct{} {
 	gone := make(chan struct{})
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,10 +12,10 @@ import (
 )
 
 // KeepsKinds says that it has limits and shared locks. Package queue has their rules.
-func (s *store) KeepsKinds() {}
+func (s *zkStore) KeepsKinds() {}
 
 // Share makes the node of r.Owner that of a reader.
-func (s *store) Share(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
+func (s *zkStore) Share(ctx context.Context, r holdfast.Request) (g holdfast.Grant, err error) {
 	p := &place{s: s, key: placeKey{r.Key, r.Owner}}     // not reserved: versions guard its writes
 	_, path := s.holds(r.Lease, clock.Now().Add(-r.TTL)) // the lease stays as it is
 	if path == "" {

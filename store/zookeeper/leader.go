@@ -10,7 +10,7 @@ import (
 )
 
 // Leader tells of the first node of a lock, if that is exclusive.
-func (s *store) Leader(ctx context.Context, key string) (none holdfast.Leader, err error) {
+func (s *zkStore) Leader(ctx context.Context, key string) (none holdfast.Leader, err error) {
 	p := &place{s: s, key: placeKey{key: key}}
 	c, err := s.link.connected(ctx)
 	if err == nil {

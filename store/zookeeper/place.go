@@ -15,7 +15,7 @@ import (
 // Requests about it are made one at a time. So an owner has one node at most, also when an
 // attempt was given up whose request is still under way.
 type place struct {
-	s         *store
+	s         *zkStore
 	key       placeKey
 	available chan struct{} // a mutex that can be waited for with a context: see reserve
 
@@ -42,7 +42,7 @@ type placeKey struct{ key, owner string }
 
 // reservePlace reserves an owner's place for the caller, until unreserve. search says that a node is to
 // be looked for although there is no record of one; not that somebody should wait for a server to do that.
-func (s *store) reservePlace(ctx context.Context, l holdfast.Lease, search bool) (*place, error) {
+func (s *zkStore) reservePlace(ctx context.Context, l holdfast.Lease, search bool) (*place, error) {
 	search = search && s.link.ready() != nil
 	for {
 		p := s.record(placeKey{l.Key, l.Owner}, search)
@@ -53,7 +53,7 @@ func (s *store) reservePlace(ctx context.Context, l holdfast.Lease, search bool)
 }
 
 // record returns the record of a place, and makes it if there is none.
-func (s *store) record(k placeKey, search bool) *place {
+func (s *zkStore) record(k placeKey, search bool) *place {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.places[k]

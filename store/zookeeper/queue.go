@@ -136,7 +136,7 @@ func (p *place) create(c *connection, e queue.Entry) error {
 }
 
 // createContainer makes a node that the ensemble deletes when it has become empty, and those above.
-func (s *store) createContainer(c *connection, path, data string) error {
+func (s *zkStore) createContainer(c *connection, path, data string) error {
 	for {
 		err := c.send(true, func(client *zk.Conn) error {
 			_, err := client.CreateContainer(path, []byte(data), zk.FlagContainer, s.acl)

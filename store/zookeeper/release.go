@@ -12,7 +12,7 @@ import (
 )
 
 // Release deletes the owner's node, wherever in the queue it stands.
-func (s *store) Release(ctx context.Context, l holdfast.Lease) error {
+func (s *zkStore) Release(ctx context.Context, l holdfast.Lease) error {
 	p, err := s.reservePlace(ctx, l, true)
 	if err != nil {
 		return err
@@ -47,7 +47,7 @@ func (p *place) leave(ctx context.Context) (had bool, err error) {
 
 // connectedOrNew is connected for one who gives a place up, which works after Close, too: then on a connection
 // of its own. done is to be called in the end.
-func (s *store) connectedOrNew(ctx context.Context) (c *connection, done func(), err error) {
+func (s *zkStore) connectedOrNew(ctx context.Context) (c *connection, done func(), err error) {
 	s.mu.Lock()
 	l, done := s.link, func() {}
 	if s.ended {

@@ -21,7 +21,7 @@ type holding struct {
 
 // Renew shows by one write that the nodes of all leases are there and their session lives. One that is gone
 // or refused must not cost the others: they are shown without it.
-func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
+func (s *zkStore) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 	start := clock.Now()
 	errs := make([]error, len(leases))
 	for {
@@ -52,7 +52,7 @@ func (s *store) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 
 // holds returns the place of a lease and the path of its node, and raises the end of the lease;
 // "" if it is not held.
-func (s *store) holds(l holdfast.Lease, start clock.Instant) (p *place, path string) {
+func (s *zkStore) holds(l holdfast.Lease, start clock.Instant) (p *place, path string) {
 	s.mu.Lock()
 	if p = s.places[placeKey{l.Key, l.Owner}]; p != nil && p.held && s.link.lives(p.session) {
 		path = p.path
@@ -66,7 +66,7 @@ func (s *store) holds(l holdfast.Lease, start clock.Instant) (p *place, path str
 
 // confirm makes the write. fewer says that some leases are not to be shown again: their nodes are gone, or their
 // results are there.
-func (s *store) confirm(ctx context.Context, all []holding, start clock.Instant) (fewer bool, err error) {
+func (s *zkStore) confirm(ctx context.Context, all []holding, start clock.Instant) (fewer bool, err error) {
 	c, err := s.link.connected(ctx)
 	if err != nil {
 		return false, err
@@ -101,7 +101,7 @@ func (s *store) confirm(ctx context.Context, all []holding, start clock.Instant)
 }
 
 // Extend shows what Renew shows, and sets when this process ends the lease.
-func (s *store) Extend(ctx context.Context, l holdfast.Lease) error {
+func (s *zkStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	start := clock.Now()
 	if err := s.Renew(ctx, []holdfast.Lease{l})[0]; err != nil {
 		return err
@@ -114,7 +114,7 @@ func (s *store) Extend(ctx context.Context, l holdfast.Lease) error {
 
 // reportExpired tells of the locks that have ended with their session, so that nobody waits for the next
 // renewal. By then their validity is over, unless somebody has ended the session by force.
-func (s *store) reportExpired() {
+func (s *zkStore) reportExpired() {
 	s.mu.Lock()
 	var lost []string
 	for k, p := range s.places {

@@ -17,7 +17,7 @@ const (
 )
 
 // LastTick returns the recorded tick, and the time of the ensemble's leader.
-func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
+func (s *zkStore) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	c, now, err := s.serverTime(ctx)
 	if err == nil {
 		last, _, err = c.readTick(s.root+ticksNode+"/"+nodeOf(key), now)
@@ -26,7 +26,7 @@ func (s *store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 }
 
 // RecordTick records tick, unless it or a later one is recorded.
-func (s *store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+func (s *zkStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	path, data := s.root+ticksNode+"/"+nodeOf(key), fmt.Appendf(nil, tickFormat, tick.UnixMilli(), keep.Milliseconds())
 	for {
 		c, now, err := s.serverTime(ctx)
@@ -55,7 +55,7 @@ func (s *store) RecordTick(ctx context.Context, key string, tick time.Time, keep
 }
 
 // serverTime returns the time that the leader gives to a write. Reads on c then show all that was done before.
-func (s *store) serverTime(ctx context.Context) (c *connection, now time.Time, err error) {
+func (s *zkStore) serverTime(ctx context.Context) (c *connection, now time.Time, err error) {
 	for c, err = s.link.connected(ctx); err == nil; err = s.createContainer(c, s.root+ticksNode, "") {
 		err = c.send(true, func(client *zk.Conn) error {
 			stat, err := client.Set(s.root+ticksNode, nil, -1)
@@ -88,7 +88,7 @@ func (c *connection) readTick(path string, now time.Time) (tick time.Time, stat 
 
 // sweepTicks looks at a few records and deletes those that have expired: nodes with a TTL are off by default. Each new
 // record causes a sweep, so expired ones do not pile up. What fails is left to the next.
-func (s *store) sweepTicks(c *connection, now time.Time) {
+func (s *zkStore) sweepTicks(c *connection, now time.Time) {
 	names, _ := c.children(s.root + ticksNode)
 	for _, i := range rand.Perm(len(names))[:min(len(names), sweepSize)] {
 		path := s.root + ticksNode + "/" + names[i]

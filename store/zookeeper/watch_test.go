@@ -23,11 +23,11 @@ import (
 var CommonServer func(testing.TB) []string
 
 // newLocker returns a Locker that is closed with t, and its store.
-func newLocker(t *testing.T, servers []string, opts ...holdfast.Option) (*holdfast.Locker, *store) {
+func newLocker(t *testing.T, servers []string, opts ...holdfast.Option) (*holdfast.Locker, *zkStore) {
 	l, err := New(servers, append(opts, WithTick(zktest.Tick), storetest.Quiet)...)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
-	return l, l.Store().(*store)
+	return l, l.Store().(*zkStore)
 }
 
 // The client keeps what watches a node until that goes. Waiters that give up on a lock that is held for

@@ -10,6 +10,7 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
@@ -36,7 +37,7 @@ func New(servers []string, opts ...holdfast.Option) (*holdfast.Locker, error) {
 		}
 		addresses[i] = address
 	}
-	return holdfast.NewWithStore(&store{servers: addresses}, opts...)
+	return holdfast.NewWithStore(&zkStore{servers: addresses}, opts...)
 }
 
 // The values that options give to the store.
@@ -81,13 +82,13 @@ type dialer interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// store is the holdfast.Store on an ensemble.
+// zkStore is the holdfast.Store on an ensemble.
 //
 // The files, from the top down: acquire, await, renew, release, kinds and tick have the methods of a Store; queue
 // lists and makes the nodes of a lock; entries reads and changes their data;
 // place remembers one owner's node; session proves that the
 // session lives; link, heartbeat and connection keep it connected.
-type store struct {
+type zkStore struct {
 	servers []string
 	root    string
 	longest time.Duration // TTL
@@ -103,8 +104,21 @@ type store struct {
 	ended   bool
 }
 
+var (
+	_ store.Store        = (*zkStore)(nil)
+	_ store.Configurer   = (*zkStore)(nil)
+	_ store.CallChecker  = (*zkStore)(nil)
+	_ store.Guarantor    = (*zkStore)(nil)
+	_ store.Drainer      = (*zkStore)(nil)
+	_ store.Awaiter      = (*zkStore)(nil)
+	_ store.KindAware    = (*zkStore)(nil)
+	_ store.Sharer       = (*zkStore)(nil)
+	_ store.LeaderReader = (*zkStore)(nil)
+	_ store.TickStore    = (*zkStore)(nil)
+)
+
 // Configure takes the settings of the Locker.
-func (s *store) Configure(set holdfast.StoreSettings) error {
+func (s *zkStore) Configure(set holdfast.StoreSettings) error {
 	s.root, s.longest = defaultRoot, set.TTL
 	s.places, s.watched = make(map[placeKey]*place), make(map[string]chan struct{})
 	l := newLink()
@@ -152,7 +166,7 @@ func (s *store) Configure(set holdfast.StoreSettings) error {
 }
 
 // CheckCall refuses what the ensemble cannot keep.
-func (s *store) CheckCall(c holdfast.CallSettings) error {
+func (s *zkStore) CheckCall(c holdfast.CallSettings) error {
 	if err := c.Allow("ZooKeeper", "WithFencing", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared"); err != nil {
 		return err
 	}
@@ -163,13 +177,13 @@ func (s *store) CheckCall(c holdfast.CallSettings) error {
 }
 
 // Guarantees tells what an ensemble promises.
-func (s *store) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
+func (s *zkStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensLinearizable, Failover: holdfast.KeptInFailover, Fair: true}
 }
 
 // Drain ends the session, unless locks are left to those who still clean up under them: these
 // stay until the session's timeout.
-func (s *store) Drain(limit time.Duration) {
+func (s *zkStore) Drain(limit time.Duration) {
 	s.mu.Lock()
 	s.ended = true
 	leave := false

@@ -120,3 +120,8 @@ func CompanionsOf(key string) (Companions, bool) {
 	third := second + base + len(waiters)
 	return Companions{all[:second], all[second:third], all[third:]}, true
 }
+
+var globQuoter = strings.NewReplacer(`*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `\`, `\\`)
+
+// QuoteGlob returns a pattern for SCAN that matches only text.
+func QuoteGlob(text string) string { return globQuoter.Replace(text) }

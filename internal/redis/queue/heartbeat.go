@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -35,10 +36,10 @@ type Batch struct {
 
 // Kept is the answer for a Batch.
 type Kept struct {
-	Held        *contract.HeldError // nil: the lock is free, or not known
-	ManyHolders bool                // it has several holders
-	First       bool                // nobody is before the first owner
-	Missing     []int               // the indexes of the owners without a place
+	Held        *store.HeldError // nil: the lock is free, or not known
+	ManyHolders bool             // it has several holders
+	First       bool             // nobody is before the first owner
+	Missing     []int            // the indexes of the owners without a place
 	Err         error
 }
 
@@ -190,9 +191,9 @@ func (q *Queue) answered(b Batch, k Kept, share float64) {
 
 // learn notes who holds the lock; mu is held. The process of the first waiter looks again when the
 // lease ends, and so finds that a holder is dead.
-func (q *Queue) learn(kq *keyQueue, held *contract.HeldError, first bool) {
+func (q *Queue) learn(kq *keyQueue, held *store.HeldError, first bool) {
 	now := clock.Now()
-	kq.lastSeen, kq.failures = contract.LastSeen{Held: &contract.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
+	kq.lastSeen, kq.failures = contract.LastSeen{Held: &store.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
 	if q.contend(kq.key); first && held.TTL > 0 {
 		q.beatBy(kq, now.Add(max(held.TTL, minInterval)), true)
 	}

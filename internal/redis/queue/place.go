@@ -12,12 +12,13 @@ import (
 	"github.com/holdfast-go/holdfast/internal/lease"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Waiter describes a wait.
 type Waiter struct {
-	contract.Lease
+	store.Lease
 	Entry
 	MaxWaiters int // 0: any number
 	Terms      lease.Terms
@@ -38,13 +39,13 @@ type Place struct {
 	// What follows is guarded by Queue.mu.
 	calls      lease.Calls
 	heartbeats int
-	unqueued   int            // calls and hand-overs in a row that have left it without a place
-	queued     bool           // heartbeats keep it
-	asked      clock.Instant  // since when its calls have had no answer, so that it may have a place; 0: they had
-	admitted   bool           // it has had a place, and so is not refused one
-	ticket     int64          // of its place; 0: not known
-	handed     clock.Instant  // when the lease of a hand-over counts from; 0: there is none
-	grant      contract.Grant // of that
+	unqueued   int           // calls and hand-overs in a row that have left it without a place
+	queued     bool          // heartbeats keep it
+	asked      clock.Instant // since when its calls have had no answer, so that it may have a place; 0: they had
+	admitted   bool          // it has had a place, and so is not refused one
+	ticket     int64         // of its place; 0: not known
+	handed     clock.Instant // when the lease of a hand-over counts from; 0: there is none
+	grant      store.Grant   // of that
 }
 
 // Join begins a wait. Nothing is sent until Call. Leave must follow.
@@ -92,7 +93,7 @@ func (p *Place) Await(ctx context.Context, _ error) error {
 }
 
 // Handed takes the hand-over that the waiter has been told of, if any. Its lease counts from sent.
-func (p *Place) Handed() (g contract.Grant, sent clock.Instant, ok bool) {
+func (p *Place) Handed() (g store.Grant, sent clock.Instant, ok bool) {
 	p.q.mu.Lock()
 	defer p.q.mu.Unlock()
 	if sent, p.handed = p.handed, 0; sent == 0 {
@@ -104,7 +105,7 @@ func (p *Place) Handed() (g contract.Grant, sent clock.Instant, ok bool) {
 
 // Call takes the lock if it is the waiter's turn, and else a place. Its results are those of a store's
 // Acquire; Grant.Repeated also comes with an error.
-func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
+func (p *Place) Call(ctx context.Context) (store.Grant, error) {
 	q, kq := p.q, p.keyQueue
 	q.mu.Lock()
 	wasQueued := p.queued
@@ -124,7 +125,7 @@ func (p *Place) Call(ctx context.Context) (contract.Grant, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.rejoined = a.Rejoined
-	held, _ := a.Err.(*contract.HeldError) //nolint:errorlint // Server does not wrap it
+	held, _ := a.Err.(*store.HeldError) //nolint:errorlint // Server does not wrap it
 	switch {
 	case a.Err == nil && a.Grant.Left > 0 && wasQueued && p.handed == 0:
 		q.server.Missed(kq.channel)

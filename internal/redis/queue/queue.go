@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -51,7 +52,7 @@ type Entry struct {
 	FullTTL     time.Duration // the lease if it is known to be alive; 0: HandOverTTL
 	Fencing     bool
 	ClockFloor  bool
-	WaitsFor    contract.Kind
+	WaitsFor    store.Kind
 	Holds       string // the locks that its flow holds, encoded
 }
 
@@ -62,7 +63,7 @@ func (e Entry) Window() time.Duration { return max(e.HandOverTTL, minWindow) }
 
 // Call is one call of a waiter: it takes the lock, or a place.
 type Call struct {
-	contract.Lease
+	store.Lease
 	Entry
 	N          int   // grows with each call and heartbeat of this owner
 	MaxWaiters int   // 0: any number
@@ -72,7 +73,7 @@ type Call struct {
 
 // Answer is the answer to a Call.
 type Answer struct {
-	Grant  contract.Grant
+	Grant  store.Grant
 	Err    error // a *HeldError if somebody else has the lock; to a call that Follows it may be empty
 	Queued bool  // the waiter has a place
 	First  bool  // and nobody is before it

@@ -3,13 +3,14 @@ package queue
 import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Handed wakes a waiter: the lock was given to owner after its call n had run, for g.Left or, if that is 0,
 // for the short lease. Package lease decides whether that can still be believed; if not, the waiter asks.
 // So does one that was given the exclusive lock and wants another kind.
-func (q *Queue) Handed(owner string, n int, g contract.Grant) {
+func (q *Queue) Handed(owner string, n int, g store.Grant) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p := q.places[owner]
@@ -20,7 +21,7 @@ func (q *Queue) Handed(owner string, n int, g contract.Grant) {
 	sent, believed := p.Terms.Told(&p.calls, n, g.Left, clock.Early())
 	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
 		p.handed, p.grant = sent, g
-		p.keyQueue.lastSeen = contract.LastSeen{Held: &contract.HeldError{Holder: identity.Holder(owner)}, Since: sent}
+		p.keyQueue.lastSeen = contract.LastSeen{Held: &store.HeldError{Holder: identity.Holder(owner)}, Since: sent}
 	}
 	p.wakeUp()
 }

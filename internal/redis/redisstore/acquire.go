@@ -9,61 +9,67 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Hints are what one Redis can use besides a Request.
-type Hints struct {
-	About  string // what inspectors are told of the lock; "": nothing
-	Queues bool   // the caller joins the queue if it is refused, and learns there who has the lock
-}
-
 // Acquire makes one attempt to take a lock.
-func (s *Store) Acquire(ctx context.Context, r contract.Request) (contract.Grant, error) {
-	return s.AcquireWith(ctx, r, Hints{})
+func (s *Store) Acquire(ctx context.Context, r store.Request) (store.Grant, error) {
+	return s.acquire(ctx, r, askHolder)
 }
 
-// AcquireWith is Acquire with hints.
-func (s *Store) AcquireWith(ctx context.Context, r contract.Request, h Hints) (contract.Grant, error) {
+// AcquireBeforeJoin implements [contract.HandOverQueue].
+func (s *Store) AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error) {
+	return s.acquire(ctx, r, leaveHolderToQueue)
+}
+
+// onRefusal is what an attempt does when its SET NX is refused.
+type onRefusal bool
+
+const (
+	askHolder          onRefusal = false
+	leaveHolderToQueue onRefusal = true // the caller joins the queue, and learns there who has the lock
+)
+
+func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal) (store.Grant, error) {
 	if err := s.prepare(ctx, r.Lease); err != nil {
-		return contract.Grant{}, err
+		return store.Grant{}, err
 	}
 	if r.Replicas > 0 {
-		return s.acquireReplicated(ctx, r, h)
+		return s.acquireReplicated(ctx, r, refused)
 	}
-	return s.take(ctx, s.ordinary, r, h)
+	return s.take(ctx, s.ordinary, r, refused)
 }
 
 // take sends SET NX PX. Only if that is refused, or was a moment ago, a script tells who has the
 // lock. It also recognises our own value: a command whose reply was lost is repeated, and is then
 // refused by its own first try.
-func (s *Store) take(ctx context.Context, to script.Processor, r contract.Request, h Hints) (contract.Grant, error) {
+func (s *Store) take(ctx context.Context, to script.Processor, r store.Request, refused onRefusal) (store.Grant, error) {
 	if !r.Exclusive() {
 		return s.enter(ctx, to, r, onlyTry)
 	}
 	owner := &ownerArg{owner: r.Owner}
-	if !r.Fencing && !r.Contended && h.About == "" {
+	if !r.Fencing && !r.Contended && r.Description == "" {
 		cmd := redis.NewBoolCmd(ctx, "set", r.Key, owner, "nx", "px", clock.Millis(r.TTL))
 		err := to.Process(ctx, cmd)
 		if err == nil {
 			err = s.probe.checkRenaming(cmd, r.Key)
 		}
 		if err != nil || cmd.Val() {
-			return contract.Grant{Repeated: owner.repeated()}, s.grade(err)
+			return store.Grant{Repeated: owner.repeated()}, s.grade(err)
 		}
-		if h.Queues && !owner.repeated() {
-			return contract.Grant{}, &contract.HeldError{Key: r.Key}
+		if refused == leaveHolderToQueue && !owner.repeated() {
+			return store.Grant{}, &store.HeldError{Key: r.Key}
 		}
 		owner.refused()
 	}
-	keys, args := acquireArgs(r, h.About, owner)
+	keys, args := acquireArgs(r, r.Description, owner)
 	reply, err := s.run(ctx, to, acquireScript, repeatable, keys, args...)
-	if h.About != "" && isSplit(err) { // without the description there may be one key
+	if r.Description != "" && isSplit(err) { // without the description there may be one key
 		keys, args = acquireArgs(r, "", owner)
 		reply, err = s.run(ctx, to, acquireScript, repeatable, keys, args...)
 	}
@@ -73,7 +79,7 @@ func (s *Store) take(ctx context.Context, to script.Processor, r contract.Reques
 }
 
 // acquireArgs returns the arguments of the acquire script, and how many of them are keys.
-func acquireArgs(r contract.Request, about string, owner *ownerArg) (keys int, args []any) {
+func acquireArgs(r store.Request, about string, owner *ownerArg) (keys int, args []any) {
 	args = append(make([]any, 0, 8), r.Key)
 	token := "0"
 	if r.Fencing {
@@ -95,13 +101,13 @@ func acquireArgs(r contract.Request, about string, owner *ownerArg) (keys int, a
 //
 // A lock with too few acknowledgements is not given back here but settled by the
 // Locker: it alone knows whether a later attempt of the same owner has succeeded.
-func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hints) (contract.Grant, error) {
+func (s *Store) acquireReplicated(ctx context.Context, r store.Request, refused onRefusal) (store.Grant, error) {
 	s.group.Add()
-	return bound.Call(ctx, func() (g contract.Grant, err error) {
+	return bound.Call(ctx, func() (g store.Grant, err error) {
 		defer s.group.Done()
 		err = refusal.Contain(func() error {
 			return s.router.Pin(ctx, func(conn *link.Pinned) (err error) {
-				if g, err = s.take(ctx, conn, r, h); err != nil {
+				if g, err = s.take(ctx, conn, r, refused); err != nil {
 					return err
 				}
 				earlier := g.Left > 0
@@ -109,7 +115,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hin
 				return s.awaitReplicas(ctx, conn, r, earlier)
 			})
 		})
-		if err != nil && !errors.Is(err, contract.ErrNotAcquired) {
+		if err != nil && !errors.Is(err, store.ErrNotAcquired) {
 			s.Client.Reload() // the primary may have gone
 		}
 		return g, err
@@ -118,12 +124,12 @@ func (s *Store) acquireReplicated(ctx context.Context, r contract.Request, h Hin
 
 // awaitReplicas waits for the acknowledgements. A lock that an earlier try has taken, perhaps on another
 // connection, is renewed first: that write comes after it, so its acknowledgement covers both.
-func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r contract.Request, earlier bool) error {
+func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r store.Request, earlier bool) error {
 	if earlier {
-		sc, keys, args := s.renewArgs([]contract.Lease{r.Lease}, []int{0})
+		sc, keys, args := s.renewArgs([]store.Lease{r.Lease}, []int{0})
 		reply, err := s.run(ctx, conn, sc, repeatable, keys, args...)
 		_, err = s.renewed(script.Field[any](reply, 0), err)
-		if lost, ok := errors.AsType[*contract.LostError](err); ok { // nothing was held yet that could be lost
+		if lost, ok := errors.AsType[*store.LostError](err); ok { // nothing was held yet that could be lost
 			err = errors.New("the lock ended before it was acknowledged: " + lost.Reason)
 		}
 		if err != nil {
@@ -132,7 +138,7 @@ func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r contract
 	}
 	acked, err := conn.Wait(ctx, r.Replicas, r.ReplicaLimit)
 	if err == nil && acked < int64(r.Replicas) {
-		return refusal.Final(&contract.ReplicaError{Acked: int(acked), Wanted: r.Replicas})
+		return refusal.Final(&store.ReplicaError{Acked: int(acked), Wanted: r.Replicas})
 	}
 	return s.grade(err)
 }
@@ -140,7 +146,7 @@ func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r contract
 // Attach takes over the lock that from has left by Detach, and returns the owner in its claim: the
 // one that has drawn the token. It is idempotent, and returns a *HeldError for a lock that was not
 // left, with no holder if it is gone.
-func (s *Store) Attach(ctx context.Context, r contract.Request, from string) (g contract.Grant, claimant string, err error) {
+func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g store.Grant, claimant string, err error) {
 	args := []any{r.Key}
 	if r.Fencing {
 		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made

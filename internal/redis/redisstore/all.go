@@ -9,12 +9,12 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -24,8 +24,8 @@ const probeKeys = 24
 // AcquireAll takes the exclusive locks of leases in one command, with the settings of r, and returns
 // their tokens. It returns none, and has taken nothing, if one is held or they cannot share a script.
 // prefix is where it may write keys of its own for a moment. repeated says that a copy of the command may yet run.
-func (s *Store) AcquireAll(ctx context.Context, r contract.Request, leases []contract.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error) {
-	if slices.ContainsFunc(leases, func(l contract.Lease) bool { return s.Client.Slot(l.Key) != s.Client.Slot(leases[0].Key) }) {
+func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error) {
+	if slices.ContainsFunc(leases, func(l store.Lease) bool { return s.Client.Slot(l.Key) != s.Client.Slot(leases[0].Key) }) {
 		return nil, false, nil
 	}
 	if err := s.prepare(ctx, leases[0]); err != nil {
@@ -41,7 +41,7 @@ func (s *Store) AcquireAll(ctx context.Context, r contract.Request, leases []con
 	return tokens, repeated, err
 }
 
-func (s *Store) takeAll(ctx context.Context, r contract.Request, leases []contract.Lease) (tokens []fencing.Token, repeated bool, err error) {
+func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lease) (tokens []fencing.Token, repeated bool, err error) {
 	var keys, counters, owners []any
 	for _, l := range leases {
 		if keys, owners = append(keys, l.Key), append(owners, l.Owner); r.Fencing {
@@ -72,12 +72,12 @@ func (s *Store) isOneServer(ctx context.Context, prefix string) bool {
 	if known := s.oneServer.Load(); known != nil {
 		return *known
 	}
-	leases, deletes := make([]contract.Lease, probeKeys), make([]redis.Cmder, probeKeys)
+	leases, deletes := make([]store.Lease, probeKeys), make([]redis.Cmder, probeKeys)
 	for i := range leases {
-		leases[i] = contract.Lease{Key: prefix + "holdfast:probe:" + identity.Random(8), Owner: "probe"}
+		leases[i] = store.Lease{Key: prefix + "holdfast:probe:" + identity.Random(8), Owner: "probe"}
 		deletes[i] = redis.NewCmd(ctx, "del", leases[i].Key)
 	}
-	_, _, err := s.takeAll(ctx, contract.Request{Lease: contract.Lease{TTL: 5 * time.Second}}, leases)
+	_, _, err := s.takeAll(ctx, store.Request{Lease: store.Lease{TTL: 5 * time.Second}}, leases)
 	if err == nil {
 		err = s.ordinary.ProcessAll(ctx, deletes)
 	}

@@ -8,14 +8,13 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
-
-var _ deadlock.Graph = (*Store)(nil)
 
 // waitsKey is the key of a lock's waits: a hash of waits by id and holder. Each is in the slot of
 // its lock, and is read and written by itself, so any cluster will do.
@@ -64,8 +63,8 @@ func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadloc
 	if err != nil && !errors.Is(err, redis.Nil) {
 		return deadlock.State{}, nil, s.grade(err)
 	}
-	holders, err := s.holdersOf(ctx, key, Holder{Owner: value})
-	state := stateOf(holders)
+	holders, err := s.holdersOf(ctx, key, store.Holder{Owner: value})
+	state := deadlock.StateOf(store.LockState{Holders: holders})
 	waits, ok := waitsKey(key)
 	if len(holders) == 0 || !ok {
 		return state, nil, err
@@ -84,13 +83,6 @@ func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadloc
 	return state, records, nil
 }
 
-func stateOf(holders []Holder) (state deadlock.State) {
-	for _, h := range holders {
-		state.Owners, state.Since, state.Limited = append(state.Owners, h.Owner), append(state.Since, h.Since), h.Limit > 0
-	}
-	return state
-}
-
 // Queued implements [deadlock.Graph].
 func (s *Store) Queued(ctx context.Context, r deadlock.Record) (bool, error) {
 	c, ok := s.companions(r.For)
@@ -104,17 +96,6 @@ func (s *Store) Queued(ctx context.Context, r deadlock.Record) (bool, error) {
 	return err == nil, s.grade(err)
 }
 
-// TellBroken tells the holder of a lock, by the channel of its record, that it was broken.
-func (s *Store) TellBroken(ctx context.Context, r deadlock.Record) error {
-	switch {
-	case r.Channel == "":
-		return nil // it hears of it with its next renewal
-	case r.Verb == "SPUBLISH":
-		return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().SPublish(ctx, r.Channel, brokenText(r.Owner))).Err())
-	}
-	return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().Publish(ctx, r.Channel, brokenText(r.Owner))).Err())
-}
-
 // Deadlocks returns the cycles of waits among the locks with a prefix.
 func (s *Store) Deadlocks(ctx context.Context, prefix string) ([][]deadlock.Edge, error) {
 	keys, err := s.contended(ctx, prefix)
@@ -126,9 +107,7 @@ func (s *Store) Deadlocks(ctx context.Context, prefix string) ([][]deadlock.Edge
 		if isData(err) { // it only looked as if somebody waited for it
 			err = nil
 		}
-		state := stateOf(info.Holders)
-		state.Waiters = info.Waiters
-		return state, err
+		return deadlock.StateOf(info), err
 	})
 }
 

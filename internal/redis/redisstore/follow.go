@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -25,11 +26,8 @@ import (
 // same channel. Any other message says that the leader may have changed. A follower that gets no heartbeat polls.
 
 const (
-	// LeaderHeartbeat is the longest interval between the heartbeats of a leader.
-	LeaderHeartbeat = 500 * time.Millisecond
-
 	// pollInterval is how long a follower waits for a heartbeat before it polls.
-	pollInterval = 2 * LeaderHeartbeat
+	pollInterval = 2 * contract.LeaderHeartbeat
 
 	// The pauses between resubscriptions while heartbeats are missing.
 	firstResubscribePause = 4 * time.Second
@@ -62,7 +60,7 @@ type followers struct {
 func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(key) + "}:lead:" + key }
 
 // Follow begins to follow the lock of key. Close must end that.
-func (s *Store) Follow(key string) *Follower {
+func (s *Store) Follow(key string) contract.Follower {
 	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
 	s.followers.mu.Lock()
 	defer s.followers.mu.Unlock()
@@ -84,7 +82,7 @@ func (f *Follower) Close() {
 
 // Await is AwaitChange for a candidate, whose last attempt has ended with last. It returns why ctx has ended.
 func (f *Follower) Await(ctx context.Context, last error) error {
-	if held, ok := errors.AsType[*contract.HeldError](last); ok {
+	if held, ok := errors.AsType[*store.HeldError](last); ok {
 		f.failures = 0
 		asked := clock.Now()
 		leader := f.currentLeader(ctx)
@@ -111,8 +109,8 @@ func (f *Follower) currentLeader(ctx context.Context) (owner string) {
 	ctx, cancel := context.WithTimeout(ctx, pollInterval)
 	defer cancel()
 	_ = refusal.Contain(func() error { // after an error, the next heartbeat sets stale again
-		h, err := f.s.Holder(ctx, f.key)
-		owner = h.Owner
+		leader, err := f.s.Leader(ctx, f.key)
+		owner = leader.Owner
 		return err
 	})
 	return owner
@@ -182,8 +180,8 @@ func (f *Follower) dropHeartbeat() {
 }
 
 // PublishHeartbeat checks that a leader still holds its lock, and if so notifies its followers, in one command.
-// It returns a [*contract.LostError] if the lock is not the leader's.
-func (s *Store) PublishHeartbeat(ctx context.Context, l contract.Lease) error {
+// It returns a [*store.LostError] if the lock is not the leader's.
+func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 	return refusal.Contain(func() error {
 		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
 		return s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))

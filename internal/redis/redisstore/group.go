@@ -8,12 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -54,7 +53,7 @@ func (s *Store) runGroup(ctx context.Context, to script.Processor, sc *script.Sc
 }
 
 // enter makes an attempt without a place in the queue.
-func (s *Store) enter(ctx context.Context, to script.Processor, r contract.Request, mode int) (contract.Grant, error) {
+func (s *Store) enter(ctx context.Context, to script.Processor, r store.Request, mode int) (store.Grant, error) {
 	owner := &ownerArg{owner: r.Owner}
 	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, WaitsFor: r.Kind})
 	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
@@ -64,19 +63,19 @@ func (s *Store) enter(ctx context.Context, to script.Processor, r contract.Reque
 }
 
 // Share turns the owner's exclusive lock into a shared one with the same lease. It is idempotent.
-func (s *Store) Share(ctx context.Context, r contract.Request) (contract.Grant, error) {
+func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error) {
 	r.TTL = time.Millisecond
 	g, err := s.enter(ctx, s.urgent, r, onlyConvert)
-	if held, ok := errors.AsType[*contract.HeldError](err); ok {
-		if err = (&contract.LostError{Reason: contract.LostTaken}); held.Holder == "" {
-			err = &contract.LostError{Reason: contract.LostGone}
+	if held, ok := errors.AsType[*store.HeldError](err); ok {
+		if err = (&store.LostError{Reason: store.LostTaken}); held.Holder == "" {
+			err = &store.LostError{Reason: store.LostGone}
 		}
 	}
 	return g, err
 }
 
 // leave is Release for a holder in a group, or a waiter for one.
-func (s *Store) leave(ctx context.Context, l contract.Lease) error {
+func (s *Store) leave(ctx context.Context, l store.Lease) error {
 	owner := &ownerArg{owner: l.Owner}
 	reply, err := s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, owner, s.channelOf(l.Key), keepArg(l))
 	if isSplit(err) { // nobody is handed the place: waiters find it free by their calls
@@ -104,19 +103,8 @@ func parseSlots(text string) *[]int {
 	return &slots
 }
 
-// Holder is one holder of a lock.
-type Holder struct {
-	Owner string
-	contract.Kind
-	Slots []int
-	TTL   time.Duration
-	Token fencing.Token
-	About string // as given to Describe; "": nothing
-	Since time.Time
-}
-
 // members returns the holders of a group, the one whose lease ends first before the others.
-func (s *Store) members(ctx context.Context, key string) (all []Holder, err error) {
+func (s *Store) members(ctx context.Context, key string) (all []store.Holder, err error) {
 	c, _ := s.companions(key)
 	pipe := s.Client.Pipeline()
 	deadlines, entries := pipe.ZRangeWithScores(ctx, c.Named("holders"), 0, -1), pipe.HGetAll(ctx, c.Named("places"))
@@ -126,7 +114,7 @@ func (s *Store) members(ctx context.Context, key string) (all []Holder, err erro
 	}
 	us, _ := now.Int64()
 	for _, z := range deadlines.Val() {
-		h := Holder{Owner: fmt.Sprint(z.Member), TTL: time.Duration(int64(z.Score)-us/1000) * time.Millisecond}
+		h := store.Holder{Owner: fmt.Sprint(z.Member), TTL: time.Duration(int64(z.Score)-us/1000) * time.Millisecond}
 		var slots string
 		if _, err := fmt.Sscan(entries.Val()[h.Owner], &h.Limit, &h.Token, &slots); err != nil || h.TTL <= 0 {
 			continue
@@ -137,7 +125,7 @@ func (s *Store) members(ctx context.Context, key string) (all []Holder, err erro
 		}
 		since, about, _ := strings.Cut(entries.Val()["@"+h.Owner], " ")
 		if ms, err := strconv.ParseInt(since, 10, 64); err == nil {
-			h.About, h.Since = about, time.UnixMilli(ms)
+			h.Description, h.Since = about, time.UnixMilli(ms)
 		}
 		all = append(all, h)
 	}
@@ -145,7 +133,7 @@ func (s *Store) members(ctx context.Context, key string) (all []Holder, err erro
 }
 
 // holdersOf returns the members of a group, or else whole, the holder that was read from the lock's key.
-func (s *Store) holdersOf(ctx context.Context, key string, whole Holder) ([]Holder, error) {
+func (s *Store) holdersOf(ctx context.Context, key string, whole store.Holder) ([]store.Holder, error) {
 	if whole.Owner == "" {
 		return nil, nil
 	}
@@ -154,5 +142,5 @@ func (s *Store) holdersOf(ctx context.Context, key string, whole Holder) ([]Hold
 			return all, err
 		}
 	}
-	return []Holder{whole}, nil
+	return []store.Holder{whole}, nil
 }

@@ -15,34 +15,19 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 const gone = time.Duration(-2) // the PTTL of a key that does not exist
 
-// Info is what the server has of a lock.
-type Info struct {
-	Key     string
-	Token   fencing.Token // the counter
-	Holders []Holder
-	Waiters []deadlock.Waiter
-}
-
-// Description is what is told of one lock.
-type Description struct {
-	contract.Lease
-	About string
-	Since time.Time
-}
-
 func aboutKey(key string) (string, bool) { return keyspace.Companion(key, "about") }
 
-// Describe writes descriptions beside locks, as far as it can.
-func (s *Store) Describe(ctx context.Context, all []Description) {
+// Describe implements [contract.Describer].
+func (s *Store) Describe(ctx context.Context, all []contract.Described) {
 	var cmds []redis.Cmder
 	for _, d := range all {
 		sc := describeScript
@@ -51,7 +36,7 @@ func (s *Store) Describe(ctx context.Context, all []Description) {
 			sc, key = labelScript, c.Named("places")
 		}
 		if ok { // by text, because nobody looks at the answers
-			cmds = append(cmds, sc.Command(ctx, true, 2, d.Key, key, d.Owner, d.About, d.Since.UnixMilli()))
+			cmds = append(cmds, sc.Command(ctx, true, 2, d.Key, key, d.Owner, d.Description, d.Since.UnixMilli()))
 		}
 	}
 	if len(cmds) > 0 {
@@ -76,7 +61,7 @@ func (s *Store) value(ctx context.Context, read *redis.StringCmd, key string) (s
 }
 
 // Inspect returns who holds the lock of key and who waits for it.
-func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
+func (s *Store) Inspect(ctx context.Context, key string) (store.LockState, error) {
 	if c, _ := s.companions(key); c != c.ForLastBraces() { // which of the names count here
 		s.learnBraces(key, timeScript.ByText(ctx, s.Client, []string{key, c.Queue}).Err())
 	}
@@ -95,21 +80,21 @@ func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
 		told = pipe.HGetAll(ctx, about)
 	}
 	if err := flush(ctx, pipe); err != nil {
-		return Info{}, s.grade(err)
+		return store.LockState{}, s.grade(err)
 	}
 	value, err := s.value(ctx, read, key)
 	if err = cmp.Or(err, left.Err()); err != nil && !errors.Is(err, redis.Nil) {
-		return Info{}, s.grade(err)
+		return store.LockState{}, s.grade(err)
 	}
-	whole := Holder{Owner: value, TTL: left.Val()}
+	whole := store.Holder{Owner: value, TTL: left.Val()}
 	if ok {
 		counter, _ := s.value(ctx, token, c.Fence)
 		whole.Token = parseToken(counter)
 		if ms, err := strconv.ParseInt(told.Val()["since"], 10, 64); err == nil && told.Val()["owner"] == value {
-			whole.About, whole.Since = told.Val()["about"], time.UnixMilli(ms)
+			whole.Description, whole.Since = told.Val()["about"], time.UnixMilli(ms)
 		}
 	}
-	info := Info{Token: whole.Token}
+	info := store.LockState{Key: key, Token: whole.Token}
 	if info.Holders, err = s.holdersOf(ctx, key, whole); err != nil || !ok {
 		return info, err
 	}
@@ -128,18 +113,27 @@ func (s *Store) Inspect(ctx context.Context, key string) (Info, error) {
 	return info, nil
 }
 
-// Holder returns the holder of an exclusive lock, in one step and with the rights of a service.
-func (s *Store) Holder(ctx context.Context, key string) (Holder, error) {
+// Leader implements [store.LeaderReader].
+func (s *Store) Leader(ctx context.Context, key string) (store.Leader, error) {
+	leader, _, err := s.LeaderAndTTL(ctx, key)
+	return leader, err
+}
+
+// LeaderAndTTL implements [contract.LeaderFeed], by one command and with the permissions of a service.
+func (s *Store) LeaderAndTTL(ctx context.Context, key string) (store.Leader, time.Duration, error) {
 	c, ok := s.companions(key)
 	if !ok {
-		return Holder{}, nil // it cannot have a token, and so no leader
+		return store.Leader{}, 0, nil // it cannot have a token, and so no leader
 	}
 	about, _ := aboutKey(key)
 	reply, err := s.run(ctx, s.ordinary, holderScript, repeatable, 3, key, c.Fence, about)
-	return Holder{
-		Owner: script.Field[string](reply, 0), TTL: script.Left(script.Field[int64](reply, 1)),
-		Token: parseToken(script.Field[string](reply, 2)), About: script.Field[string](reply, 3),
-	}, err
+	text := script.Field[string](reply, 3)
+	description := contract.ParseDescription(text)
+	leader := store.Leader{Owner: script.Field[string](reply, 0), Announcement: description.Announcement}
+	if text != "" && !description.NoToken { // else the counter may be an earlier holder's token
+		leader.Term = parseToken(script.Field[string](reply, 2))
+	}
+	return leader, script.Left(script.Field[int64](reply, 1)), err
 }
 
 // parseToken returns 0 for what is none.
@@ -168,17 +162,17 @@ func flush(ctx context.Context, pipe redis.Pipeliner) error {
 }
 
 // readWaiter reads a waiter's entry, see place.lua.
-func readWaiter(owner string, ticket float64, text string, now time.Time) (w deadlock.Waiter, alive bool) {
+func readWaiter(owner string, ticket float64, text string, now time.Time) (w store.Waiter, alive bool) {
 	fields := strings.SplitN(text, " ", 5)
 	if len(fields) < 4 {
 		return w, false
 	}
 	deadline, err := strconv.ParseInt(fields[1], 10, 64)
 	kind, holds, _ := strings.Cut(fields[3], ":")
-	w = deadlock.Waiter{Owner: owner, Holder: identity.Holder(owner), Holds: parseHolds(holds)}
+	w = store.Waiter{Owner: owner, Holds: parseHolds(holds)}
 	n, _ := fmt.Sscanf(kind, "%1d+%d+%d", new(int), &w.Limit, &w.Places)
 	w.Shared = n == 3 && w.Limit == 0
-	w.Waits = max(0, now.Sub(time.UnixMilli(int64(ticket))))
+	w.Waited = max(0, now.Sub(time.UnixMilli(int64(ticket))))
 	left, longest := time.UnixMilli(deadline).Sub(now.Truncate(time.Millisecond)), time.Minute // as alive in queue.lua
 	if int64(ticket) > now.UnixMilli() {
 		longest = queue.MaxHandOverTTL

@@ -11,14 +11,12 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // scanPage is how many keys a SCAN looks at: a few milliseconds of the server's time. With small
 // pages millions of keys take a minute, most of it round trips.
 const scanPage = 10_000
-
-// glob escapes what means something in a pattern.
-var glob = strings.NewReplacer(`*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `\`, `\\`)
 
 // scan calls page for the names of some keys at a time, from each primary, until that says that it
 // is enough. After an error it goes on with the next primary, and returns the first one at the end.
@@ -45,10 +43,10 @@ func (s *Store) scan(ctx context.Context, match string, page func(c redis.Univer
 	return s.grade(failed)
 }
 
-// List calls page for some held locks at a time, until that returns false.
-func (s *Store) List(ctx context.Context, prefix, pattern string, page func([]Info) bool) error {
+// List implements [store.Inspector].
+func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
-	err := s.scan(ctx, glob.Replace(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
+	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
 		infos, refused, err := s.holders(ctx, c, keys)
 		if err != nil {
 			return false, err
@@ -56,10 +54,12 @@ func (s *Store) List(ctx context.Context, prefix, pattern string, page func([]In
 		if unread == nil {
 			unread = refused
 		}
-		for i := range infos {
-			infos[i].Key = strings.TrimPrefix(infos[i].Key, prefix)
+		for _, info := range infos {
+			if !yield(info) {
+				return false, nil
+			}
 		}
-		return page(infos), nil
+		return true, nil
 	})
 	if err == nil {
 		err = s.grade(unread)
@@ -81,7 +81,7 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 }
 
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []string) (held []Info, unread, err error) {
+func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []string) (held []store.LockState, unread, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
 	}
@@ -112,11 +112,11 @@ func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []str
 		switch {
 		case err == nil:
 			if lefts[i] != nil && lefts[i].Val() != gone {
-				holders, err := s.holdersOf(ctx, key, Holder{Owner: value, TTL: lefts[i].Val()})
+				holders, err := s.holdersOf(ctx, key, store.Holder{Owner: value, TTL: lefts[i].Val()})
 				if err != nil {
 					return nil, nil, err
 				}
-				held = append(held, Info{Key: key, Holders: holders})
+				held = append(held, store.LockState{Key: key, Holders: holders})
 			}
 		case slices.ContainsFunc(noLock, func(code string) bool { return refusal.Says(text, code) }):
 		case !refused:

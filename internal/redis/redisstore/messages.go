@@ -2,18 +2,15 @@ package redisstore
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"strings"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // A message is "call token owner": the lock was handed to owner, or, with brokenCall, taken from it. For a
@@ -112,32 +109,6 @@ func (s *Store) handOverMessage(text string) {
 	case n == brokenCall:
 		s.events.Broken(owner)
 	default:
-		s.Queue.Handed(owner, n, contract.Grant{Token: fencing.Token(token), Slots: parseSlots(slots), Left: parseMillis(ttl)})
+		s.Queue.Handed(owner, n, store.Grant{Token: fencing.Token(token), Slots: parseSlots(slots), Left: parseMillis(ttl)})
 	}
-}
-
-// brokenText is the message to the Locker of a lock that was broken. It does not believe it, but asks.
-func brokenText(owner string) string { return fmt.Sprintf("%d 0 %s", brokenCall, owner) }
-
-// TellAll tells all Lockers that listen anywhere that owner's lock was broken, which is nobody's daily
-// work. The holder mostly listens at the primary of key, which is told first: to find the others a
-// Cluster client asks any server, also one that hangs.
-func (s *Store) TellAll(ctx context.Context, key, owner string) {
-	tell := func(c redis.UniversalClient) { // who is not told hears with the next renewal
-		for _, channel := range c.PubSubChannels(ctx, channelPrefix+"*").Val() {
-			_ = c.Publish(ctx, channel, brokenText(owner)).Err()
-		}
-		if s.Client.Kind != clients.Cluster {
-			return
-		}
-		for _, channel := range c.PubSubShardChannels(ctx, channelPrefix+"*").Val() {
-			_ = c.SPublish(ctx, channel, brokenText(owner)).Err()
-		}
-	}
-	if s.Client.Kind == clients.Cluster {
-		if node, err := s.Client.Server(ctx, key); err == nil {
-			tell(node)
-		}
-	}
-	_ = s.Client.EachPrimary(ctx, tell)
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // probe finds out, before anything is taken, that the server runs scripts: a lock that could be
@@ -32,7 +32,7 @@ var errRenamed = refusal.Final(errors.New("a hook of the client changes the key 
 	"and not both: use WithPrefix in its place"))
 
 // prepare returns nil when locks may be taken.
-func (s *Store) prepare(ctx context.Context, l contract.Lease) error {
+func (s *Store) prepare(ctx context.Context, l store.Lease) error {
 	p := &s.probe
 	for !p.passed.Load() {
 		run := &probeRun{done: make(chan struct{})}
@@ -58,7 +58,7 @@ func (s *Store) prepare(ctx context.Context, l contract.Lease) error {
 }
 
 // runProbe releases for an owner that never holds anything, because a copy of the command may run late.
-func (s *Store) runProbe(ctx context.Context, l contract.Lease, run *probeRun) error {
+func (s *Store) runProbe(ctx context.Context, l store.Lease, run *probeRun) error {
 	p := &s.probe
 	defer func() { // a client may panic
 		p.running.Store(nil)

@@ -5,14 +5,14 @@ import (
 	"strconv"
 
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
 // gives up the owner's place in the queue.
-func (s *Store) Release(ctx context.Context, l contract.Lease) error {
+func (s *Store) Release(ctx context.Context, l store.Lease) error {
 	if !l.Exclusive() {
 		return s.leave(ctx, l)
 	}
@@ -28,7 +28,7 @@ func (s *Store) Release(ctx context.Context, l contract.Lease) error {
 		return s.ownership(reply, err)
 	}
 	token, _ := strconv.ParseInt(script.Field[string](reply, 3), 10, 64)
-	g := contract.Grant{Token: fencing.Token(token), Left: parseMillis(script.Field[string](reply, 4))}
+	g := store.Grant{Token: fencing.Token(token), Left: parseMillis(script.Field[string](reply, 4))}
 	s.Queue.Contend(l.Key)
 	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), g) // the server tells only other processes
 	return nil
@@ -38,7 +38,7 @@ func (s *Store) Release(ctx context.Context, l contract.Lease) error {
 // keys instead of four, and needs a second round trip if there is one.
 //
 // DELEX and DELIFEQ of newer servers do not help: they cannot look at the queue.
-func (s *Store) ReleaseBrief(ctx context.Context, l contract.Lease) error {
+func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	c, ok := s.companions(l.Key)
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
@@ -52,7 +52,7 @@ func (s *Store) ReleaseBrief(ctx context.Context, l contract.Lease) error {
 }
 
 // handOver runs the release script with all keys.
-func (s *Store) handOver(ctx context.Context, l contract.Lease) (any, error) {
+func (s *Store) handOver(ctx context.Context, l store.Lease) (any, error) {
 	owner := &ownerArg{owner: l.Owner}
 	args := s.appendKeys(make([]any, 0, 10), l.Key)
 	keys := len(args)
@@ -64,7 +64,7 @@ func (s *Store) handOver(ctx context.Context, l contract.Lease) (any, error) {
 	return reply, owner.markUnsent(ctx, err)
 }
 
-func keepArg(l contract.Lease) any {
+func keepArg(l store.Lease) any {
 	if l.Keep <= 0 {
 		return ""
 	}
@@ -82,7 +82,7 @@ func (s *Store) appendKeys(args []any, key string) []any {
 
 // Detach leaves the lock, for its TTL, to whoever attaches to it. claimant is the owner in its claim,
 // or "" without a token. The results are those of Extend.
-func (s *Store) Detach(ctx context.Context, l contract.Lease, claimant string) error {
+func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) error {
 	args := []any{l.Key}
 	if claimant != "" && claimant != l.Owner {
 		args = append(args, claimKey(l.Key))

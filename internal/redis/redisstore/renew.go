@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Renew raises what is left of each lease to its TTL.
-func (s *Store) Renew(ctx context.Context, leases []contract.Lease) []error {
+func (s *Store) Renew(ctx context.Context, leases []store.Lease) []error {
 	results, _ := s.RenewAndMeasure(ctx, leases)
 	return results
 }
@@ -20,7 +20,7 @@ func (s *Store) Renew(ctx context.Context, leases []contract.Lease) []error {
 // Leases that may share a script do. A proxy may send that to the server of its first key, which
 // knows nothing of the others: so a loss is believed only of a script's first key. The others are
 // asked for again, each alone.
-func (s *Store) RenewAndMeasure(ctx context.Context, leases []contract.Lease) (results []error, overlong []int) {
+func (s *Store) RenewAndMeasure(ctx context.Context, leases []store.Lease) (results []error, overlong []int) {
 	results = make([]error, len(leases))
 	type together struct{ slot, group string }
 	scripts := groupBy(len(leases), func(i int) together {
@@ -37,14 +37,14 @@ func (s *Store) RenewAndMeasure(ctx context.Context, leases []contract.Lease) (r
 			if results[item] = err; long {
 				overlong = append(overlong, item)
 			}
-			return shared && errors.Is(err, contract.ErrLost)
+			return shared && errors.Is(err, store.ErrLost)
 		},
 	}, scripts, false)
 	return results, overlong
 }
 
 // renewArgs returns the script that renews some leases: exclusive ones, or those of one group.
-func (s *Store) renewArgs(leases []contract.Lease, items []int) (sc *script.Script, keys int, args []any) {
+func (s *Store) renewArgs(leases []store.Lease, items []int) (sc *script.Script, keys int, args []any) {
 	args = make([]any, 0, 3*len(items))
 	if first := leases[items[0]]; first.Exclusive() {
 		sc, keys = renewScript, len(items)
@@ -69,7 +69,7 @@ func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
 }
 
 // Extend sets what is left of the lease.
-func (s *Store) Extend(ctx context.Context, l contract.Lease) error {
+func (s *Store) Extend(ctx context.Context, l store.Lease) error {
 	owner, ttl := &ownerArg{owner: l.Owner}, clock.Millis(l.TTL)
 	if !l.Exclusive() {
 		reply, err := s.run(ctx, s.renewals, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)

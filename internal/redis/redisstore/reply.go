@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // ownership reads an answer that says whether the key was the owner's.
@@ -18,9 +18,9 @@ func (s *Store) ownership(reply any, err error) error {
 	case err != nil, reply == int64(1):
 		return err
 	case reply == int64(0):
-		return &contract.LostError{Reason: contract.LostGone}
+		return &store.LostError{Reason: store.LostGone}
 	case reply == int64(-1):
-		return &contract.LostError{Reason: contract.LostTaken}
+		return &store.LostError{Reason: store.LostTaken}
 	case refused:
 		return s.grade(refusal.Reply(text))
 	}
@@ -28,26 +28,26 @@ func (s *Store) ownership(reply any, err error) error {
 }
 
 // grant reads the answer of a script that takes a lock: a code, a token or the holder's value, and a PTTL.
-func grant(key string, fenced bool, reply any, err error) (contract.Grant, error) {
+func grant(key string, fenced bool, reply any, err error) (store.Grant, error) {
 	if err != nil {
-		return contract.Grant{}, err
+		return store.Grant{}, err
 	}
 	code, text, left := script.Field[any](reply, 0), script.Field[string](reply, 1), script.Left(script.Field[int64](reply, 2))
 	switch code {
 	case int64(0), int64(-1):
-		return contract.Grant{}, &contract.HeldError{Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1)}
+		return store.Grant{}, &store.HeldError{Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1)}
 	case int64(1), int64(2):
 		token, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || fenced && token <= 0 {
-			return contract.Grant{}, refusal.Final(fmt.Errorf("the fence counter is gone, or holds %q", text))
+			return store.Grant{}, refusal.Final(fmt.Errorf("the fence counter is gone, or holds %q", text))
 		}
-		g := contract.Grant{Token: fencing.Token(token)}
+		g := store.Grant{Token: fencing.Token(token)}
 		if code == int64(2) {
 			g.Left = max(left, time.Millisecond)
 		}
 		return g, nil
 	}
-	return contract.Grant{}, unexpected(reply)
+	return store.Grant{}, unexpected(reply)
 }
 
 // parseMillis reads a number of milliseconds, or returns 0 if text is none.

@@ -6,27 +6,27 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 func TestReplyErrorsInLists(t *testing.T) {
 	s := &Store{}
 	require.NoError(t, s.ownership(int64(1), nil))
-	var lost *contract.LostError
+	var lost *store.LostError
 	require.ErrorAs(t, s.ownership(int64(0), nil), &lost)
-	require.Equal(t, contract.LostGone, lost.Reason)
+	require.Equal(t, store.LostGone, lost.Reason)
 	require.ErrorAs(t, s.ownership(int64(-1), nil), &lost)
-	require.Equal(t, contract.LostTaken, lost.Reason)
+	require.Equal(t, store.LostTaken, lost.Reason)
 
 	err := s.ownership("READONLY You can't write against a read only replica.", nil)
 	require.False(t, refusal.IsFinal(err))
-	require.NotErrorIs(t, err, contract.ErrLost)
+	require.NotErrorIs(t, err, store.ErrLost)
 	require.True(t, refusal.IsFinal(s.ownership("NOPERM no", nil)))
 	for _, odd := range []any{nil, int64(2), 1, []any{}, true} {
 		err := s.ownership(odd, nil)
 		require.ErrorContains(t, err, "unexpected answer")
-		require.NotErrorIs(t, err, contract.ErrLost)
+		require.NotErrorIs(t, err, store.ErrLost)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
@@ -18,6 +19,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -48,6 +50,32 @@ type Store struct {
 	lastBraces    atomic.Bool          // the cluster takes a key's tag from its last braces
 }
 
+var (
+	_ store.Store         = (*Store)(nil)
+	_ store.CallChecker   = (*Store)(nil)
+	_ store.Guarantor     = (*Store)(nil)
+	_ store.Drainer       = (*Store)(nil)
+	_ store.KindAware     = (*Store)(nil)
+	_ store.Sharer        = (*Store)(nil)
+	_ store.LeaderReader  = (*Store)(nil)
+	_ store.TickStore     = (*Store)(nil)
+	_ store.Breaker       = (*Store)(nil)
+	_ store.Attacher      = (*Store)(nil)
+	_ store.Sharder       = (*Store)(nil)
+	_ store.Locator       = (*Store)(nil)
+	_ store.RenewMeasurer = (*Store)(nil)
+	_ store.ContextAware  = (*Store)(nil)
+
+	_ contract.HandOverQueue = (*Store)(nil)
+	_ contract.BriefReleaser = (*Store)(nil)
+	_ contract.BatchAcquirer = (*Store)(nil)
+	_ contract.Describer     = (*Store)(nil)
+	_ contract.BreakListener = (*Store)(nil)
+	_ contract.LeaderFeed    = (*Store)(nil)
+	_ contract.Connections   = (*Store)(nil)
+	_ deadlock.Store         = (*Store)(nil)
+)
+
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
 func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
@@ -61,17 +89,40 @@ func New(ctx context.Context, client clients.Client, g *group.Group, events Even
 	return s
 }
 
+// CheckCall refuses WithReplicas for a client whose servers are not known.
+func (s *Store) CheckCall(c store.CallSettings) error {
+	if c.Replicas > 0 && s.Client.Pooled() {
+		return contract.Invalid("WithReplicas does not know how to use a client of type %T", s.Client.UniversalClient)
+	}
+	return nil
+}
+
+// KeepsKinds implements [store.KindAware].
+func (s *Store) KeepsKinds() {}
+
+// Guarantees tells what one Redis promises, whether or not it has replicas: that is a matter of
+// the day. Replicas do not help where a Ring takes a lock on another shard.
+func (s *Store) Guarantees(c store.CallSettings) store.Guarantees {
+	g := store.Guarantees{Tokens: store.TokensClockFloor, Fair: true}
+	if c.Replicas > 0 && s.Client.Kind != clients.Ring {
+		g.Failover = store.KeptIfAcknowledged
+	}
+	return g
+}
+
 // Drain closes the Store's connections. It can still be used afterwards.
 func (s *Store) Drain(time.Duration) {
 	s.router.Close()
 }
 
 // Holding says whether locks are held, for which a connection is kept.
-func (s *Store) Holding(locks bool) {
-	if s != nil {
-		s.router.Keep(locks)
-	}
-}
+func (s *Store) Holding(locks bool) { s.router.Keep(locks) }
+
+// OneServer implements [contract.Connections].
+func (s *Store) OneServer() bool { return !s.Client.Sharded() }
+
+// SharesWrites implements [contract.Connections].
+func (s *Store) SharesWrites() bool { return !s.Client.Pooled() }
 
 // HeedsContext tells the Locker that it need not call from another goroutine.
 func (s *Store) HeedsContext() {}
@@ -91,7 +142,7 @@ func (s *Store) ServerOf(ctx context.Context, key string) (server any) {
 }
 
 // Shards returns the indexes of the leases by server.
-func (s *Store) Shards(ctx context.Context, leases []contract.Lease) [][]int {
+func (s *Store) Shards(ctx context.Context, leases []store.Lease) [][]int {
 	return groupBy(len(leases), func(i int) any { return s.ServerOf(ctx, leases[i].Key) })
 }
 

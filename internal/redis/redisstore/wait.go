@@ -8,8 +8,10 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -19,6 +21,23 @@ const (
 	scriptWeight = 1000
 	batchWeight  = 9
 )
+
+// HasQueue implements [contract.HandOverQueue].
+func (s *Store) HasQueue(key string) bool { return keyspace.HasCompanions(key) }
+
+// Contended implements [contract.HandOverQueue].
+func (s *Store) Contended(key string) bool { return s.Queue.Contended(key) }
+
+// Recheck implements [contract.HandOverQueue].
+func (s *Store) Recheck(key string) { s.Queue.Recheck(key) }
+
+// Join implements [contract.HandOverQueue].
+func (s *Store) Join(w contract.Waiter) contract.HandOverPlace {
+	return s.Queue.Join(queue.Waiter{
+		Lease: w.Lease, MaxWaiters: w.MaxWaiters, Terms: w.Terms, RenewsAfterHandOver: w.RenewsAfterHandOver,
+		Entry: queue.Entry{Fencing: w.Fencing, ClockFloor: w.ClockFloor, Holds: Holds(w.Holds)},
+	})
+}
 
 // Wait implements [queue.Server].
 func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
@@ -33,12 +52,12 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	}
 	switch code := script.Field[any](reply, 0); {
 	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
-		a.Grant, a.Err = s.take(ctx, s.ordinary, contract.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, Hints{})
+		a.Grant, a.Err = s.take(ctx, s.ordinary, store.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, askHolder)
 		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
 	case err == nil && code == int64(3):
-		a.Queued, a.Ticket, a.Err = true, script.Field[int64](reply, 1), &contract.HeldError{Key: c.Key}
+		a.Queued, a.Ticket, a.Err = true, script.Field[int64](reply, 1), &store.HeldError{Key: c.Key}
 	case err == nil && code == int64(4):
-		a.Queued, a.Rejoined, a.Err = true, true, &contract.HeldError{Key: c.Key}
+		a.Queued, a.Rejoined, a.Err = true, true, &store.HeldError{Key: c.Key}
 	default:
 		a.Grant, a.Err = grant(c.Key, c.Fencing, reply, err)
 		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
@@ -137,7 +156,7 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 		}
 	default:
 		if pttl := script.Field[int64](reply, 1); pttl != -2 {
-			k.Held = &contract.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
+			k.Held = &store.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
 		}
 		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
 		for _, j := range fields[3:] {

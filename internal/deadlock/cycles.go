@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // State is who holds a lock and who waits for it.
@@ -15,15 +15,16 @@ type State struct {
 	Owners  []string
 	Since   []time.Time // of each
 	Limited bool        // they hold places of a limit
-	Waiters []Waiter
+	Waiters []store.Waiter
 }
 
-// Waiter is a waiter in a State.
-type Waiter struct {
-	Owner, Holder string
-	Waits         time.Duration
-	contract.Kind
-	Holds []string
+// StateOf returns the State of a lock that was inspected.
+func StateOf(lock store.LockState) State {
+	state := State{Waiters: lock.Waiters}
+	for _, h := range lock.Holders {
+		state.Owners, state.Since, state.Limited = append(state.Owners, h.Owner), append(state.Since, h.Since), h.Limit > 0
+	}
+	return state
 }
 
 // Edge says that the flow which holds one lock waits for another.
@@ -92,7 +93,7 @@ func (p snapshot) dropUnblocked() {
 		again = false
 		for key, lock := range p.locks {
 			before := len(lock.Waiters)
-			lock.Waiters = slices.DeleteFunc(lock.Waiters, func(w Waiter) bool {
+			lock.Waiters = slices.DeleteFunc(lock.Waiters, func(w store.Waiter) bool {
 				return stuck[key] == 0 || w.Limit > 0 && lock.Limited && stuck[key] < len(lock.Owners)
 			})
 			p.locks[key], again = lock, again || len(lock.Waiters) < before
@@ -101,7 +102,7 @@ func (p snapshot) dropUnblocked() {
 }
 
 // waiter returns who holds one key and waits for another; nil: nobody.
-func (p snapshot) waiter(held, wanted string) *Waiter {
+func (p snapshot) waiter(held, wanted string) *store.Waiter {
 	for _, w := range p.locks[wanted].Waiters {
 		if slices.Contains(w.Holds, held) {
 			return &w
@@ -166,14 +167,14 @@ func (p snapshot) edges(cycle []string, later snapshot, prefix string) (told []E
 	for i, held := range cycle {
 		wanted := cycle[(i+1)%len(cycle)]
 		lock, w, again := p.locks[held], p.waiter(held, wanted), later.waiter(held, wanted)
-		h := max(0, slices.IndexFunc(lock.Owners, func(owner string) bool { return identity.Holder(owner) == w.Holder }))
+		h := max(0, slices.IndexFunc(lock.Owners, func(owner string) bool { return identity.Holder(owner) == identity.Holder(w.Owner) }))
 		if again == nil || again.Owner != w.Owner || !slices.Contains(later.locks[held].Owners, lock.Owners[h]) {
 			return nil
 		}
 		told = append(told, Edge{
 			Owner: lock.Owners[h],
 			Key:   strings.TrimPrefix(held, prefix), WaitsFor: strings.TrimPrefix(wanted, prefix),
-			Since: lock.Since[h], Waits: p.at.Add(-w.Waits),
+			Since: lock.Since[h], Waits: p.at.Add(-w.Waited),
 		})
 	}
 	return told

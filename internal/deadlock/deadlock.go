@@ -28,6 +28,15 @@ const (
 	unnoteWait  = 25 * time.Millisecond // how long Stop waits for the records to be removed
 )
 
+// Store is a store on which deadlocks can be found and ended.
+type Store interface {
+	Graph
+	// Deadlocks returns the cycles of waits among the locks with a prefix, see [Cycles].
+	Deadlocks(ctx context.Context, prefix string) ([][]Edge, error)
+	// BreakRecorded is [store.Breaker.Break] for the lock of a record.
+	BreakRecorded(ctx context.Context, r Record) error
+}
+
 // Graph tells who waits for what.
 type Graph interface {
 	// Now returns the time of the server that has key.

@@ -1,0 +1,82 @@
+package redisstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// Break implements [store.Breaker].
+func (s *Store) Break(ctx context.Context, l store.Lease) error {
+	err := s.Release(ctx, l)
+	lost, _ := errors.AsType[*store.LostError](err)
+	if lost != nil && lost.Reason == store.LostTaken && l.Exclusive() && keyspace.HasCompanions(l.Key) {
+		l.Shared = true // the kind may have been read from an old primary, or before a Share
+		err = s.Release(ctx, l)
+	}
+	if mayBeBroken(err) {
+		s.events.Broken(l.Owner)
+		_ = refusal.Contain(func() error { s.tellAll(ctx, l.Key, l.Owner); return nil })
+	}
+	return err
+}
+
+// BreakRecorded implements [deadlock.Store].
+func (s *Store) BreakRecorded(ctx context.Context, r deadlock.Record) error {
+	// Readers and places are released by the same script.
+	err := s.Release(ctx, store.Lease{Key: r.Key, Owner: r.Owner, Kind: store.Kind{Shared: r.Member}})
+	if mayBeBroken(err) {
+		s.events.Broken(r.Owner)
+		_ = refusal.Contain(func() error { return s.tellBroken(ctx, r) }) // else it finds out at its next renewal
+	}
+	return err
+}
+
+// mayBeBroken reports whether the holder should be notified after a release for it. That includes a
+// [*store.LostError]: an earlier call, whose reply was lost, may have broken the lock.
+func mayBeBroken(err error) bool { return err == nil || refusal.MayHaveRun(err) }
+
+// brokenText is the message to the Locker of a lock that was broken. It does not believe it, but asks.
+func brokenText(owner string) string { return fmt.Sprintf("%d 0 %s", brokenCall, owner) }
+
+// tellAll tells all Lockers that listen anywhere that owner's lock was broken, which is nobody's daily
+// work. The holder mostly listens at the primary of key, which is told first: to find the others a
+// Cluster client asks any server, also one that hangs.
+func (s *Store) tellAll(ctx context.Context, key, owner string) {
+	tell := func(c redis.UniversalClient) { // who is not told hears with the next renewal
+		for _, channel := range c.PubSubChannels(ctx, channelPrefix+"*").Val() {
+			_ = c.Publish(ctx, channel, brokenText(owner)).Err()
+		}
+		if s.Client.Kind != clients.Cluster {
+			return
+		}
+		for _, channel := range c.PubSubShardChannels(ctx, channelPrefix+"*").Val() {
+			_ = c.SPublish(ctx, channel, brokenText(owner)).Err()
+		}
+	}
+	if s.Client.Kind == clients.Cluster {
+		if node, err := s.Client.Server(ctx, key); err == nil {
+			tell(node)
+		}
+	}
+	_ = s.Client.EachPrimary(ctx, tell)
+}
+
+// tellBroken tells the holder of a lock, by the channel of its record, that it was broken.
+func (s *Store) tellBroken(ctx context.Context, r deadlock.Record) error {
+	switch {
+	case r.Channel == "":
+		return nil // it hears of it with its next renewal
+	case r.Verb == "SPUBLISH":
+		return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().SPublish(ctx, r.Channel, brokenText(r.Owner))).Err())
+	}
+	return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().Publish(ctx, r.Channel, brokenText(r.Owner))).Err())
+}

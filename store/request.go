@@ -1,0 +1,75 @@
+package store
+
+import (
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+)
+
+// Lease names one acquisition of a lock.
+type Lease struct {
+	Key   string // as the server sees it
+	Owner string // never used for another acquisition: the holder's name, "/" and a unique part
+	TTL   time.Duration
+	Keep  time.Duration // for Release alone: the lock stays for this long; 0: not at all
+	Kind
+}
+
+// Kind is the kind of a lock. The zero Kind is an exclusive one, and the only one that a store sees unless
+// it is [KindAware].
+type Kind struct {
+	Shared bool
+	Limit  int // of WithLimit; 0: none
+	Places int // with a Limit: how many it has, at least 1
+}
+
+// Exclusive reports whether the lock has one holder.
+func (k Kind) Exclusive() bool { return k == Kind{} }
+
+// Request is one attempt to take a lock.
+type Request struct {
+	Lease
+	Attempt   int  // counts the attempts of an acquisition, from 1
+	Contended bool // the lock was held a moment ago; a hint
+	Fencing   bool // draw a token with the grant
+
+	// The remaining fields are zero unless the store's [CallChecker] allows their options, or it implements
+	// the interface that they name.
+
+	ClockFloor   bool          // with Fencing: a token that cannot go back if counters are lost, see [fencing.ClockFloor]
+	MaxWaiters   int           // for an [Awaiter]: as many others may have a place; 0: any number
+	Replicas     int           // acknowledgements to wait for; 0: none
+	ReplicaLimit time.Duration // how long to wait for them
+	Announcement string        // for a [LeaderReader], which keeps it with the lock
+	Description  string        // for an [Inspector], which keeps it with the lock: WithInspect and WithLabels, encoded
+}
+
+// Grant is the answer to a Request that took the lock. Every store sets Token and Left; most leave the other
+// fields alone.
+type Grant struct {
+	Token fencing.Token // 0 without fencing; with it above 0, or the lock is given back
+
+	// Slots are the places of a limit, as many as were asked for, each below the limit and nobody else's.
+	Slots *[]int
+
+	// Left, if not 0, says that an earlier try of the same owner had taken the
+	// lock, and what was left of its lease when this try was answered.
+	Left time.Duration
+
+	// Repeated says that a copy of the request may still run at the server.
+	Repeated bool
+
+	// Owner, if not "", is the value that the store has given the lock in place of
+	// Request.Owner: Lock.Owner, and what the other methods get. Then each attempt must
+	// have a value of its own, and the store must be a [SelfCleaner].
+	Owner string
+}
+
+// Leader is who leads a key, see Locker.Lead. A [LeaderReader] sets Owner, Announcement and Term.
+type Leader struct {
+	Holder       string        // its name, see WithHolder
+	Owner        string        // the value of its lock
+	Announcement string        // of WithAnnounce
+	Term         fencing.Token // grows with each leader
+	Self         bool          // it is the Locker that has asked
+}

@@ -1,0 +1,73 @@
+package store
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+)
+
+// Settings are the settings of a Locker that a Store may want to know.
+type Settings struct {
+	TTL     time.Duration
+	Fencing bool
+	Logger  *slog.Logger
+	Options []any // the values given by StoreOption, in order
+
+	// Drift returns what clocks may disagree over a lease.
+	Drift func(ttl time.Duration) time.Duration
+
+	// Doubt tells the Locker that the lock of an owner may have ended, such as with a session: it
+	// then asks by a Renew at once, and not when the next one is due. It may be called at any
+	// time from any goroutine, for any owner, and does not wait.
+	Doubt func(owner string)
+
+	// Broken is Doubt for a lock that a [Breaker] has taken away. If the Renew confirms the loss, its
+	// reason is LostBroken.
+	Broken func(owner string)
+}
+
+// CallSettings are the settings of one call that a Store may have to refuse.
+type CallSettings struct {
+	TTL        time.Duration
+	MinHold    time.Duration // of WithMinHold; 0: none
+	Replicas   int           // of WithReplicas; 0: none
+	Fencing    bool          // tokens come with the grant, not from a fencing.Source
+	ClockFloor bool          // with a floor
+	MaxWaiters int           // of WithMaxWaiters; 0: any number
+	Described  bool          // by WithInspect or WithLabels
+	Kind
+}
+
+// Allow returns an error that wraps ErrInvalid if c has a setting that only some foundations
+// keep, and that is not in options: those which this one keeps, by name. The names are
+// "WithFencing", "fencing.ClockFloor", "WithMinHold", "WithMaxWaiters", "WithReplicas",
+// "WithLimit", "WithPlaces", "Shared" and "WithInspect", which includes WithLabels.
+// store says in the error who refuses. It is for CheckCall, so that no option is ignored in
+// silence, nor one that a later version adds. (The Locker itself refuses WithDeadlockAfter and
+// WithDeadlockBreak, except on one Redis and in memory.)
+//
+//	func (s *etcdStore) CheckCall(c store.CallSettings) error {
+//		return c.Allow("etcd", "WithFencing", "WithMaxWaiters")
+//	}
+func (c CallSettings) Allow(store string, options ...string) error {
+	for _, o := range []struct {
+		name string
+		set  bool
+	}{
+		{"WithReplicas", c.Replicas > 0},
+		{"fencing.ClockFloor", c.ClockFloor},
+		{"WithFencing", c.Fencing},
+		{"WithLimit", c.Limit > 0},
+		{"WithPlaces", c.Places > 1},
+		{"Shared", c.Shared},
+		{"WithMinHold", c.MinHold > 0},
+		{"WithMaxWaiters", c.MaxWaiters > 0},
+		{"WithInspect", c.Described},
+	} {
+		if o.set && !slices.Contains(options, o.name) {
+			return &sentinel{text: fmt.Sprintf("%s: %s does not have that", o.name, store), kind: ErrInvalid}
+		}
+	}
+	return nil
+}
