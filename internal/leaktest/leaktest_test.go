@@ -14,7 +14,7 @@ const leakVariable = "HOLDFAST_LEAKTEST_LEAK"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(leakVariable) != "" {
-		patience = interval
+		patience = 0
 	}
 	Main(m)
 }
