@@ -3,7 +3,6 @@ package holdfast_test
 import (
 	"context"
 	"errors"
-	"expvar"
 	"fmt"
 	"log"
 	"log/slog"
@@ -12,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/signal"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -47,6 +47,12 @@ func ship(ctx context.Context, order string) error {
 		return err
 	}
 	fmt.Println("shipped order", order)
+	return nil
+}
+
+// writeReport stands for a job that is to run once.
+func writeReport(context.Context) error {
+	fmt.Println("wrote the report")
 	return nil
 }
 
@@ -299,359 +305,392 @@ func ExampleNew_ring() {
 	// Output: a lock in a failover: lost
 }
 
-// locker is that of the service. One for a process is enough.
-var locker *holdfast.Locker
-
-func startService() {
-	var err error
-	if locker, err = holdfast.New(memoryRedis()); err != nil { // of its own: some locks stay for a while
-		log.Fatal(err)
-	}
-}
-
-func shipOrder(w http.ResponseWriter, r *http.Request) {
-	err := locker.Do(r.Context(), "order:"+r.PathValue("id"), func(ctx context.Context) error {
-		return ship(ctx, r.PathValue("id"))
-	}, holdfast.WithWait(2*time.Second))
-	switch {
-	case err == nil:
-		w.WriteHeader(http.StatusNoContent)
-	case errors.Is(err, holdfast.ErrNotAcquired), errors.Is(err, holdfast.ErrDeadlock): // another caller holds it
-		http.Error(w, "busy", http.StatusConflict)
-	case errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrClosed):
-		// The order may have been shipped nevertheless, so ship must be safe to repeat.
-		http.Error(w, "try again", http.StatusServiceUnavailable)
-	default:
-		http.Error(w, "failed", http.StatusInternalServerError)
-	}
-}
-
 func Example_handler() {
-	startService()
-	defer locker.Close()
-	service := http.NewServeMux()
-	service.HandleFunc("POST /orders/{id}/ship", shipOrder)
-	order7 := func() int {
-		answer := httptest.NewRecorder()
-		service.ServeHTTP(answer, httptest.NewRequest(http.MethodPost, "/orders/7/ship", nil))
-		return answer.Code
-	}
-	fmt.Println(order7())
-
-	lock, err := locker.Acquire(ctx, "order:7") // as somebody else who ships it
+	locker, err := holdfast.New(client)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	defer lock.Release()
-	fmt.Println(order7())
+	defer locker.Close()
+
+	shipOrder := func(w http.ResponseWriter, r *http.Request) {
+		order := r.FormValue("order")
+		err := locker.Do(r.Context(), "order:"+order, func(ctx context.Context) error {
+			return ship(ctx, order)
+		}, holdfast.WithWait(2*time.Second))
+		switch {
+		case err == nil:
+			w.WriteHeader(http.StatusNoContent)
+		case errors.Is(err, holdfast.ErrNotAcquired): // another request holds the lock
+			http.Error(w, "busy", http.StatusConflict)
+		case errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrClosed):
+			// The order may have been shipped nevertheless, so ship must be safe to repeat.
+			http.Error(w, "try again", http.StatusServiceUnavailable)
+		default:
+			http.Error(w, "failed", http.StatusInternalServerError)
+		}
+	}
+
+	response := httptest.NewRecorder()
+	shipOrder(response, httptest.NewRequest(http.MethodPost, "/ship?order=7", nil))
+	fmt.Println(response.Code)
 	// Output:
 	// shipped order 7
 	// 204
-	// 409
-}
-
-// export writes one order. It stands for any step of a longer job.
-func export(ctx context.Context, order string) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	fmt.Println("exported order", order)
-	return nil
-}
-
-func exportOrders(ctx context.Context, orders []string) (err error) {
-	lock, err := locker.Acquire(ctx, "export", holdfast.WithWait(10*time.Second))
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, lock.Release()) }()
-
-	for _, order := range orders {
-		if err := lock.Err(); err != nil {
-			return err // the lock is lost: write nothing more
-		}
-		if err := export(lock.Context(), order); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func Example_acquire() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", exportOrders(ctx, []string{"1", "2"}))
-	// Output:
-	// exported order 1
-	// exported order 2
-	// error: <nil>
-}
-
-func begin(ctx context.Context, key string) (owner string, err error) {
-	lock, err := locker.Acquire(ctx, key, holdfast.WithTTL(5*time.Minute)) // for the way to the other process
-	if err != nil {
-		return "", err
-	}
-	return lock.Owner(), lock.Detach()
-}
-
-func finish(ctx context.Context, key, owner string) (err error) {
-	lock, err := locker.Attach(ctx, key, owner)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, lock.Release()) }()
-	return ship(lock.Context(), key)
-}
-
-func ExampleLock_Detach() {
-	startService()
-	defer locker.Close()
-	owner, err := begin(ctx, "7")
+	locker, err := holdfast.New(client)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	_, err = locker.TryAcquire(ctx, "7")
-	fmt.Println("free meanwhile:", !errors.Is(err, holdfast.ErrNotAcquired))
-	fmt.Println("error:", finish(ctx, "7", owner))
+	defer locker.Close()
+
+	lock, err := locker.Acquire(ctx, "shipping", holdfast.WithWait(10*time.Second))
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	for _, order := range []string{"1", "2"} {
+		err = ship(lock.Context(), order) // the context is canceled if the lock is lost
+		if err != nil {
+			break
+		}
+	}
+	fmt.Println("error:", errors.Join(err, lock.Release())) // Release reports a loss, too
 	// Output:
-	// free meanwhile: false
-	// shipped order 7
+	// shipped order 1
+	// shipped order 2
 	// error: <nil>
 }
 
-// move stands for work that needs two locks.
-func move(ctx context.Context, from, to string) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	fmt.Println("moved from", from, "to", to)
-	return nil
-}
-
-func transfer(ctx context.Context, from, to string) error {
-	first, second := min(from, to), max(from, to) // the same order everywhere, so there is no deadlock
-	return locker.Do(ctx, "account:"+first, func(ctx context.Context) error {
-		return locker.Do(ctx, "account:"+second, func(ctx context.Context) error {
-			return move(ctx, from, to)
-		})
-	})
-}
-
 func Example_nested() {
-	startService()
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
 	defer locker.Close()
-	fmt.Println("error:", transfer(ctx, "b", "a"))
-	fmt.Println("deadlock:", errors.Is(transfer(ctx, "a", "a"), holdfast.ErrDeadlock))
+
+	transfer := func(from, to string) error {
+		first, second := min(from, to), max(from, to) // the same order everywhere, so there is no deadlock
+		return locker.Do(ctx, "account:"+first, func(ctx context.Context) error {
+			return locker.Do(ctx, "account:"+second, func(context.Context) error {
+				fmt.Println("moved from", from, "to", to)
+				return nil
+			})
+		})
+	}
+	fmt.Println("error:", transfer("b", "a"))
+	fmt.Println("deadlock:", errors.Is(transfer("a", "a"), holdfast.ErrDeadlock))
 	// Output:
 	// moved from b to a
 	// error: <nil>
 	// deadlock: true
 }
 
-// step returns a function that stands for some work.
-func step(text string) func(context.Context) error {
-	return func(ctx context.Context) error {
-		fmt.Println(text)
-		return ctx.Err()
-	}
-}
-
-func callAPI(ctx context.Context, call func(context.Context) error) error {
-	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20), holdfast.WithWait(5*time.Second))
-}
-
-func ExampleWithLimit() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", callAPI(ctx, func(ctx context.Context) error {
-		fmt.Println("slot", holdfast.LockFrom(ctx).Slot())
-		return nil
-	}))
-	// Output:
-	// slot 0
-	// error: <nil>
-}
-
-func sendMail(ctx context.Context, send func(context.Context) error) error {
-	return locker.Do(ctx, "mail", send, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute), holdfast.WithWait(0))
-}
-
-func ExampleWithMinHold() {
-	startService()
-	defer locker.Close()
-	sent := 0
-	var err error
-	for range 21 {
-		err = sendMail(ctx, func(context.Context) error { sent++; return nil })
-	}
-	fmt.Println(sent, "sent, then refused:", errors.Is(err, holdfast.ErrNotAcquired))
-	// Output: 20 sent, then refused: true
-}
-
-func writeShard(ctx context.Context, gate *fencing.Gate, write func(context.Context) error) error {
-	return locker.Do(ctx, "shards", func(ctx context.Context) error {
-		lock := holdfast.LockFrom(ctx)
-		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // a mark for each slot
-	}, holdfast.WithLimit(8), holdfast.WithFencing())
-}
-
-func ExampleLock_Slot() {
-	startService()
-	defer locker.Close()
-	gate, _ := fencing.NewGate() // only options can be refused
-	fmt.Println("error:", writeShard(ctx, gate, step("wrote the shard")))
-	// Output:
-	// wrote the shard
-	// error: <nil>
-}
-
-func readCatalogue(ctx context.Context, read func(context.Context) error) error {
-	return locker.Do(ctx, "catalogue", read, holdfast.Shared())
-}
-
-func ExampleShared() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", readCatalogue(ctx, func(context.Context) error {
-		return readCatalogue(context.Background(), step("a second reader is in"))
-	}))
-	// Output:
-	// a second reader is in
-	// error: <nil>
-}
-
-func rebuildCatalogue(ctx context.Context, write, read func(context.Context) error) error {
-	return locker.Do(ctx, "catalogue", func(ctx context.Context) error {
-		if err := write(ctx); err != nil {
-			return err
-		}
-		if err := holdfast.LockFrom(ctx).Share(ctx); err != nil {
-			return err
-		}
-		return read(ctx) // beside other readers, and no writer came in between
-	})
-}
-
-func ExampleLock_Share() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", rebuildCatalogue(ctx, step("wrote"), step("read")))
-	// Output:
-	// wrote
-	// read
-	// error: <nil>
-}
-
-func pay(ctx context.Context, from, to string) error {
-	return locker.DoAll(ctx, []string{"account:" + from, "account:" + to}, func(ctx context.Context) error {
-		return move(ctx, from, to) // ctx is cancelled if either lock is lost
-	}, holdfast.WithWait(5*time.Second))
-}
-
-func ExampleLocker_DoAll() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", pay(ctx, "7", "3"))
-	// Output:
-	// moved from 7 to 3
-	// error: <nil>
-}
-
-func updateAll(ctx context.Context, keys []string, update func(ctx context.Context, key string) error) (err error) {
-	locks, err := locker.AcquireAll(ctx, keys, holdfast.WithFencing())
+// Every replica runs this loop, and one of them writes each hour's report.
+func Example_schedule() {
+	locker, err := holdfast.New(client)
 	if err != nil {
-		return err
+		fmt.Println(err)
+		return
 	}
-	defer func() { err = errors.Join(err, locks.Release()) }()
-	for _, lock := range locks.All() {
-		if err := update(fencing.WithClaim(locks.Context(), lock.Claim()), lock.Key()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func ExampleLocker_AcquireAll() {
-	startService()
 	defer locker.Close()
-	fmt.Println("error:", updateAll(ctx, []string{"shelf:2", "shelf:1", "shelf:2"}, func(ctx context.Context, key string) error {
-		_, fenced := fencing.FromContext(ctx)
-		fmt.Println(key, "has a token:", fenced)
-		return nil
-	}))
-	// Output:
-	// shelf:1 has a token: true
-	// shelf:2 has a token: true
-	// error: <nil>
-}
 
-func runScheduler(ctx context.Context, schedule func(context.Context) error) error {
-	return locker.Lead(ctx, "scheduler", schedule, holdfast.WithAnnounce("10.0.0.7:8080"))
-}
-
-func followScheduler(ctx context.Context, routeTo func(address string)) {
-	for leader, err := range locker.Leaders(ctx, "scheduler") {
-		if err == nil || errors.Is(err, holdfast.ErrNotHeld) { // else keep the last address
-			routeTo(leader.Announcement) // "" while nobody leads
-		}
-	}
-}
-
-func ExampleLocker_Lead() {
-	startService()
-	defer locker.Close()
-	fmt.Println("error:", runScheduler(ctx, func(ctx context.Context) error {
-		ctx, stop := context.WithCancel(ctx)
-		defer stop()
-		followScheduler(ctx, func(address string) { fmt.Println("the leader is at", address); stop() })
-		return nil
-	}))
-	// Output:
-	// the leader is at 10.0.0.7:8080
-	// error: <nil>
-}
-
-// writeReport stands for a job that is to run once.
-func writeReport(context.Context) error {
-	fmt.Println("wrote the report")
-	return nil
-}
-
-func report(ctx context.Context, planned time.Time) error {
-	err := locker.Do(ctx, "report", writeReport, holdfast.ForTick(planned))
-	if errors.Is(err, holdfast.ErrNotAcquired) {
-		return nil // another replica writes it, or has written it
-	}
-	return err
-}
-
-func reportHourly(ctx context.Context) {
+	stop, cancel := signal.NotifyContext(ctx, syscall.SIGTERM)
+	defer cancel()
 	for {
 		planned := time.Now().Truncate(time.Hour).Add(time.Hour)
 		select {
-		case <-ctx.Done():
+		case <-stop.Done():
 			return
 		case <-time.After(time.Until(planned)):
 		}
-		if err := report(ctx, planned); err != nil {
+		err := locker.Do(stop, "report", writeReport, holdfast.ForTick(planned))
+		if err != nil && !errors.Is(err, holdfast.ErrNotAcquired) {
 			log.Print("report: ", err)
 		}
 	}
 }
 
-func Example_schedule() {
-	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+// A service has one Locker, and shuts it down after its HTTP server.
+func Example_service() {
+	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
+	defer client.Close()
+	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:"), holdfast.WithTTL(10*time.Second))
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	http.HandleFunc("POST /report", func(w http.ResponseWriter, r *http.Request) {
+		if err := locker.Do(r.Context(), "report", writeReport); err != nil {
+			http.Error(w, "try again", http.StatusServiceUnavailable)
+		}
+	})
+
+	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	reportHourly(stop)
+	server := &http.Server{Addr: "localhost:8080", ReadHeaderTimeout: 5 * time.Second}
+	go func() {
+		log.Print(server.ListenAndServe())
+		cancel()
+	}()
+	<-stop.Done()
+
+	grace, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	err = errors.Join(
+		server.Shutdown(grace), // waits for the handlers, which release their locks
+		locker.Shutdown(grace), // waits for other holders, then releases what is left
+	)
+	if err != nil {
+		log.Print(err)
+	}
+}
+
+func Example_shutdown() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	lock, err := locker.Acquire(ctx, "order:3")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	go func() { // a job in flight
+		defer lock.Release()
+		if err := ship(lock.Context(), "3"); err != nil {
+			fmt.Println(err)
+		}
+	}()
+
+	grace, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	fmt.Println("error:", locker.Shutdown(grace)) // waits for the job
+	fmt.Println(locker.Do(ctx, "report", writeReport))
+	// Output:
+	// shipped order 3
+	// error: <nil>
+	// holdfast: locker closed
+}
+
+func ExampleLock_Detach() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	lock, err := locker.Acquire(ctx, "order:7", holdfast.WithTTL(5*time.Minute)) // time to reach the other process
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	owner := lock.Owner() // send it along with the job
+	err = lock.Detach()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	// In the other process:
+	lock, err = locker.Attach(ctx, "order:7", owner)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println("error:", errors.Join(ship(lock.Context(), "7"), lock.Release()))
+	// Output:
+	// shipped order 7
+	// error: <nil>
+}
+
+func ExampleWithLimit() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	// At most two callers at a time, over all processes.
+	for range 3 {
+		lock, err := locker.TryAcquire(ctx, "api:payments", holdfast.WithLimit(2))
+		if err != nil {
+			fmt.Println("full:", errors.Is(err, holdfast.ErrNotAcquired))
+			return
+		}
+		defer lock.Release()
+		fmt.Println("slot", lock.Slot())
+	}
+	// Output:
+	// slot 0
+	// slot 1
+	// full: true
+}
+
+func ExampleWithMinHold() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	// Each mail keeps its slot for a minute, so at most 20 are sent in a minute.
+	sent := 0
+	for range 21 {
+		err = locker.Do(ctx, "mail", func(context.Context) error {
+			sent++
+			return nil
+		}, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute), holdfast.WithWait(0))
+	}
+	fmt.Println(sent, "sent, then refused:", errors.Is(err, holdfast.ErrNotAcquired))
+	// Output: 20 sent, then refused: true
+}
+
+func ExampleLock_Slot() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	// No two holders have the same slot, so each can have a shard to itself.
+	err = locker.Do(ctx, "shards", func(ctx context.Context) error {
+		fmt.Println("writing shard", holdfast.LockFrom(ctx).Slot())
+		return nil
+	}, holdfast.WithLimit(8))
+	fmt.Println("error:", err)
+	// Output:
+	// writing shard 0
+	// error: <nil>
+}
+
+func ExampleShared() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	for range 2 {
+		reader, err := locker.Acquire(ctx, "catalogue", holdfast.Shared())
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		defer reader.Release()
+		fmt.Println("a reader is in")
+	}
+	_, err = locker.TryAcquire(ctx, "catalogue")
+	fmt.Println("a writer is refused:", errors.Is(err, holdfast.ErrNotAcquired))
+	// Output:
+	// a reader is in
+	// a reader is in
+	// a writer is refused: true
+}
+
+func ExampleLock_Share() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	err = locker.Do(ctx, "prices", func(ctx context.Context) error {
+		fmt.Println("writing alone")
+		err := holdfast.LockFrom(ctx).Share(ctx) // no writer can come in between
+		if err != nil {
+			return err
+		}
+		fmt.Println("reading beside other readers")
+		return nil
+	})
+	fmt.Println("error:", err)
+	// Output:
+	// writing alone
+	// reading beside other readers
+	// error: <nil>
+}
+
+func ExampleLocker_DoAll() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	err = locker.DoAll(ctx, []string{"order:4", "stock:17"}, func(ctx context.Context) error {
+		return ship(ctx, "4") // ctx is canceled if either lock is lost
+	}, holdfast.WithWait(5*time.Second))
+	fmt.Println("error:", err)
+	// Output:
+	// shipped order 4
+	// error: <nil>
+}
+
+func ExampleLocker_AcquireAll() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	locks, err := locker.AcquireAll(ctx, []string{"shelf:2", "shelf:1", "shelf:2"})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	for _, lock := range locks.All() { // sorted, and each key once
+		fmt.Println("holding", lock.Key())
+	}
+	fmt.Println("error:", locks.Release())
+	// Output:
+	// holding shelf:1
+	// holding shelf:2
+	// error: <nil>
+}
+
+func ExampleLocker_Lead() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	// Every replica calls Lead, and one at a time runs the function.
+	err = locker.Lead(ctx, "scheduler", func(ctx context.Context) error {
+		fmt.Println("leading") // a real leader works until ctx is canceled
+		return nil
+	}, holdfast.WithAnnounce("10.0.0.7:8080")) // what Leaders reports to the others
+	fmt.Println("error:", err)
+	// Output:
+	// leading
+	// error: <nil>
 }
 
 func ExampleEachTick() {
-	startService()
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
 	defer locker.Close()
-	err := locker.Do(ctx, "digest", writeReport, holdfast.EachTick(5*time.Minute))
+
+	// All replicas may call this at any time: it runs at most once in each period of five minutes.
+	err = locker.Do(ctx, "digest", writeReport, holdfast.EachTick(5*time.Minute))
 	fmt.Println("error:", err)
 	// Output:
 	// wrote the report
@@ -659,140 +698,43 @@ func ExampleEachTick() {
 }
 
 func ExampleForTick() {
-	startService()
-	defer locker.Close()
-	planned := time.Now().Truncate(time.Hour)
-	for range 3 { // replicas
-		fmt.Println("error:", report(ctx, planned))
-	}
-	// Output:
-	// wrote the report
-	// error: <nil>
-	// error: <nil>
-	// error: <nil>
-}
-
-var locks = expvar.NewMap("locks")
-
-var observer = holdfast.Observer{
-	Acquired: func(key string, wait time.Duration, attempts int) {
-		locks.Add("acquired", 1)
-		locks.AddFloat("wait_seconds", wait.Seconds())
-	},
-	RefusedAfter: func(key string, wait time.Duration, err error) {
-		locks.AddFloat("wait_seconds", wait.Seconds())
-		if errors.Is(err, holdfast.ErrNotAcquired) {
-			locks.Add("busy", 1)
-		} else {
-			locks.Add("failed", 1)
-		}
-	},
-	RenewalFailed: func(key string, err error) { locks.Add("renewals_failed", 1) },
-	Lost:          func(key string, err error) { locks.Add("lost", 1) },
-	Released: func(key string, hold time.Duration) {
-		locks.Add("released", 1)
-		locks.AddFloat("hold_seconds", hold.Seconds())
-	},
-}
-
-func ExampleWithObserver() {
-	locks.Init() // this may be the second run in one process
-	locker, err := holdfast.New(client, holdfast.WithObserver(observer))
+	locker, err := holdfast.New(client)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer locker.Close()
-	err = locker.Do(ctx, "measured", func(ctx context.Context) error {
-		_, err := locker.TryAcquire(context.Background(), "measured")
-		return err
-	})
-	fmt.Println("busy:", errors.Is(err, holdfast.ErrNotAcquired))
-	fmt.Println(locks.Get("acquired"), locks.Get("busy"), locks.Get("released"), locks.Get("lost"))
+
+	planned := time.Now().Truncate(time.Hour)
+	for range 2 { // as two replicas would
+		err := locker.Do(ctx, "hourly", writeReport, holdfast.ForTick(planned))
+		if errors.Is(err, holdfast.ErrNotAcquired) {
+			fmt.Println("another replica writes it, or has written it")
+		} else if err != nil {
+			fmt.Println(err)
+		}
+	}
 	// Output:
-	// busy: true
-	// 1 1 1 <nil>
+	// wrote the report
+	// another replica writes it, or has written it
 }
 
-// runService is the whole of main, which only reports its error.
-func runService() (err error) {
-	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer cancel()
-	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
-	defer client.Close()
-	if locker, err = holdfast.New(client, holdfast.WithPrefix("lock:"), holdfast.WithTTL(10*time.Second)); err != nil {
-		return err
+func ExampleWithObserver() {
+	var acquired, released atomic.Int64 // or the counters of a metrics library
+	locker, err := holdfast.New(client, holdfast.WithObserver(holdfast.Observer{
+		Acquired: func(key string, wait time.Duration, attempts int) { acquired.Add(1) },
+		Released: func(key string, hold time.Duration) { released.Add(1) },
+		Lost:     func(key string, err error) { log.Print(err) },
+	}))
+	if err != nil {
+		fmt.Println(err)
+		return
 	}
-	http.HandleFunc("POST /orders/{id}/ship", shipOrder)
-	return serve(stop, &http.Server{Addr: "localhost:8080", ReadHeaderTimeout: 5 * time.Second})
-}
+	defer locker.Close()
 
-// serve returns when stop has ended and the handlers have finished.
-func serve(stop context.Context, server *http.Server) error {
-	failed := make(chan error, 1)
-	go func() { failed <- server.ListenAndServe() }()
-	select {
-	case err := <-failed:
-		return errors.Join(err, locker.Close())
-	case <-stop.Done():
-	}
-	grace, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-	defer cancel()
-	return errors.Join(
-		server.Shutdown(grace), // waits for the handlers, which release their locks
-		locker.Shutdown(grace), // waits for other holders, then releases what is left
-	)
-}
-
-func runWorkers(stop context.Context, orders <-chan string) error {
-	work := context.WithoutCancel(stop) // a job that has begun may finish
-	for range 8 {
-		go func() {
-			for order := range orders {
-				err := locker.Do(work, "order:"+order, func(ctx context.Context) error { return ship(ctx, order) })
-				if errors.Is(err, holdfast.ErrClosed) {
-					return // the order is not done: leave it unacknowledged
-				} else if err != nil {
-					log.Print(err)
-				}
-			}
-		}()
-	}
-	<-stop.Done()
-	grace, cancel := context.WithTimeout(work, 20*time.Second)
-	defer cancel()
-	return locker.Shutdown(grace)
-}
-
-func runLeader(stop context.Context, lead func(context.Context) error) error {
-	err := locker.Lead(stop, "scheduler", lead)
-	if stop.Err() != nil && !errors.Is(err, holdfast.ErrLost) {
-		return nil // an ordinary end
-	}
-	return err
-}
-
-func Example_service() {
-	if err := runService(); err != nil {
-		log.Fatal(err)
-	}
-}
-
-func Example_shutdown() {
-	stop, cancel := context.WithCancel(ctx)
-	cancel()
-	orders := make(chan string)
-	close(orders)
-	startService()
-	fmt.Println(serve(stop, &http.Server{Addr: "127.0.0.1:0", ReadHeaderTimeout: time.Second}))
-	startService()
-	fmt.Println(runWorkers(stop, orders))
-	startService()
-	fmt.Println(errors.Join(runLeader(stop, writeReport), locker.Close()))
-	fmt.Println(locker.Do(ctx, "report", writeReport))
+	err = locker.Do(ctx, "measured", writeReport)
+	fmt.Println(acquired.Load(), "acquired,", released.Load(), "released, error:", err)
 	// Output:
-	// <nil>
-	// <nil>
-	// <nil>
-	// holdfast: locker closed
+	// wrote the report
+	// 1 acquired, 1 released, error: <nil>
 }
