@@ -2,9 +2,59 @@ version: "2"
 linters:
   default: standard # errcheck, govet, ineffassign, staticcheck, unused
   enable:
+    - depguard
     - errorlint
+    - forbidigo
+    - gochecknoinits
+    - godoclint
     - revive
   settings:
+    depguard:
+      rules:
+        library: # what users of the root module compile
+          list-mode: strict
+          files:
+            - $all
+            - "!$test"
+            - "!${config-path}/{cmd,contrib,examples}/**"
+            - "!${config-path}/{store/etcd,store/zookeeper,fencing/s3fence}/**"
+            - "!${config-path}/{holdfasttest,fencing/once/oncetest,store/internal/storetest,fencing/internal/fencetest}/**"
+            - "!${config-path}/internal/{lab,faultproxy,kindtest,leaktest,memredis,redistest,stage,zktest}/**"
+          allow:
+            - $gostd
+            - github.com/google/uuid
+            - github.com/holdfast-go/holdfast
+            - github.com/redis/go-redis/v9
+          deny:
+            - {pkg: testing, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/holdfasttest, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/faultproxy, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/kindtest, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/lab, desc: it is for development}
+            - {pkg: github.com/holdfast-go/holdfast/internal/leaktest, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/memredis, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/redistest, desc: it is for tests}
+            - {pkg: github.com/holdfast-go/holdfast/internal/zktest, desc: it is for tests}
+        modules:
+          list-mode: lax
+          files:
+            - "${config-path}/{cmd,contrib,store/etcd,store/zookeeper,fencing/s3fence}/**"
+            - "!$test"
+          deny:
+            - pkg: github.com/holdfast-go/holdfast/internal
+              desc: users update modules one by one, so an older module must compile with a newer root
+    forbidigo:
+      analyze-types: true
+      forbid:
+        - pattern: ^os\.(Getenv|LookupEnv|Environ|Exit)$
+          msg: a library reads no environment and does not exit
+        - pattern: ^(fmt\.Print|log\.(Print|Fatal|Panic))
+          msg: a library writes only to the caller's slog.Logger
+        - pattern: ^atomic\.(Add|And|CompareAndSwap|Load|Or|Store|Swap)(Int|Uint)64$
+          msg: on 32-bit systems only the types of sync/atomic are sure to be aligned
+    godoclint:
+      default: none
+      enable: [pkg-doc, single-pkg-doc, require-pkg-doc]
     errcheck:
       exclude-functions: # deferred: what their errors tell is logged, or of no use any more
         - (*github.com/holdfast-go/holdfast.Lock).Release
@@ -33,6 +83,8 @@ linters:
         - name: error-naming
         - name: error-return
         - name: error-strings
+        - name: exported
+          arguments: [disable-stuttering-check]
         - name: increment-decrement
         - name: indent-error-flow
         - name: range
@@ -46,6 +98,13 @@ linters:
     paths:
       - internal/lab/compat # as users might have written it
     rules:
+      - path: ^(cmd|examples|internal/(lab|leaktest|redistest|stage|zktest))/ # programs, and helpers of tests
+        linters: [forbidigo]
+        text: a library
+      - path: _test\.go$
+        linters: [forbidigo, gochecknoinits]
+      - linters: [revive]
+        text: should be of the form # a comment may describe a group, or begin with an article
       - path: internal/tests/
         text: dot.imports # of package holdfast, which they test
       - path: (_test\.go|internal/memredis/)

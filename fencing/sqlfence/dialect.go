@@ -12,6 +12,7 @@ import (
 // Dialect is the kind of a database. The zero value is none, and refused.
 type Dialect int
 
+// The supported dialects.
 const (
 	PostgreSQL = Dialect(sqldb.PostgreSQL) // from 9.5 on
 	MySQL      = Dialect(sqldb.MySQL)      // and MariaDB; tables of InnoDB

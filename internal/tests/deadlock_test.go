@@ -83,7 +83,8 @@ func TestDeadlock(t *testing.T) {
 				require.Equal(t, fmt.Sprint("flow-", flow), w.Holder)
 				require.Equal(t, fmt.Sprint("k", flow), w.Key)
 				require.Equal(t, fmt.Sprint("k", (flow+1)%n), w.WaitsFor)
-				require.False(t, w.Since.IsZero() || w.Waits.Before(w.Since))
+				require.False(t, w.Since.IsZero() || w.WaitingSince.Before(w.Since))
+				require.Equal(t, w.WaitingSince, w.Waits) //nolint:staticcheck // the deprecated field keeps working
 			}
 			require.ErrorContains(t, dead, `"flow-0" holds "k0" and waits for "k1" since `)
 			for i := n - 1; i > 0; i-- { // the one before gets the lock, and then the one before that
@@ -367,7 +368,7 @@ func TestDeadlocks(t *testing.T) {
 			require.Equal(t, held[w.Key].Owner(), w.Owner)
 			require.Equal(t, "flow-"+w.Key, w.Holder)
 			require.WithinDuration(t, time.Now(), w.Since, time.Minute)
-			require.WithinDuration(t, time.Now(), w.Waits, time.Minute)
+			require.WithinDuration(t, time.Now(), w.WaitingSince, time.Minute)
 			text += fmt.Sprintf("%s>%s ", w.Key, w.WaitsFor)
 		}
 		texts = append(texts, text)

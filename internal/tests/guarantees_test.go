@@ -24,7 +24,7 @@ func TestGuaranteesOfRedis(t *testing.T) {
 		{[]Option{WithFencing()}, Guarantees{Tokens: TokensClockFloor, Fair: true}},
 		{[]Option{WithFencing(fencing.ClockFloor)}, Guarantees{Tokens: TokensClockFloor, Fair: true}},
 		{[]Option{WithFencing(&counting{})}, Guarantees{Tokens: TokensCounter, Fair: true}},
-		{[]Option{WithFencing(), second}, Guarantees{TokensClockFloor, KeptIfAcknowledged, true}},
+		{[]Option{WithFencing(), second}, Guarantees{Tokens: TokensClockFloor, Failover: KeptIfAcknowledged, Fair: true}},
 	} {
 		l := newTestLocker(t, client, append(c.opts, RequireGuarantees(c.want))...)
 		require.Equal(t, c.want, l.Guarantees())
@@ -47,7 +47,7 @@ func TestRequireGuarantees(t *testing.T) {
 		{Guarantees{Tokens: TokensQuorum}, []any{"package redlock"}},
 		{Guarantees{Tokens: TokensLinearizable}, []any{"linearizable", "etcd or ZooKeeper"}},
 		{Guarantees{Failover: KeptIfAcknowledged}, []any{"Failover: lost", "WithReplicas"}},
-		{Guarantees{TokensQuorum, KeptInFailover, true}, []any{"Tokens:", "Failover:", "a majority"}},
+		{Guarantees{Tokens: TokensQuorum, Failover: KeptInFailover, Fair: true}, []any{"Tokens:", "Failover:", "a majority"}},
 		{Guarantees{Tokens: TokensLinearizable + 1}, []any{"unknown"}},
 		{Guarantees{Failover: KeptInFailover + 1}, []any{"unknown"}},
 	} {

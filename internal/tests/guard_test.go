@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -16,18 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The house rules, as tests.
-const (
-	module = "github.com/holdfast-go/holdfast"
-
-	leastDocLength = 20 // of a package comment
-)
-
-// ownHelpers are for tests: library code must not import them.
-var ownHelpers = []string{
-	module + "/internal/redistest", module + "/internal/leaktest", module + "/internal/faultproxy",
-	module + "/internal/zktest", module + "/internal/memredis",
-}
+// The rules of the project that no linter checks. The others are in .golangci.yml.
 
 // repository is the root of the repository.
 var repository = os.DirFS("../..")
@@ -78,119 +66,8 @@ func isRootCode(path string) bool { return inRoot(path) && isCode(path) }
 
 // isLibraryCode reports whether a file is part of a Locker on Redis.
 func isLibraryCode(path string) bool {
-	packages := regexp.MustCompile(`^(redlock|internal/(bound|settle|turns|redis/(deadlock|link|listen|queue|redisstore)))/`)
+	packages := regexp.MustCompile(`^(redlock|store/memory|internal/(bound|settle|turns|redis/(deadlock|link|listen|queue|redisstore)))/`)
 	return isCode(path) && (inRoot(path) || packages.MatchString(path))
-}
-
-// The root package stands on the standard library, go-redis, uuid and its own
-// packages; and these on no more.
-func TestImports(t *testing.T) {
-	const goRedis = "github.com/redis/go-redis/v9"
-	allowed := []string{goRedis, goRedis + "/auth", goRedis + "/maintnotifications", "github.com/google/uuid"}
-	done := map[string]bool{}
-	var visit func(dir string)
-	visit = func(dir string) {
-		if done[dir] {
-			return
-		}
-		done[dir] = true
-		inDir := func(path string) bool { return isCode(path) && filepath.Dir(path) == filepath.Clean(dir) }
-		for _, s := range sources(t, dir, inDir) {
-			for _, spec := range s.file.Imports {
-				path := strings.Trim(spec.Path.Value, `"`)
-				first, _, _ := strings.Cut(path, "/")
-				own := strings.TrimPrefix(path, module+"/")
-				switch {
-				case !strings.Contains(first, "."), slices.Contains(allowed, path): // the standard library
-				case own == path || slices.Contains(ownHelpers, path):
-					t.Errorf("%s imports %s", s.path, path)
-				default:
-					visit(own)
-				}
-			}
-		}
-	}
-	visit(".")
-	require.Greater(t, len(done), 3)
-}
-
-// Users update modules one by one: an older module of its own must compile with a newer root.
-// So what others load uses public names only. Its tests run beside today's root.
-func TestModulesUsePublicNames(t *testing.T) {
-	for _, dir := range []string{"store/etcd", "store/zookeeper", "fencing/s3fence", "cmd/holdfast"} {
-		readFiles(t, dir+"/go.mod")
-		for _, s := range sources(t, dir, isCode) {
-			for _, spec := range s.file.Imports {
-				path := strings.Trim(spec.Path.Value, `"`)
-				if strings.HasPrefix(path, module+"/internal/") {
-					t.Errorf("%s imports %s", s.path, path)
-				}
-			}
-		}
-	}
-}
-
-func TestEveryPackageHasComment(t *testing.T) {
-	comments := map[string]int{}
-	for _, s := range sources(t, ".", isCode) {
-		dir := filepath.Dir(s.path)
-		comments[dir] += 0
-		if text := s.file.Doc.Text(); text != "" {
-			comments[dir]++
-			require.Greater(t, len(text), leastDocLength, s.path)
-			if name := s.file.Name.Name; name != "main" {
-				require.True(t, strings.HasPrefix(text, "Package "+name+" "), s.path)
-			}
-		}
-	}
-	for dir, n := range comments {
-		require.Equal(t, 1, n, "package comments of %s", dir)
-	}
-}
-
-func TestExportedNamesAreDocumented(t *testing.T) {
-	for _, s := range sources(t, ".", isCode) {
-		for _, e := range exportedNames(s.file) {
-			if e.comment == "" && !isPlainMethod(e) {
-				t.Errorf("%s:%d: %s has no comment", s.path, s.line(e.Pos()), e.Name)
-			}
-		}
-	}
-}
-
-// isPlainMethod reports whether a method says by its name alone what it does.
-func isPlainMethod(e exportedName) bool {
-	return e.method && slices.Contains([]string{"Error", "Unwrap", "String", "Len", "Less", "Swap", "Push", "Pop"}, e.Name)
-}
-
-// exportedName is a name of a package, or a method of an exported type.
-type exportedName struct {
-	*ast.Ident
-	comment string // its own, before or behind it, and that of its group
-	method  bool
-}
-
-func exportedNames(f *ast.File) (names []exportedName) {
-	for _, d := range f.Decls {
-		switch d := d.(type) {
-		case *ast.FuncDecl:
-			if d.Recv == nil || ast.IsExported(strings.TrimLeft(types.ExprString(d.Recv.List[0].Type), "(*")) {
-				names = append(names, exportedName{d.Name, d.Doc.Text(), d.Recv != nil})
-			}
-		case *ast.GenDecl:
-			for _, spec := range d.Specs {
-				switch s := spec.(type) {
-				case *ast.TypeSpec:
-					names = append(names, exportedName{s.Name, d.Doc.Text() + s.Doc.Text(), false})
-				case *ast.ValueSpec:
-					for _, name := range s.Names {
-						names = append(names, exportedName{name, d.Doc.Text() + s.Doc.Text() + s.Comment.Text(), false})
-					}
-				}
-			}
-		}
-	}
-	return slices.DeleteFunc(names, func(e exportedName) bool { return !e.IsExported() })
 }
 
 // Each goroutine has a comment, on its line or the one before, that says who ends
@@ -242,36 +119,6 @@ func TestSleepsAreVirtual(t *testing.T) {
 			func(mark string) bool { return strings.Contains(s.text, mark) })
 		if !virtual {
 			t.Errorf("%s sleeps in real time", s.path)
-		}
-	}
-}
-
-// On 32-bit systems only the types of sync/atomic are sure to be aligned, and not any integer of 64
-// bits. That the code compiles there is checked by .ci/run.
-func TestAtomicsAreTypes(t *testing.T) {
-	plain := regexp.MustCompile(`\batomic\.[A-Z][a-zA-Z]*64\(`)
-	for _, s := range sources(t, ".", isCode) {
-		if found := plain.FindString(s.text); found != "" {
-			t.Errorf("%s has %s): use a type of sync/atomic", s.path, found)
-		}
-	}
-}
-
-// Library packages have no init, read no environment, and do not log by package log.
-func TestNoHiddenInputs(t *testing.T) {
-	forbidden := regexp.MustCompile(`\bos\.(Getenv|LookupEnv|Environ|Exit)\(|\blog\.(Print|Fatal|Panic)|\bfmt\.Print`)
-	for _, s := range sources(t, ".", isCode) {
-		isHelper := slices.ContainsFunc(ownHelpers, func(path string) bool { return strings.HasPrefix(module+"/"+s.path, path+"/") })
-		if s.file.Name.Name == "main" || isHelper || strings.HasPrefix(s.path, "examples/") || strings.HasPrefix(s.path, "internal/lab/") {
-			continue
-		}
-		if found := forbidden.FindString(s.text); found != "" {
-			t.Errorf("%s: %s", s.path, found)
-		}
-		for _, d := range s.file.Decls {
-			if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.Name == "init" {
-				t.Errorf("%s has an init", s.path)
-			}
 		}
 	}
 }

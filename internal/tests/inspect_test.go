@@ -51,7 +51,8 @@ func TestInspect(t *testing.T) {
 		require.Equal(t, "web-2", w.Holder)
 		require.Less(t, w.Waited, time.Minute)
 	}
-	require.GreaterOrEqual(t, info.Waiters[0].Waits, info.Waiters[1].Waits, "in order")
+	require.GreaterOrEqual(t, info.Waiters[0].Waited, info.Waiters[1].Waited, "in order")
+	require.Equal(t, info.Waiters[0].Waited, info.Waiters[0].Waits) //nolint:staticcheck // the deprecated field keeps working
 	require.Equal(t, []string{odd}, info.Waiters[0].Holds)
 	require.Empty(t, info.Waiters[1].Holds)
 	results := inAnyOrder(waiting)
@@ -365,8 +366,12 @@ func TestLevels(t *testing.T) {
 	require.ErrorIs(t, err, ErrInvalid)
 	require.ErrorIs(t, json.Unmarshal([]byte(`{"level":"worse"}`), &Finding{}), ErrInvalid)
 	require.NoError(t, (*Diagnosis)(nil).Err())
-	require.NoError(t, (&Diagnosis{[]Finding{{Level: DiagnosisWarning}}}).Err())
-	err = (&Diagnosis{[]Finding{{"a:1", "x", DiagnosisBad, "One."}, {"b:1", "x", DiagnosisOK, "Two."}, {"b:1", "y", DiagnosisBad, "Three."}}}).Err()
+	require.NoError(t, (&Diagnosis{Findings: []Finding{{Level: DiagnosisWarning}}}).Err())
+	err = (&Diagnosis{Findings: []Finding{
+		{Server: "a:1", Check: "x", Level: DiagnosisBad, Text: "One."},
+		{Server: "b:1", Check: "x", Level: DiagnosisOK, Text: "Two."},
+		{Server: "b:1", Check: "y", Level: DiagnosisBad, Text: "Three."},
+	}}).Err()
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.EqualError(t, err, "holdfast: not fit for locks: a:1: x: One; b:1: y: Three")
 }

@@ -142,7 +142,7 @@ func lockerGoroutines() (found []string) {
 	own := markOf(stacks[0])
 	for _, stack := range stacks[1:] {
 		_, creator, _ := strings.Cut(stack, "\ncreated by ")
-		if markOf(stack) == own && strings.HasPrefix(creator, module) && !testPackage.MatchString(creator) {
+		if markOf(stack) == own && strings.HasPrefix(creator, "github.com/holdfast-go/holdfast") && !testPackage.MatchString(creator) {
 			found = append(found, stack)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
+// The settings of the servers.
 const (
 	Tick       = 200 * time.Millisecond // tickTime of the servers
 	StartLimit = 3 * time.Minute        // within which a server must answer, on any machine
