@@ -154,3 +154,50 @@ func TestRefreshedCredentials(t *testing.T) {
 		require.Equal(t, []int{1, before + 1}, []int{r.Count("hello"), r.Count("auth")})
 	})
 }
+
+// A provider without a context cannot be interrupted, so no caller may run it, not even to replace a connection.
+func TestProviderBlocksWhenConnectionIsReplaced(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		var blocks atomic.Bool
+		r.options.ConnMaxLifetime = time.Second
+		r.options.CredentialsProvider = func() (string, string) {
+			if blocks.Load() {
+				time.Sleep(10 * time.Second)
+			}
+			return "", ""
+		}
+		l, _ := r.connect()
+		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+		blocks.Store(true)
+		time.Sleep(2 * time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		start := time.Now()
+		require.ErrorIs(t, send(ctx, &l.Ordinary, "ping"), context.DeadlineExceeded)
+		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		blocks.Store(false)
+		require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+	})
+}
+
+// mock is a hook that replies in place of the server, as those of redismock do.
+type mock struct{ tracer }
+
+func (mock) ProcessHook(redis.ProcessHook) redis.ProcessHook {
+	return func(_ context.Context, cmd redis.Cmder) error {
+		cmd.(*redis.Cmd).SetVal("mocked")
+		return nil
+	}
+}
+
+func TestMockNeedsNoConnection(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, client := r.connect()
+		seen := new(trace)
+		client.AddHook(mock{tracer{seen, "mock"}})
+		cmd := redis.NewCmd(t.Context(), "get", "k")
+		require.NoError(t, l.Ordinary.Process(t.Context(), cmd))
+		require.Equal(t, "mocked", cmd.Val())
+		require.Empty(t, seen.take(), "nothing was dialed")
+	})
+}

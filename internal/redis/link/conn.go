@@ -34,6 +34,7 @@ type conn struct {
 
 	// What follows belongs to the goroutine that sends.
 	batch   []redis.Cmder
+	noDial  bool     // it is the caller's, which a handshake might keep beyond its deadline
 	session *session // nil: not connected
 }
 
@@ -69,7 +70,11 @@ type connectError struct {
 
 func (e *connectError) Unwrap() error { return e.error }
 
-// prepare gives the conn a session that can be used. Dialers and hooks get the values of caller.
+// errUnfit says that nothing was sent, because the connection would have to be replaced first.
+var errUnfit = errors.New("the connection is no longer fit for use")
+
+// prepare gives the conn a session that can be used, or returns errUnfit if it may not dial. Dialers and hooks
+// get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
 	if c.link.clientClosed() {
 		return redis.ErrClosed
@@ -81,7 +86,10 @@ func (c *conn) prepare(caller context.Context) error {
 	if err := c.ctx.Err(); err != nil {
 		return err
 	}
-	ctx := lent{c.ctx, caller}
+	if c.noDial {
+		return errUnfit
+	}
+	ctx := valuesFrom{c.ctx, caller}
 	epoch, err := c.link.watchPrimary(ctx)
 	if err != nil {
 		return &connectError{error: err}
@@ -149,9 +157,12 @@ func fitPipe(cmds []redis.Cmder) int {
 // breaks the connection, if there is one. A new connection is made with the values of caller.
 func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
 	broken = refusal.Contain(func() error { return c.prepare(caller) })
+	if errors.Is(broken, errUnfit) {
+		return broken
+	}
 	ctx := c.ctx
 	if !c.connected() { // the handshake is yet to come
-		ctx = lent{c.ctx, caller}
+		ctx = valuesFrom{c.ctx, caller}
 	}
 	for len(cmds) > 0 {
 		part, err := cmds, broken
@@ -188,10 +199,10 @@ func breaksConn(err error) bool {
 	return !answered || refusal.Says(text, "READONLY") || refusal.Says(text, "MASTERDOWN") || refusal.Says(text, "NOAUTH")
 }
 
-// lent is a context with the values of another.
-type lent struct {
+// valuesFrom is a context with the values of another.
+type valuesFrom struct {
 	context.Context
 	values context.Context
 }
 
-func (l lent) Value(key any) any { return l.values.Value(key) }
+func (c valuesFrom) Value(key any) any { return c.values.Value(key) }

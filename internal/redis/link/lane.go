@@ -72,13 +72,18 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 	l.monitor.set(lookEvery)
 	// A new connection is left to another goroutine: a provider of credentials cannot be interrupted.
 	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent)
-	if s.direct || (free && !s.joining) || slices.ContainsFunc(cmds, uncopyable) {
+	alone := s.direct || slices.ContainsFunc(cmds, uncopyable)
+	if alone || (free && !s.joining) {
 		r.cmds = append(r.cmds, cmds...)
 		ln.prompt++
 		r.conn = l.begin(ln, now)
-		r.conn.requests = append(r.conn.requests, r)
+		r.conn.requests, r.conn.noDial = append(r.conn.requests, r), !alone
 		l.mu.Unlock()
-		return l.sendDirect(ln, r)
+		err := l.sendDirect(ln, r)
+		if errors.Is(err, errUnfit) { // that connection is gone now
+			return s.exchange(ctx, cmds, first)
+		}
+		return err
 	}
 	for _, cmd := range cmds {
 		r.cmds = append(r.cmds, redis.NewCmd(ctx, cmd.Args()...))
@@ -110,6 +115,9 @@ func (l *Link) sendDirect(ln *lane, r *request) error {
 		l.dispatch(ln)
 	}()
 	broken = r.conn.send(r.ctx, r.cmds)
+	if errors.Is(broken, errUnfit) {
+		return broken
+	}
 	return clients.Spread(nil, r.cmds...)
 }
 
@@ -202,7 +210,7 @@ func (c *conn) fill(queue *[]*request, room int) int {
 // begin takes a connection for a lane; mu is held.
 func (l *Link) begin(ln *lane, now time.Time) *conn {
 	c := l.take()
-	c.used, c.looks = now, 0
+	c.used, c.looks, c.noDial = now, 0, false
 	ln.busy = append(ln.busy, c)
 	return c
 }

@@ -36,10 +36,11 @@ func (r *Router) redirect(from *Link, err error) (to target, ok bool) {
 	host, port := strings.Trim(words[2][:colon], "[]"), words[2][colon+1:]
 	ownHost, _, _ := net.SplitHostPort(from.client.Options().Addr)
 	addr := net.JoinHostPort(cmp.Or(host, ownHost), port)
-	return target{link: r.linkAt(cluster, addr, from), asking: words[0] == "ASK"}, true
+	link := r.linkAt(cluster, addr, from)
+	return target{link: link, asking: words[0] == "ASK"}, link != nil
 }
 
-// linkAt returns a Link to the member of a cluster at addr.
+// linkAt returns a Link to the member of a cluster at addr. After Close it may return nil.
 //
 // go-redis names members by key only, so not one that is importing a slot, or was promoted a moment
 // ago. Such a member gets a visitor: a client made as the cluster would make it, with the hooks of like.
@@ -54,6 +55,9 @@ func (r *Router) linkAt(cluster *redis.ClusterClient, addr string, like *Link) *
 	defer r.mu.Unlock()
 	if l, ok := r.visitors[addr]; ok {
 		return l
+	}
+	if r.closed { // nobody would close a visitor
+		return nil
 	}
 	o := inherit(like.client.Options())
 	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, addr, cluster.Options().Dialer, cluster.Options().TLSConfig

@@ -159,7 +159,7 @@ func (s *session) handshake(ctx context.Context, cmds []redis.Cmder, send func(c
 // cancelable returns the context for user code: the handshake's own context is never canceled.
 func (s *session) cancelable(ctx context.Context) context.Context {
 	if s.stage == inHandshake {
-		return lent{s.ctx, ctx}
+		return valuesFrom{s.ctx, ctx}
 	}
 	return ctx
 }
