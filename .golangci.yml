@@ -19,7 +19,7 @@ linters:
             - "!${config-path}/{cmd,contrib,examples}/**"
             - "!${config-path}/{store/etcd,store/zookeeper,fencing/s3fence}/**"
             - "!${config-path}/{holdfasttest,fencing/once/oncetest,store/internal/storetest,fencing/internal/fencetest}/**"
-            - "!${config-path}/internal/{lab,faultproxy,kindtest,leaktest,memredis,redistest,stage,zktest}/**"
+            - "!${config-path}/internal/{lab,faultproxy,kindtest,leaktest,memredis,redistest,zktest}/**"
           allow:
             - $gostd
             - github.com/google/uuid
@@ -98,7 +98,7 @@ linters:
     paths:
       - internal/lab/compat # as users might have written it
     rules:
-      - path: ^(cmd|examples|internal/(lab|leaktest|redistest|stage|zktest))/ # programs, and helpers of tests
+      - path: ^(cmd|examples|internal/(lab|leaktest|redistest|zktest))/ # programs, and helpers of tests
         linters: [forbidigo]
         text: a library
       - path: _test\.go$

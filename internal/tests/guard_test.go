@@ -24,13 +24,18 @@ var repository = os.DirFS("../..")
 type source struct {
 	path string // from the root of the repository, with slashes
 	text string
-	fset *token.FileSet
-	file *ast.File
 }
 
-func (s *source) line(p token.Pos) int { return s.fset.Position(p).Line }
+// parse returns the syntax of the file, and a function that finds the line of a position.
+func (s *source) parse(t *testing.T) (file *ast.File, lineOf func(token.Pos) int) {
+	t.Helper()
+	fset := token.NewFileSet()
+	file, err := parser.ParseFile(fset, s.path, s.text, parser.ParseComments|parser.SkipObjectResolution)
+	require.NoError(t, err)
+	return file, func(p token.Pos) int { return fset.Position(p).Line }
+}
 
-// sources parses the Go files under dir, of nested modules too, that keep accepts; but not those of
+// sources reads the Go files under dir, of nested modules too, that keep accepts; but not those of
 // internal/lab/compat, which are as users might have written them.
 func sources(t *testing.T, dir string, keep func(path string) bool) (all []*source) {
 	t.Helper()
@@ -47,10 +52,7 @@ func sources(t *testing.T, dir string, keep func(path string) bool) (all []*sour
 		}
 		text, err := fs.ReadFile(repository, path)
 		require.NoError(t, err)
-		fset := token.NewFileSet()
-		file, err := parser.ParseFile(fset, path, text, parser.ParseComments|parser.SkipObjectResolution)
-		require.NoError(t, err)
-		all = append(all, &source{path, string(text), fset, file})
+		all = append(all, &source{path, string(text)})
 		return nil
 	})
 	require.NoError(t, err)
@@ -75,18 +77,19 @@ func isLibraryCode(path string) bool {
 func TestGoroutinesSayWhoEndsThem(t *testing.T) {
 	starts := 0
 	for _, s := range sources(t, ".", isLibraryCode) {
+		file, lineOf := s.parse(t)
 		commented := map[int]bool{}
-		for _, group := range s.file.Comments {
+		for _, group := range file.Comments {
 			for _, c := range group.List {
-				commented[s.line(c.Pos())] = true
+				commented[lineOf(c.Pos())] = true
 			}
 		}
-		ast.Inspect(s.file, func(n ast.Node) bool {
+		ast.Inspect(file, func(n ast.Node) bool {
 			if n == nil || !startsGoroutine(n) {
 				return true
 			}
 			starts++
-			if line := s.line(n.Pos()); !commented[line] && !commented[line-1] {
+			if line := lineOf(n.Pos()); !commented[line] && !commented[line-1] {
 				t.Errorf("%s:%d: who ends this goroutine?", s.path, line)
 			}
 			return true
@@ -109,9 +112,8 @@ func startsGoroutine(n ast.Node) bool {
 // Tests do not wait in real time, except for real servers and sockets: who sleeps
 // does so in a bubble, or says in the file on what time it runs.
 func TestSleepsAreVirtual(t *testing.T) {
-	sleeps := regexp.MustCompile(`\btime\.Sleep\(`)
 	for _, s := range sources(t, ".", isTest) {
-		if s.path == "internal/tests/guard_test.go" || !sleeps.MatchString(s.text) {
+		if s.path == "internal/tests/guard_test.go" || !strings.Contains(s.text, "time.Sleep(") {
 			continue
 		}
 		virtual := slices.ContainsFunc(

@@ -74,6 +74,7 @@ func TestManualShowsCodeThatCompiles(t *testing.T) {
 // Every relative link of the manual leads to a file, and to a heading if it names one.
 func TestManualLinksLeadSomewhere(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	anchorsOf := map[string][]string{}
 	for page, text := range manual(t) {
 		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
 			if strings.Contains(found[1], "://") {
@@ -86,7 +87,15 @@ func TestManualLinksLeadSomewhere(t *testing.T) {
 			}
 			if _, err := fs.Stat(repository, target); err != nil {
 				t.Errorf("%s: %s leads nowhere", page, found[1])
-			} else if anchor != "" && !slices.Contains(anchors(readFiles(t, target)[target]), anchor) {
+				continue
+			}
+			if anchor == "" {
+				continue
+			}
+			if anchorsOf[target] == nil {
+				anchorsOf[target] = anchors(readFiles(t, target)[target])
+			}
+			if !slices.Contains(anchorsOf[target], anchor) {
 				t.Errorf("%s: %s names no heading", page, found[1])
 			}
 		}
@@ -141,7 +150,8 @@ func TestManualIsComplete(t *testing.T) {
 	text := manualText(t)
 	isPublic := func(path string) bool { return isRootCode(path) || strings.HasPrefix(path, "redlock/") && isCode(path) }
 	for _, s := range sources(t, ".", isPublic) {
-		for _, d := range s.file.Decls {
+		file, _ := s.parse(t)
+		for _, d := range file.Decls {
 			if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && strings.HasPrefix(f.Name.Name, "With") {
 				require.Contains(t, text, "`"+f.Name.Name+"(")
 			}
