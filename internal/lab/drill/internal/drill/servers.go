@@ -23,6 +23,7 @@ import (
 // Kind is how servers belong together.
 type Kind string
 
+// The kinds of servers.
 const (
 	single   Kind = "single"   // one Redis
 	sentinel Kind = "sentinel" // a primary and a replica, with a failover by three Sentinels
