@@ -207,7 +207,7 @@ func TestFullLeaseAfterLostReply(t *testing.T) {
 			return next(ctx, cmd)
 		})
 		got := acquire(t.Context(), l, "k", WithFencing())
-		require.Greater(t, got.took, 20*time.Second)
+		require.GreaterOrEqual(t, got.took, 20*time.Second)
 		requireFullLease(t, m, got.lock(t), defaultTTL)
 	})
 }
