@@ -58,6 +58,7 @@ func (l *Locker) settings(ctx context.Context, opts []Option) (*config, error) {
 	}
 	cfg, err := l.config.with(opts)
 	if err == nil && cfg != l.config {
+		l.warnOfMistakes(cfg)
 		err = l.checkCall(cfg)
 	}
 	return cfg, err
@@ -72,7 +73,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if cfg.ticks() {
 		return nil, invalid("ForTick, EachTick: only Do can tell whether a tick has succeeded")
 	}
-	a.k = &Lock{l: a.l, config: cfg, key: full, owner: identity.NewOwner(cfg.holder), ttl: cfg.ttl, scoped: a.scoped}
+	a.k = &Lock{l: a.l, config: cfg, key: full, owner: a.l.newOwner(cfg), ttl: cfg.ttl, scoped: a.scoped}
 	a.finishing = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
@@ -97,6 +98,15 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 		cfg.acquired(key, a.start, a.attempts)
 	}
 	return k, nil
+}
+
+// newOwner returns the value for a new lock.
+func (l *Locker) newOwner(cfg *config) string {
+	owner := identity.NewOwner(cfg.holder)
+	if cfg.withoutQueue && l.features.handOver != nil {
+		owner += identity.WithoutQueueSuffix
+	}
+	return owner
 }
 
 // enter counts the acquisition, so that Close waits for it.

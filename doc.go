@@ -27,8 +27,9 @@
 // [WithLimit] admits up to n holders at once, and [Shared] any number of readers. [Locker.DoAll] takes several keys,
 // all or none. [Reentrant] lets nested work take a lock that it holds already.
 //
-// # Run a job on one replica
+// # Do something once among many replicas
 //
+// [Fill] computes a missing cache entry once.
 // [ForTick] and [EachTick] run a scheduled job once among many replicas. [Locker.Lead] elects a leader for
 // work that never ends.
 //

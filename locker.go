@@ -33,6 +33,7 @@ type Locker struct {
 	settler    *settle.Settler
 	turns      turns.Turns
 	candidates turns.Turns   // the calls of Lead
+	fills      sync.Map      // a chan struct{} by key, closed when the call of Fill that contends for the key returns
 	takingName chan struct{} // one element: a holder's name is being taken
 
 	// These contexts are ended with mu held.
@@ -167,6 +168,11 @@ func (l *Locker) useStore(s Store, opts []Option) (_ *Locker, err error) {
 		l.stop()
 		return nil, err
 	}
+	if l.config.kind.Shared {
+		l.config.suspect("Shared", "given to the constructor, it makes every lock a reader's, which excludes no other; give it to the calls that only read")
+	}
+	l.warnOfMistakes(l.config)
+	l.config.mistakes = nil
 	return l, nil
 }
 

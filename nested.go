@@ -285,6 +285,9 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 			return false
 		},
 	}
+	if k.config.withoutQueue {
+		w.Owner = "" // it has no place in the queue that would confirm its wait
+	}
 	for _, h := range held {
 		w.Held = append(w.Held, deadlock.Lock{Key: h.key, Name: h.Key(), Owner: h.owner, Since: h.since, Context: h.ctx, Member: !h.kind().Exclusive()})
 	}

@@ -167,6 +167,8 @@ func (n *notifier) next(g *group.Group) (more bool) {
 
 // warnings keeps the log short when many locks meet the same fate.
 type warnings struct {
+	mistakes sync.Map // the options that warnOfMistakes has logged
+
 	mu      sync.Mutex
 	counts  map[string]int // by message, since the first of this second
 	silence clock.Instant  // when that was logged; 0: never
@@ -258,4 +260,13 @@ func (l *Locker) warnOfLongHold(k *Lock, now clock.Instant) {
 	err := fmt.Errorf("held for %v, and its context ends in %v: WithMaxHold sets another cap than %v",
 		held.Round(time.Millisecond), left.Round(time.Millisecond), held+left)
 	l.notify.tell(&l.group, true, func() { l.warnings.warn(k, "lock held for long", err) })
+}
+
+// warnOfMistakes logs what is suspicious about the options of a call, once for each option.
+func (l *Locker) warnOfMistakes(cfg *config) {
+	for _, m := range cfg.mistakes {
+		if _, warned := l.warnings.mistakes.LoadOrStore(m.option, true); !warned {
+			cfg.guard("", func() { cfg.log().Warn("holdfast: " + m.option + " is probably a mistake: " + m.advice) })
+		}
+	}
 }

@@ -3,6 +3,7 @@ package holdfast
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -39,6 +40,7 @@ func WithTTL(d time.Duration) Option {
 // than d for an answer, Acquire ends with ErrUnavailable. Below 100 ms the first attempt gets half a second.
 func WithWait(d time.Duration) Option {
 	return optionFunc(func(c *config) error {
+		c.suspectUnit("WithWait", d)
 		c.wait = max(d, 0)
 		return nil
 	})
@@ -73,6 +75,16 @@ func WithoutCancel() Option {
 	return optionFunc(func(c *config) error { c.withoutCancel = true; return nil })
 }
 
+// WithoutQueue is for the time in which processes on another lock library, such as redsync, share keys with this one.
+// Those only poll, and a lock that is handed from waiter to waiter is never free for them. With this option waiters
+// poll too, each 50 to 200 ms apart, and a release frees the key. There is then no order among them, see [Guarantees].
+//
+// It can be removed again by a rolling update: a waiter joins the queue after all if it finds that processes without
+// the option hand the lock over among themselves. On etcd, on ZooKeeper and in memory waiters queue in any case.
+func WithoutQueue() Option {
+	return optionFunc(func(c *config) error { c.withoutQueue = true; return nil })
+}
+
 // WithMaxHold caps the total hold, 10 minutes by default (or the TTL, if that is
 // longer): a stuck holder that still renews would keep everybody out for ever.
 // At the cap the context ends with ErrMaxHold and nothing is renewed any more; the
@@ -83,6 +95,7 @@ func WithMaxHold(d time.Duration) Option {
 		if d <= 0 {
 			return invalid("WithMaxHold(%v): must be positive; Unlimited lifts the cap", d)
 		}
+		c.suspectUnit("WithMaxHold", d)
 		c.maxHold = d
 		return nil
 	})
@@ -96,6 +109,7 @@ func WithMargin(d time.Duration) Option {
 		if d < 0 {
 			return invalid("WithMargin(%v): must not be negative", d)
 		}
+		c.suspectUnit("WithMargin", d)
 		c.margin = d
 		return nil
 	})
@@ -110,6 +124,7 @@ func WithDrift(share float64, plus time.Duration) Option {
 			return invalid("WithDrift(%v, %v): the share must be at least 0 and below 0.5, the time at least 0 and at most %v",
 				share, plus, maxTTL)
 		}
+		c.suspectUnit("WithDrift", plus)
 		c.driftShare, c.driftPlus = share, plus
 		return nil
 	})
@@ -159,6 +174,7 @@ func WithMinHold(d time.Duration) Option {
 		if d <= 0 || d > maxTTL {
 			return invalid("WithMinHold(%v): must be positive and at most %v", d, maxTTL)
 		}
+		c.suspectUnit("WithMinHold", d)
 		c.minHold = d
 		return nil
 	})
@@ -400,6 +416,9 @@ func ForTick(planned time.Time) Option {
 		if planned.IsZero() {
 			return invalid("ForTick: the zero time")
 		}
+		if planned != planned.Round(0) || planned.Nanosecond()%int(time.Millisecond) != 0 { // only a clock has these
+			c.suspect("ForTick", "its time comes from a clock, so it differs on each replica and all of them run the job; give it the planned time")
+		}
 		c.tick, c.tickEvery = planned.Truncate(time.Millisecond), 0
 		return nil
 	})
@@ -449,7 +468,7 @@ const (
 
 // Option changes a setting. Those given to New are the defaults of the Locker;
 // those given to a call override them for that call. But Reentrant, WithFencing, WithInspect,
-// WithLabels, WithLimit, Shared, WithoutCancel and WithDeadlockBreak no call can switch off: make a second Locker on the same client
+// WithLabels, WithLimit, Shared, WithoutCancel, WithoutQueue, WithDeadlockBreak and the ticks no call can switch off: make a second Locker on the same client
 // for those that go without. An Option may be used any number of times and by any number of
 // goroutines.
 type Option interface{ apply(*config) error }
@@ -466,6 +485,7 @@ type config struct {
 	renewEvery     time.Duration // 0: a third of the TTL
 	noRenewal      bool
 	withoutCancel  bool          // the caller's context limits only the wait
+	withoutQueue   bool          // waiters poll
 	maxHold        time.Duration // 0: the default
 	margin         time.Duration // negative: a tenth of the TTL
 	driftShare     float64       // negative: one hundredth of the TTL
@@ -494,6 +514,7 @@ type config struct {
 	observer       Observer
 	forStore       []any // see StoreOption
 	least          Guarantees
+	mistakes       []mistake // for warnOfMistakes
 
 	// What the list being applied has named, to find contradictions in it.
 	namedRenewEvery, namedNoRenewal bool
@@ -527,6 +548,20 @@ func (c *config) with(opts []Option) (*config, error) {
 		n.setDescription(contract.ParseDescription(n.description))
 	}
 	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))
+}
+
+// mistake is the use of an option that is valid, but hardly what its author meant.
+type mistake struct{ option, advice string }
+
+func (c *config) suspect(option, advice string) {
+	c.mistakes = append(slices.Clip(c.mistakes), mistake{option, advice})
+}
+
+// suspectUnit notes a duration that is so short that it is probably a bare number of seconds or milliseconds.
+func (c *config) suspectUnit(option string, d time.Duration) {
+	if d > 0 && d < 100*time.Microsecond {
+		c.suspect(option, fmt.Sprintf("%d is a time.Duration of %v; write %[1]d*time.Second or %[1]d*time.Millisecond", int64(d), d))
+	}
 }
 
 func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -134,7 +133,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 	a.begin(wait)
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))
 	for i, key := range keys {
-		leases[i] = Lease{Key: cfg.prefix + key, Owner: identity.NewOwner(cfg.holder), TTL: cfg.ttl}
+		leases[i] = Lease{Key: cfg.prefix + key, Owner: l.newOwner(cfg), TTL: cfg.ttl}
 		taken[i] = takenLock{Lease: leases[i], sent: a.start}
 	}
 	var tokens []fencing.Token

@@ -200,6 +200,7 @@ func (l *Locker) guarantees(cfg *config) Guarantees {
 	case !cfg.fencing:
 		g.Tokens = TokensNone
 	}
+	g.Fair = g.Fair && !cfg.withoutQueue
 	return g
 }
 
@@ -217,7 +218,7 @@ func (l *Locker) checkGuarantees(cfg *config) error {
 		missing = append(missing, fmt.Sprintf("Failover: %v, where %v is required: %s", got.Failover, least, failoverFrom[least]))
 	}
 	if cfg.least.Fair && !got.Fair {
-		missing = append(missing, "Fair: no: one Redis, etcd or ZooKeeper have it")
+		missing = append(missing, "Fair: no: one Redis, etcd or ZooKeeper have it, unless WithoutQueue is given")
 	}
 	if missing == nil {
 		return nil

@@ -16,23 +16,46 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// A waiter has a place in one of four queues: on a server that hands locks over (one Redis), in a store that is
-// an Awaiter (storePlace), or else in this process (package turns). A candidate of Lead may only follow the leader.
+// queueKind says where a waiter takes its place.
+type queueKind uint8
+
+const (
+	handOverQueue queueKind = iota // on a server that hands locks over
+	leaderFeed                     // nowhere: a candidate of Lead follows the leader
+	storeQueue                     // in a store.Awaiter
+	localQueue                     // in this process, where only the first waiter polls
+	noQueue                        // of WithoutQueue: each waiter polls
+)
+
+// pollsPerCheck is after how many polls a waiter of WithoutQueue checks whether others queue for the lock.
+const pollsPerCheck = 4
+
+func (a *acquisition) queueKind() queueKind {
+	switch f := &a.l.features; {
+	case a.follower != nil:
+		return leaderFeed
+	case f.awaiter != nil:
+		return storeQueue
+	case a.k.config.withoutQueue:
+		return noQueue
+	case f.handsOver(a.k.key):
+		return handOverQueue
+	}
+	return localQueue
+}
 
 // waitForLock makes attempts until the lock is held, the wait ends, or a refusal is final.
 func (a *acquisition) waitForLock() (err error) {
-	l, key := a.l, a.k.key
-	atServer := a.follower == nil && l.features.handsOver(key)
-	brief := a.isBrief(clock.Early()) // there may be time for one attempt only
-	joins := atServer && !brief
-	contended := (joins && l.features.handOver.Contended(key)) || (!atServer && l.turns.Contended(key))
+	l, key, kind := a.l, a.k.key, a.queueKind()
+	joins := kind == handOverQueue && !a.isBrief(clock.Early()) // else there may be time for one attempt only
+	contended := (joins && l.features.handOver.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
 	if !contended || a.finishing {
 		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
 		}
 	}
 	held := heldIn(a.ctx, l.resource)
-	p := a.joinQueue(atServer, held)
+	p := a.joinQueue(kind, held)
 	if p == nil { // as many wait as may
 		if err == nil {
 			err = a.makeAttempt(call{})
@@ -59,10 +82,26 @@ func (a *acquisition) waitForLock() (err error) {
 		if a.lastSeen.Failure != nil {
 			outage.lastFailure = clock.Early()
 			l.warnOfSilence(a.k.config, key, outage.since, a.lastSeen.Failure)
+		} else if kind == noQueue && a.attempts%pollsPerCheck == 0 && a.othersQueue(ctx) {
+			p.Leave()
+			kind = handOverQueue
+			p = a.joinQueue(kind, held)
 		}
 	}
 	prober.Stop(err)
 	return err
+}
+
+// othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves.
+func (a *acquisition) othersQueue(wait context.Context) (busy bool) {
+	if !a.l.features.handsOver(a.k.key) {
+		return false
+	}
+	_, err := a.l.run(&call{op: opOther, caller: a.ctx, stop: wait.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
+		busy = a.l.features.handOver.BusyQueue(ctx, a.k.key)
+		return nil
+	}})
+	return err == nil && busy
 }
 
 // waitForAnswer makes attempts until one is answered: a tick waits for its server, but not for a holder.
@@ -78,25 +117,26 @@ func (a *acquisition) waitForAnswer() error {
 }
 
 // joinQueue takes a place, or returns nil if the queue of this process is full.
-func (a *acquisition) joinQueue(atServer bool, held []*Lock) contract.Place {
+func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	l, cfg := a.l, a.k.config
 	holds := make([]string, len(held))
 	for i, k := range held {
 		holds[i] = k.key
 	}
-	switch {
-	case atServer:
+	switch kind {
+	case handOverQueue:
 		a.queued = true
 		return l.features.handOver.Join(contract.Waiter{
 			Request: a.newRequest(true), Terms: cfg.terms(), Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 		})
-	case a.follower != nil:
+	case leaderFeed:
 		return a.follower
-	case l.features.awaiter != nil:
+	case storeQueue:
 		a.queued = true
 		return &storePlace{store: l.features.awaiter, k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
 	}
 	if turn := l.turns.Join(a.k.key, cfg.maxWaiters); turn != nil {
+		turn.Polls = kind == noQueue
 		return turn
 	}
 	return nil

@@ -22,6 +22,8 @@ var (
 	Renew = join("read", "others", "renew")
 	// Extend sets what is left of one lease, if it is the caller's.
 	Extend = join("read", "others", "extend")
+	// Queued tells a waiter that polls whether it should queue.
+	Queued = join("read", "queued")
 	// Detach leaves a lock to whoever attaches to it.
 	Detach = join("read", "others", "detach")
 	// Attach takes a lock that was left.

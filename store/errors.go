@@ -39,8 +39,7 @@ type HeldError struct {
 
 func (e *HeldError) Error() string {
 	if e.Self {
-		return e.text() + " (that is this process: if the call is nested in the holder's work, " +
-			"give it lock.Context() and the option Reentrant, or release first)"
+		return e.text() + " (another call in this process)"
 	}
 	return e.text()
 }
@@ -48,7 +47,7 @@ func (e *HeldError) Error() string {
 func (e *HeldError) text() string {
 	switch {
 	case e.Full:
-		return fmt.Sprintf("holdfast: lock %q is held by %q, and as many wait for it as may", e.Key, e.Holder)
+		return fmt.Sprintf("holdfast: lock %q is held by %q, and its wait queue is full", e.Key, e.Holder)
 	case e.Holder == "":
 		return fmt.Sprintf("holdfast: lock %q is held", e.Key)
 	case e.TTL == 0:

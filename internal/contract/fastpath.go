@@ -33,6 +33,9 @@ type HandOverQueue interface {
 	AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error)
 	// Join begins a wait, without network I/O.
 	Join(w Waiter) HandOverPlace
+	// BusyQueue reports whether callers without WithoutQueue hand the lock of key over among themselves, so that
+	// polling would never find it free. It returns false if it cannot tell.
+	BusyQueue(ctx context.Context, key string) bool
 	// Recheck makes the waiters for key ask the server, because a reply that named one of them may have been lost.
 	Recheck(key string)
 }

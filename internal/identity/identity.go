@@ -105,6 +105,9 @@ const (
 	DetachedSuffix = ".detached"
 )
 
+// WithoutQueueSuffix ends the value of a lock on one Redis whose caller polls in place of queueing.
+const WithoutQueueSuffix = ".0"
+
 // GivenUp reports whether a value is that of a key which stays after its release, or was left by Detach.
 func GivenUp(value string) bool {
 	return strings.HasSuffix(value, KeptSuffix) || strings.HasSuffix(value, DetachedSuffix)

@@ -120,3 +120,7 @@ func Jitter(n int, first, longest time.Duration, share float64) time.Duration {
 	}
 	return d/2 + time.Duration(share*float64(d/2))
 }
+
+// PollPause returns a pause between the polls of a waiter that competes with other lock libraries. It is about
+// theirs (redsync has 50 to 250 ms, and redislock is mostly given 100 ms), so that neither side starves the other.
+func PollPause() time.Duration { return 50*time.Millisecond + rand.N(150*time.Millisecond) }

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redistest"
@@ -76,7 +77,7 @@ func TestQueueCallsAreShared(t *testing.T) {
 		var waiting []<-chan outcome
 		for i := range 300 {
 			key := fmt.Sprint("k", i)
-			require.NoError(t, m.Set(key, "x/1"))
+			require.NoError(t, m.Set(key, identity.NewOwner("x")))
 			m.SetTTL(key, time.Hour)
 			waiting = append(waiting, acquiring(ctx, l, key))
 			time.Sleep(time.Millisecond)

@@ -18,6 +18,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
@@ -101,7 +102,7 @@ func TestRestOfABudgetIsOneAttempt(t *testing.T) {
 			k := hold(t, l, "k", WithWait(wait))
 			_, err := l.Acquire(t.Context(), "k", WithWait(wait))
 			require.ErrorIs(t, err, ErrNotAcquired)
-			require.Regexp(t, "this process.*Reentrant", err.Error())
+			require.Regexp(t, `\(another call in this process\)$`, err.Error())
 			require.NoError(t, k.Release())
 		}
 	})
@@ -189,7 +190,7 @@ func TestOverloadRefusesAndLosesNothing(t *testing.T) {
 func TestWaitingCostsByProcess(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l := newTestLocker(t, n.client(t))
-		require.NoError(t, m.Set("k", "other/1"))
+		require.NoError(t, m.Set("k", identity.NewOwner("other")))
 		for range 100 {
 			acquiring(t.Context(), l, "k")
 			synctest.Wait()

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 )
 
@@ -162,7 +163,7 @@ func TestMaxWaitersOfAPolledKey(t *testing.T) {
 // stand still.
 func TestWaitingIsIdle(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		require.NoError(t, m.Set("k", "x/1"))
+		require.NoError(t, m.Set("k", identity.NewOwner("x")))
 		l := newTestLocker(t, n.client(t))
 		ran := n.costs(func() {
 			acquire(t.Context(), l, "k", WithWait(time.Minute)).fails(t, ErrNotAcquired)

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -44,6 +45,10 @@ type Turn struct {
 	wake  chan struct{} // one element: ask now
 
 	tries, quickTries int
+
+	// Polls makes the waiter poll at its own pace, whether or not it is its turn, and ignore Wake. It must be
+	// set before Await.
+	Polls bool
 }
 
 // Contended reports whether somebody waits for key.
@@ -97,6 +102,10 @@ func (t *Turn) Await(ctx context.Context, last error) error {
 		t.turns.mu.Lock()
 		t.queue.lastSeen.Record(last)
 		t.turns.mu.Unlock()
+	}
+	if t.Polls {
+		bound.Sleep(ctx, schedule.PollPause())
+		return context.Cause(ctx)
 	}
 	select {
 	case <-t.first:

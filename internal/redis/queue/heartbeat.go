@@ -39,6 +39,7 @@ type Kept struct {
 	Held        *store.HeldError // nil: the lock is free, or not known
 	ManyHolders bool             // it has several holders
 	First       bool             // nobody is before the first owner
+	Foreign     bool             // and the holder uses another library
 	Missing     []int            // the indexes of the owners without a place
 	Err         error
 }
@@ -178,7 +179,7 @@ func (q *Queue) answered(b Batch, k Kept, share float64) {
 		q.failing(kq.key, kq.lastSeen.Since, kq.lastSeen.Failure)
 		q.beatBy(kq, clock.Now().Add(schedule.Jitter(kq.failures, schedule.FirstPause, schedule.MaxPause, share)), true)
 	case k.Held != nil && (!k.ManyHolders || b.WaitsFor.Exclusive()):
-		q.learn(kq, k.Held, k.First)
+		q.learn(kq, k.Held, k.First, k.Foreign)
 	default: // one call serves the queue; an expired lease in a group is found only by a call to enter it
 		for e := kq.places.Front(); e != nil; e = e.Next() {
 			if p := e.Value.(*Place); !k.ManyHolders || !p.Exclusive() {
@@ -190,11 +191,14 @@ func (q *Queue) answered(b Batch, k Kept, share float64) {
 }
 
 // learn notes who holds the lock; mu is held. The process of the first waiter looks again when the
-// lease ends, and so finds that a holder is dead.
-func (q *Queue) learn(kq *keyQueue, held *store.HeldError, first bool) {
+// lease ends, and so finds that a holder is dead. Behind a foreign holder, who announces no release, it polls.
+func (q *Queue) learn(kq *keyQueue, held *store.HeldError, first, foreign bool) {
 	now := clock.Now()
 	kq.lastSeen, kq.failures = contract.LastSeen{Held: &store.HeldError{Holder: held.Holder, TTL: held.TTL}, Since: now}, 0
 	if q.contend(kq.key); first && held.TTL > 0 {
 		q.beatBy(kq, now.Add(max(held.TTL, minInterval)), true)
+	}
+	if foreign {
+		q.beatBy(kq, now.Add(schedule.PollPause()), false) // not exact, so that the polls of many keys share calls
 	}
 }

@@ -130,7 +130,7 @@ func (p *Place) Call(ctx context.Context) (store.Grant, error) {
 	case a.Err == nil && a.Grant.Left > 0 && wasQueued && p.handed == 0:
 		q.server.Missed(kq.channel)
 	case held != nil && held.TTL != 0:
-		q.learn(kq, held, a.First)
+		q.learn(kq, held, a.First, a.Foreign)
 	}
 	if a.Err != nil && held == nil {
 		p.unqueued++ // heartbeats go on keeping a place that it may have

@@ -73,10 +73,11 @@ type Call struct {
 
 // Answer is the answer to a Call.
 type Answer struct {
-	Grant  store.Grant
-	Err    error // a *HeldError if somebody else has the lock; to a call that Follows it may be empty
-	Queued bool  // the waiter has a place
-	First  bool  // and nobody is before it
+	Grant   store.Grant
+	Err     error // a *HeldError if somebody else has the lock; to a call that Follows it may be empty
+	Queued  bool  // the waiter has a place
+	First   bool  // and nobody is before it
+	Foreign bool  // and the holder uses another library
 
 	Ticket   int64 // of that place; 0: not known
 	Rejoined bool  // the place had been lost; the call has only restored it

@@ -20,6 +20,7 @@ var (
 	heartbeatScript = script.New(lua.Heartbeat)
 	renewScript     = script.New(lua.Renew)
 	extendScript    = script.New(lua.Extend)
+	queuedScript    = script.New(lua.Queued)
 	detachScript    = script.New(lua.Detach)
 	attachScript    = script.New(lua.Attach)
 	describeScript  = script.New(lua.Describe)

@@ -28,6 +28,13 @@ func (s *Store) HasQueue(key string) bool { return keyspace.HasCompanions(key) }
 // Contended implements [contract.HandOverQueue].
 func (s *Store) Contended(key string) bool { return s.Queue.Contended(key) }
 
+// BusyQueue implements [contract.HandOverQueue].
+func (s *Store) BusyQueue(ctx context.Context, key string) bool {
+	c, _ := s.companions(key)
+	reply, err := s.run(ctx, s.ordinary, queuedScript, repeatable, 2, key, c.Queue, identity.WithoutQueueSuffix)
+	return err == nil && reply == int64(1)
+}
+
 // Recheck implements [contract.HandOverQueue].
 func (s *Store) Recheck(key string) { s.Queue.Recheck(key) }
 
@@ -63,6 +70,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
 		a.Queued, a.Ticket = err == nil && code == int64(0), script.Field[int64](reply, 4)
 		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
+		a.Foreign = a.First && !identity.IsOwner(script.Field[string](reply, 1))
 	}
 	return a
 }
@@ -159,6 +167,7 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 			k.Held = &store.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
 		}
 		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
+		k.Foreign = k.First && k.Held != nil && !identity.IsOwner(script.Field[string](reply, 0))
 		for _, j := range fields[3:] {
 			if j, _ := j.(int64); j >= 1 && j <= int64(n) {
 				k.Missing = append(k.Missing, int(j-1))
