@@ -201,3 +201,18 @@ func TestMockNeedsNoConnection(t *testing.T) {
 		require.Empty(t, seen.take(), "nothing was dialed")
 	})
 }
+
+func TestClientIsClosedDuringBurst(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, client := r.connect()
+		for range 200 {
+			require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+		}
+		require.NoError(t, client.Close())
+		var err error
+		for n := 0; n < 64 && err == nil; n++ {
+			err = send(t.Context(), &l.Ordinary, "ping")
+		}
+		require.ErrorIs(t, err, redis.ErrClosed)
+	})
+}

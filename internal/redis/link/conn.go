@@ -70,16 +70,22 @@ type connectError struct {
 
 func (e *connectError) Unwrap() error { return e.error }
 
+// probeEvery is how often, in round trips, a long burst checks whether the user's client has been closed. Other round
+// trips always check, which takes about a tenth of their processor time.
+const probeEvery = 64
+
 // errUnfit says that nothing was sent, because the connection would have to be replaced first.
 var errUnfit = errors.New("the connection is no longer fit for use")
 
 // prepare gives the conn a session that can be used, or returns errUnfit if it may not dial. Dialers and hooks
 // get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
-	if c.link.clientClosed() {
+	fit := c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx)
+	inBurst := fit && c.session.burst > probeEvery && c.session.burst%probeEvery != 0
+	if !inBurst && c.link.clientClosed() {
 		return redis.ErrClosed
 	}
-	if c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx) {
+	if fit {
 		return nil
 	}
 	c.disconnect()

@@ -41,6 +41,7 @@ type session struct {
 	broken   error     // see breaksConn
 	expires  time.Time // zero: never
 	lastUsed time.Time
+	burst    uint // round trips in a row, each less than peekAfter after the one before
 
 	refreshed   atomic.Pointer[auth.Credentials] // not yet sent to the server
 	unsubscribe auth.UnsubscribeFunc
@@ -78,6 +79,10 @@ func (s *session) reuse(ctx context.Context) bool {
 	now := time.Now()
 	idle, maxIdle := now.Sub(s.lastUsed), s.link.client.Options().ConnMaxIdleTime
 	s.lastUsed = now
+	s.burst++
+	if idle >= peekAfter {
+		s.burst = 0
+	}
 	switch {
 	case s.broken != nil:
 		return false
