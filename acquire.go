@@ -71,7 +71,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 		return nil, err
 	}
 	if cfg.ticks() {
-		return nil, invalid("ForTick, EachTick: only Do can tell whether a tick has succeeded")
+		return nil, invalid("OnSchedule, ForTick, EachTick: only Do can tell whether a tick has succeeded")
 	}
 	a.k = &Lock{l: a.l, config: cfg, key: full, owner: a.l.newOwner(cfg), ttl: cfg.ttl, scoped: a.scoped}
 	a.finishing = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0

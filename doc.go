@@ -30,8 +30,8 @@
 // # Do something once among many replicas
 //
 // [Fill] computes a missing cache entry once.
-// [ForTick] and [EachTick] run a scheduled job once among many replicas. [Locker.Lead] elects a leader for
-// work that never ends.
+// [OnSchedule] runs a job once for each planned time and logs those that are missed; [Locker.Jobs] shows when each
+// last succeeded. [Locker.Lead] elects a leader for work that never ends.
 //
 // # Keep late writers out
 //

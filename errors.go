@@ -22,6 +22,11 @@ var (
 	// detail is *HeldError.
 	ErrNotAcquired = store.ErrNotAcquired
 
+	// ErrTickSkipped says that Do has not run a scheduled job, because its tick has succeeded or the job is
+	// running elsewhere; see [OnSchedule]. It also matches ErrNotAcquired. Unlike that, it never comes from
+	// the job's function, so it is the one to ignore.
+	ErrTickSkipped error = &chain{"holdfast: tick skipped", []error{ErrNotAcquired}}
+
 	// ErrUnavailable says that the outcome could not be learned: network, timeout,
 	// a server that refuses. It never means that somebody has the lock. The
 	// server's or the client's error is in the chain, if one came before the wait ended.

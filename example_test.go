@@ -409,7 +409,7 @@ func Example_schedule() {
 		case <-time.After(time.Until(planned)):
 		}
 		err := locker.Do(stop, "report", writeReport, holdfast.ForTick(planned))
-		if err != nil && !errors.Is(err, holdfast.ErrNotAcquired) {
+		if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) {
 			log.Print("report: ", err)
 		}
 	}
@@ -681,6 +681,30 @@ func ExampleLocker_Lead() {
 	// error: <nil>
 }
 
+// nightly is a schedule, as a cron parser returns one.
+type nightly struct{}
+
+func (nightly) Next(t time.Time) time.Time { return t.Truncate(24 * time.Hour).Add(24 * time.Hour) }
+
+func ExampleOnSchedule() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer locker.Close()
+
+	err = locker.Do(ctx, "nightly", func(ctx context.Context) error {
+		fmt.Println("planned for", holdfast.TickFrom(ctx).UTC().Format("15:04"))
+		return nil
+	}, holdfast.OnSchedule(nightly{}))
+	if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) { // skipped: it has succeeded, or runs elsewhere
+		fmt.Println(err)
+	}
+	// Output:
+	// planned for 00:00
+}
+
 func ExampleEachTick() {
 	locker, err := holdfast.New(client)
 	if err != nil {
@@ -708,7 +732,7 @@ func ExampleForTick() {
 	planned := time.Now().Truncate(time.Hour)
 	for range 2 { // as two replicas would
 		err := locker.Do(ctx, "hourly", writeReport, holdfast.ForTick(planned))
-		if errors.Is(err, holdfast.ErrNotAcquired) {
+		if errors.Is(err, holdfast.ErrTickSkipped) {
 			fmt.Println("another replica writes it, or has written it")
 		} else if err != nil {
 			fmt.Println(err)

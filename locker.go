@@ -208,7 +208,7 @@ func (l *Locker) configure() error {
 // if the release fails too, or the lock was lost or the Locker closed meanwhile, it is joined with what tells of
 // that: then ask by errors.Is and errors.As.
 //
-// For a job that is to run once for each tick see ForTick, and for work without an end Lead: Do cancels
+// For a job that is to run once for each tick see OnSchedule, and for work without an end Lead: Do cancels
 // the context and stops renewing after ten minutes, unless WithMaxHold says otherwise.
 func (l *Locker) Do(ctx context.Context, key string, fn func(ctx context.Context) error, opts ...Option) error {
 	if fn == nil {

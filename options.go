@@ -166,7 +166,7 @@ func WithMaxWaiters(n int) Option {
 
 // WithMinHold keeps the key for at least d from the grant, even after Release, at most
 // 10 years: for a cool-down, or with WithLimit for "n a minute". (For scheduled jobs see
-// ForTick.) Release returns at once all the same, and the lock is over for its holder;
+// OnSchedule.) Release returns at once all the same, and the lock is over for its holder;
 // the next waiter gets it when d has passed. A holder that dies keeps the key for its
 // TTL only.
 func WithMinHold(d time.Duration) Option {
@@ -401,15 +401,17 @@ func Shared() Option {
 }
 
 // ForTick makes Do run a job once for the moment at which it was planned, however many replicas ask.
-// Give it the time from the schedule, not that of the clock; it counts to the millisecond.
+// Give it the time from the schedule, not that of the clock; it counts to the millisecond. If you have
+// the schedule itself, prefer [OnSchedule].
 //
-// Do takes the lock "KEY:tick:TIME" and never waits for it. It returns ErrNotAcquired if the tick is running
-// elsewhere, or if it or a later one has succeeded: that is, if the function has returned nil. A success is
+// Do takes the lock "KEY:tick:TIME" and never waits for it. It returns [ErrTickSkipped] if the tick is running
+// elsewhere, or if it or a later one has succeeded: that is, if the function has returned nil. If that later one
+// is in the future by the server's clock, the skip is logged. A success is
 // remembered for a day. After a failure or a death a replica that comes later runs the tick. So does
 // one after a success that could not be recorded, which Do reports as ErrUnavailable after 30 seconds, or when the
 // lock has ended. With WithWait, Do waits that long for a server that fails, as in a failover.
 //
-// Runs of different ticks do not exclude each other; take a lock inside the function for that. Other calls
+// Runs of different ticks do not exclude each other, but their fencing tokens come from one counter. Other calls
 // than Do refuse the option, because they cannot know of a success.
 func ForTick(planned time.Time) Option {
 	return optionFunc(func(c *config) error {
@@ -419,19 +421,20 @@ func ForTick(planned time.Time) Option {
 		if planned != planned.Round(0) || planned.Nanosecond()%int(time.Millisecond) != 0 { // only a clock has these
 			c.suspect("ForTick", "its time comes from a clock, so it differs on each replica and all of them run the job; give it the planned time")
 		}
-		c.tick, c.tickEvery = planned.Truncate(time.Millisecond), 0
+		c.tick, c.tickEvery, c.schedule = planned.Truncate(time.Millisecond), 0, nil
 		return nil
 	})
 }
 
 // EachTick is ForTick for the multiple of d, in UTC, that is nearest by the server's clock. Replicas whose
-// timers fire within half of d around a tick agree on it, whatever their own clocks say.
+// timers fire within half of d around a tick agree on it, whatever their own clocks say. A success that is recorded
+// further in the future than rounding explains, as after a longer period, is deleted and logged.
 func EachTick(d time.Duration) Option {
 	return optionFunc(func(c *config) error {
 		if d < minTTL || d > maxTTL {
 			return invalid("EachTick(%v): must be at least %v and at most %v", d, minTTL, maxTTL)
 		}
-		c.tick, c.tickEvery = time.Time{}, d
+		c.tick, c.tickEvery, c.schedule = time.Time{}, d, nil
 		return nil
 	})
 }
@@ -507,6 +510,7 @@ type config struct {
 	announcement   string
 	tick           time.Time     // of ForTick
 	tickEvery      time.Duration // of EachTick
+	schedule       Schedule      // of OnSchedule
 	internal       bool          // the Locker holds the lock for itself
 	replicas       int
 	replicaLimit   time.Duration
@@ -564,7 +568,7 @@ func (c *config) suspectUnit(option string, d time.Duration) {
 	}
 }
 
-func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 }
+func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 || c.schedule != nil }
 
 // checkKind refuses what contradicts the kind of the lock.
 func (c *config) checkKind() error {
@@ -576,7 +580,7 @@ func (c *config) checkKind() error {
 	case k.Shared && c.source != nil:
 		return invalid("Shared: readers share one token, which a fencing.Source cannot give")
 	case !k.Exclusive() && c.ticks():
-		return invalid("ForTick, EachTick: a tick has an exclusive lock: no WithLimit or Shared")
+		return invalid("OnSchedule, ForTick, EachTick: a tick has an exclusive lock: no WithLimit or Shared")
 	}
 	return nil
 }

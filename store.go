@@ -79,6 +79,9 @@ type features struct {
 	locator    store.Locator
 	measurer   store.RenewMeasurer
 
+	tickLister    store.TickLister
+	tickForgetter store.TickForgetter
+
 	kindAware, contextAware, selfCleaner bool
 
 	// Only built-in stores have these.
@@ -102,6 +105,8 @@ func featuresOf(s Store) (f features) {
 	f.sharer, _ = s.(store.Sharer)
 	f.leaders, _ = s.(store.LeaderReader)
 	f.ticks, _ = s.(store.TickStore)
+	f.tickLister, _ = s.(store.TickLister)
+	f.tickForgetter, _ = s.(store.TickForgetter)
 	f.inspector, _ = s.(store.Inspector)
 	f.breaker, _ = s.(store.Breaker)
 	f.attacher, _ = s.(store.Attacher)

@@ -4,19 +4,65 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
+	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// tickMemory is how long the success of a tick is remembered, at least.
-const tickMemory = 24 * time.Hour
+const (
+	// tickMemory is how long the success of a tick is remembered, at least.
+	tickMemory = 24 * time.Hour
 
-// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
-const recordLimit = 30 * time.Second
+	// scheduleMemory is how long OnSchedule remembers a success beyond the next planned time. While it
+	// does, a job that has stopped stays visible and missed runs are noticed, also those of a yearly job.
+	scheduleMemory = 400 * 24 * time.Hour
+
+	// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
+	recordLimit = 30 * time.Second
+
+	// maxClockReads is how often the server's clock is read if slow replies leave the tick in doubt.
+	maxClockReads = 3
+)
+
+// What follows a job's key in the keys that belong to it.
+const (
+	tickInfix       = ":tick:"              // and the time: the lock of a tick
+	tokenLockSuffix = tickInfix + "token"   // see jobTokens
+	ownRecordSuffix = tickInfix + "planned" // see job.record
+)
+
+type tickKey struct{}
+
+// TickFrom returns the planned time for which the function of [Locker.Do] runs, with [OnSchedule], [ForTick] or
+// [EachTick]. For other contexts it returns the zero time.
+func TickFrom(ctx context.Context) time.Time {
+	tick, _ := ctx.Value(tickKey{}).(time.Time)
+	return tick
+}
+
+func tickText(tick time.Time) string { return tick.UTC().Format(time.RFC3339Nano) }
+
+// job is one call of Do for a tick.
+type job struct {
+	l         *Locker
+	cfg       *config
+	key, full string
+	start     clock.Instant
+	tick      time.Time
+	locked    bool // other replicas now leave the tick to this one, so no read is cut short
+}
+
+// tickRecord is one read of a job's record.
+type tickRecord struct {
+	last           time.Time // the latest tick that has succeeded
+	now            time.Time // by the server's clock, at some instant between sent and received
+	sent, received clock.Instant
+	misdated       bool // the store has a record in the future, which does not count and must be deleted
+}
 
 // doTick is Do for a tick.
 //
@@ -28,108 +74,348 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	case err != nil:
 		return err
 	case l.features.ticks == nil:
-		return invalid("ForTick, EachTick: this store cannot remember ticks")
+		return invalid("OnSchedule, ForTick, EachTick: this store cannot remember ticks")
 	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
 		return ErrClosed
 	}
 	j := job{l: l, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
-	if err := j.checkDue(ctx); err != nil {
-		cfg.refused(key, j.start, err)
-		return err
+	r, err := j.findTick(ctx)
+	if err == nil {
+		_, err = j.checkDue(ctx, r)
 	}
-	one := *cfg
-	one.tick, one.tickEvery, one.reentrant = time.Time{}, 0, false
-	if _, keepsCounters := l.store.(*redisstore.Store); keepsCounters && one.fencing {
-		one.counterExpires = true // each tick has a counter, which must not stay
+	if err != nil {
+		return j.refuse(err)
 	}
-	a := acquisition{l: l, ctx: ctx, scoped: true}
+	ctx = context.WithValue(ctx, tickKey{}, j.tick)
+	if cfg.schedule != nil {
+		return j.runUnderJobKey(ctx, fn)
+	}
+	return j.runUnderTickKey(ctx, fn)
+}
+
+// refuse notifies the observer of a call that ends without the function's lock, and returns err.
+func (j *job) refuse(err error) error {
+	if !errors.Is(err, ErrInvalid) {
+		j.cfg.refused(j.key, j.start, err)
+	}
+	return err
+}
+
+func (j *job) tickLockKey() string { return j.key + tickInfix + tickText(j.tick) }
+
+// lockConfig returns the settings of the call, for an ordinary lock.
+func (j *job) lockConfig() *config {
+	cfg := *j.cfg
+	cfg.tick, cfg.tickEvery, cfg.schedule = time.Time{}, 0, nil
+	return &cfg
+}
+
+// auxiliaryConfig returns the settings for a lock that the function does not run under.
+func (j *job) auxiliaryConfig() *config {
+	cfg := j.lockConfig()
+	cfg.observer, cfg.description, cfg.reentrant = Observer{}, "", false
+	cfg.minHold, cfg.maxHold, cfg.maxWaiters = 0, Unlimited, 0
+	if cfg.noRenewal { // it must outlast a wait
+		cfg.noRenewal, cfg.renewEvery, cfg.margin = false, 0, defaults().margin
+	}
+	return cfg
+}
+
+// runUnderTickKey runs fn for ForTick and EachTick, which never wait for another replica.
+func (j *job) runUnderTickKey(ctx context.Context, fn func(context.Context) error) error {
+	cfg := j.lockConfig()
+	cfg.reentrant = false
+	if cfg.fencing || cfg.source != nil {
+		cfg.fencing, cfg.counterExpires, cfg.source = false, false, jobTokens{j}
+	}
+	a := acquisition{l: j.l, ctx: ctx, scoped: true}
 	if cfg.wait > 0 {
 		a.end = max(capAt(j.start, cfg.wait), clock.Now().Add(briefAttempt))
 	}
-	k, err := a.acquireKey("acquire", key+":tick:"+j.tick.UTC().Format(time.RFC3339Nano), &one, false)
+	k, err := a.acquireKey("acquire", j.tickLockKey(), cfg, false)
+	if err != nil {
+		return skipIfHeld(err)
+	}
+	j.locked = true
+	return runUnder(k, func(ctx context.Context) error { return j.run(ctx, fn) })
+}
+
+// runUnderJobKey runs fn for OnSchedule. It takes the tick's lock first: whoever has that and finds the job's key held
+// knows that the holder is not running this tick. That lock also excludes replicas that still use ForTick or EachTick.
+func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
+	cfg := j.auxiliaryConfig()
+	cfg.fencing, cfg.counterExpires, cfg.source = false, false, nil
+	tickLock, err := j.acquire(ctx, j.tickLockKey(), cfg)
+	if err != nil {
+		return j.refuse(skipIfHeld(err))
+	}
+	defer tickLock.Release() // the result does not depend on it, and a failure is retried in the background
+	j.locked = true
+	_, err = j.readDue(ctx) // the previous holder may have succeeded
+	if err != nil {
+		return j.refuse(err)
+	}
+	k, err := j.acquire(ctx, j.key, j.lockConfig())
+	if held, ok := errors.AsType[*HeldError](err); ok {
+		j.warn("tick skipped: the previous run, or another holder of the job's key, is still running", slog.String("holder", held.Holder))
+	}
+	if err != nil {
+		return skipIfHeld(err)
+	}
+	return runUnder(k, func(ctx context.Context) error { return j.run(ctx, fn) })
+}
+
+// acquire takes a lock for OnSchedule, within what is left of WithWait.
+func (j *job) acquire(ctx context.Context, key string, cfg *config) (*Lock, error) {
+	a := acquisition{l: j.l, ctx: ctx, scoped: true, start: j.start}
+	return a.acquireKey("acquire", key, cfg, cfg.wait > 0)
+}
+
+// skipIfHeld makes the error of an acquisition match ErrTickSkipped if somebody else has the lock.
+func skipIfHeld(err error) error {
+	if !errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrDeadlock) {
+		return err
+	}
+	return &chain{err.Error(), []error{ErrTickSkipped, err}}
+}
+
+// run calls fn if the tick is still due, and records its success. The locks are held.
+func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
+	r, err := j.readDue(ctx)
 	if err != nil {
 		return err
 	}
-	j.locked = true
-	return runUnder(k, func(ctx context.Context) error {
-		if err := j.checkDue(ctx); err != nil {
+	if r.misdated {
+		err = j.retry(ctx, "forget the latest tick of", func() error { return j.l.forgetTick(ctx, j.full, j.horizon(r.now)) })
+		if err != nil {
 			return err
 		}
-		if err := fn(ctx); err != nil {
-			return err
+		j.warn("the job's latest success was recorded for a time in the future, by another period or a wrong clock; that record is deleted")
+	}
+	if j.cfg.schedule != nil && !r.last.IsZero() {
+		if first := plannedAfter(j.cfg.schedule, r.last); !first.IsZero() && first.Before(j.tick) {
+			j.warn("ticks missed: no planned time from first_missed until this tick has succeeded", slog.Time("first_missed", first))
 		}
-		return j.record(ctx)
+	}
+	err = fn(ctx)
+	if errors.Is(err, ErrTickSkipped) {
+		return nestedSkip{err}
+	}
+	if err != nil {
+		return err
+	}
+	return j.record(ctx, j.memory(r.now))
+}
+
+// nestedSkip is an error of the function that matches ErrTickSkipped, because it comes from another job. It hides
+// that, and nothing else: this job has failed.
+type nestedSkip struct{ error }
+
+func (e nestedSkip) Is(target error) bool {
+	return target != ErrTickSkipped && errors.Is(e.error, target) //nolint:errorlint // as in all methods Is
+}
+
+func (e nestedSkip) As(target any) bool { return errors.As(e.error, target) }
+
+// findTick reads the record, and sets j.tick by the server's clock at the time when Do was called.
+func (j *job) findTick(ctx context.Context) (tickRecord, error) {
+	for n := 1; ; n++ {
+		r, err := j.read(ctx, j.full)
+		if err != nil || !j.cfg.tick.IsZero() {
+			return r, err
+		}
+		// It is not known whether the request or the reply was slow, so the time of the call is a range.
+		earliest, latest := r.now.Add(-r.received.Sub(j.start)), r.now.Add(-r.sent.Sub(j.start))
+		first, err := j.tickAt(earliest)
+		if err != nil {
+			return r, err
+		}
+		j.tick, err = j.tickAt(latest)
+		if err != nil || j.tick.Equal(first) {
+			return r, err
+		}
+		if n < maxClockReads {
+			continue
+		}
+		// All replies are slow. Within the range, the local clock decides.
+		switch local := j.start.Wall(); {
+		case local.Before(earliest):
+			j.tick = first
+		case local.Before(latest):
+			j.tick, err = j.tickAt(local)
+		}
+		return r, err
+	}
+}
+
+// tickAt returns the tick of a call at the given time.
+func (j *job) tickAt(called time.Time) (time.Time, error) {
+	if j.cfg.schedule == nil {
+		return called.Round(j.cfg.tickEvery).Truncate(time.Millisecond), nil
+	}
+	tick, err := plannedAt(j.cfg.schedule, called)
+	return tick.Truncate(time.Millisecond), err
+}
+
+// horizon returns the time from which on a record cannot come from a call with the same option until now.
+func (j *job) horizon(now time.Time) time.Time { return now.Add(j.cfg.tickEvery/2 + 2*maxEarly) }
+
+// readDue reads the record, and returns an error unless the tick is due.
+func (j *job) readDue(ctx context.Context) (tickRecord, error) {
+	r, err := j.read(ctx, j.full)
+	if err != nil {
+		return r, err
+	}
+	return j.checkDue(ctx, r)
+}
+
+// checkDue returns an error if the tick or a later one has succeeded, and else the record that counts.
+//
+// A record beyond the horizon comes from another period or a wrong clock, and does not count. But what OnSchedule
+// has recorded always does, so that no planned time runs twice when the server's clock is set back. And ForTick,
+// whose ticks need not follow the server's clock, cannot tell which record is wrong.
+func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
+	if j.tick.IsZero() {
+		return r, j.skip("is not run: its first planned time has not come")
+	}
+	if j.cfg.tick.IsZero() && j.l.features.tickForgetter != nil && r.last.After(j.horizon(r.now)) {
+		own, err := j.read(ctx, j.full+ownRecordSuffix)
+		if err != nil {
+			return r, err
+		}
+		r.last, r.misdated = own.last, true
+	}
+	if r.last.Before(j.tick) {
+		return r, nil
+	}
+	if r.last.After(j.tick) && r.last.After(r.now) {
+		j.warn(`tick skipped: the job's latest success is recorded for a time in the future; check the clocks, and delete a wrong record with ForgetTick or "holdfast forget"`,
+			slog.Time("recorded", r.last), slog.Time("server_time", r.now))
+	}
+	return r, j.skip(fmt.Sprintf("is not run for %s: it has succeeded for %s", tickText(j.tick), tickText(r.last)))
+}
+
+func (j *job) skip(why string) error {
+	return &chain{fmt.Sprintf("holdfast: %q %s", j.key, why), []error{ErrTickSkipped, &HeldError{Key: j.key}}}
+}
+
+// warn logs about the tick. The command knows these lines by the attribute "tick".
+func (j *job) warn(msg string, attrs ...slog.Attr) {
+	attrs = append([]slog.Attr{slog.String("key", j.key), slog.Time("tick", j.tick)}, attrs...)
+	j.cfg.guard(j.key, func() { j.cfg.log().LogAttrs(context.Background(), slog.LevelWarn, "holdfast: "+msg, attrs...) })
+}
+
+// read reads the record of key.
+func (j *job) read(ctx context.Context, key string) (r tickRecord, err error) {
+	err = j.retry(ctx, "read the latest tick of", func() (err error) {
+		r.sent = clock.Early()
+		limit := attemptLimit
+		if j.cfg.wait > 0 && !j.locked {
+			limit = min(limit, max(j.cfg.wait-r.sent.Sub(j.start), briefAttempt))
+		}
+		r.last, r.now, err = j.l.lastTick(ctx, key, limit)
+		r.received = clock.Early()
+		return err
 	})
+	return r, err
 }
 
-// job is one call of Do for a tick.
-type job struct {
-	l         *Locker
-	cfg       *config
-	key, full string
-	start     clock.Instant
-	tick      time.Time // zero until the server has told the time
-	locked    bool      // other replicas now leave the tick to this one, so no read is cut short
-}
-
-// checkDue returns nil if neither the tick nor a later one has succeeded. It waits for a server that
-// fails as long as WithWait says.
-func (j *job) checkDue(ctx context.Context) error {
-	last, err := j.readLast(ctx)
+// retry calls try, and again after a failure for as long as WithWait says.
+func (j *job) retry(ctx context.Context, op string, try func() error) error {
+	err := try()
 	if err != nil && j.cfg.wait > 0 {
 		waits, _, done := j.l.waitContext(ctx, capAt(j.start, j.cfg.wait))
 		defer done()
 		for n := 1; err != nil && !isFinal(err) && bound.Sleep(waits, schedule.Pause(n)); n++ {
-			last, err = j.readLast(ctx)
+			err = try()
 		}
 		if err != nil && errors.Is(context.Cause(waits), ErrClosed) {
 			return ErrClosed
 		}
 	}
 	if err != nil {
-		return withContext(ctx, unavailable("read the latest tick of", j.key, err))
+		return withContext(ctx, unavailable(op, j.key, err))
 	}
-	if last.Before(j.tick) {
-		return nil
-	}
-	text := fmt.Sprintf("holdfast: %q is not run for %s: it has succeeded for %s", j.key,
-		j.tick.UTC().Format(time.RFC3339Nano), last.UTC().Format(time.RFC3339Nano))
-	return &chain{text, []error{&HeldError{Key: j.key}}}
+	return nil
 }
 
-// readLast makes one try to read the latest tick that has succeeded. With the first answer EachTick gets its tick:
-// the one that was nearest when Do was called.
-func (j *job) readLast(ctx context.Context) (time.Time, error) {
-	var last, now time.Time
-	waited, limit := clock.Early().Sub(j.start), attemptLimit
-	if j.cfg.wait > 0 && !j.locked {
-		limit = min(limit, max(j.cfg.wait-waited, briefAttempt))
+// memory returns for how long the success of a run that began at now is remembered.
+func (j *job) memory(now time.Time) time.Duration {
+	if j.cfg.schedule == nil {
+		return max(tickMemory, j.cfg.tickEvery)
 	}
-	if _, err := j.l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
-		last, now, err = j.l.features.ticks.LastTick(ctx, j.full)
+	next := plannedAfter(j.cfg.schedule, j.tick)
+	if next.IsZero() {
+		return maxTTL
+	}
+	return min(max(next.Sub(now), 0), maxTTL) + scheduleMemory
+}
+
+// record records the success, also if ctx, that of the lock, has ended since. OnSchedule adds a copy that the other
+// options never write. It matters only if the record is later found in the future, so it is tried once.
+func (j *job) record(ctx context.Context, keep time.Duration) error {
+	write := func(key string) error {
+		_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
+			return j.l.features.ticks.RecordTick(ctx, key, j.tick, keep)
+		}})
 		return err
-	}}); err != nil {
-		return time.Time{}, err
 	}
-	if j.tick.IsZero() {
-		j.tick = now.Add(-waited).Round(j.cfg.tickEvery).Truncate(time.Millisecond)
-	}
-	return last, nil
-}
-
-// record records the success, also if ctx, that of the tick's lock, has ended since.
-func (j *job) record(ctx context.Context) error {
 	start := clock.Now()
 	for n := 1; ; n++ {
-		_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
-			return j.l.features.ticks.RecordTick(ctx, j.full, j.tick, max(tickMemory, j.cfg.tickEvery))
-		}})
+		err := write(j.full)
 		if err == nil {
-			return nil
+			break
 		}
-		if tried := clock.Now().Sub(start); isFinal(err) || tried >= recordLimit || tried >= releaseLimit && ctx.Err() != nil {
+		if tried := clock.Now().Sub(start); isFinal(err) || tried >= recordLimit || (tried >= releaseLimit && ctx.Err() != nil) {
 			return unavailable("the job has succeeded, but may run again: record the tick of", j.key, err)
 		}
 		time.Sleep(schedule.Pause(n))
 	}
+	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
+		_ = write(j.full + ownRecordSuffix)
+	}
+	return nil
+}
+
+// lastTick makes one call of [store.TickStore.LastTick].
+func (l *Locker) lastTick(ctx context.Context, key string, limit time.Duration) (time.Time, time.Time, error) {
+	var last, now time.Time
+	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
+		last, now, err = l.features.ticks.LastTick(ctx, key)
+		return err
+	}})
+	if err != nil {
+		return time.Time{}, time.Time{}, err
+	}
+	return last, now, nil
+}
+
+// forgetTick makes one call of [store.TickForgetter.ForgetTick].
+func (l *Locker) forgetTick(ctx context.Context, key string, from time.Time) error {
+	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
+		return l.features.tickForgetter.ForgetTick(ctx, key, from)
+	}})
+	return err
+}
+
+// jobTokens is the source of tokens for ForTick and EachTick. Each tick has a lock of its own, but all must draw from
+// one counter. A store draws tokens only with a grant, so one lock for the whole job is taken and released at once.
+type jobTokens struct{ *job }
+
+func (j jobTokens) Next(ctx context.Context, _ string) (fencing.Token, error) {
+	if j.cfg.source != nil {
+		return j.cfg.source.Next(ctx, j.full)
+	}
+	cfg := j.auxiliaryConfig()
+	cfg.wait, cfg.withoutCancel = attemptLimit, false
+	a := acquisition{l: j.l, ctx: ctx}
+	k, err := a.acquireKey("acquire", j.key+tokenLockSuffix, cfg, true)
+	if errors.Is(err, ErrNotAcquired) {
+		return 0, errors.New(err.Error()) // must not read as "the tick runs elsewhere"
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer k.Release()
+	return k.Token(), nil
 }

@@ -224,6 +224,12 @@ var faults = map[string]fault{
 	}), nil},
 	"leases of places are short": {"dead members", "has ended after", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 2 }), nil},
 	"no announcement":            {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request) { r.Announcement = "" }), nil},
+	"ticks come back": {"jobs", "after a run", func(f *faulty) {
+		f.release = func(ctx context.Context, lease holdfast.Lease) error {
+			_ = f.client.RecordTick(ctx, lease.Key, time.Now().AddDate(100, 0, 0), time.Hour)
+			return f.client.Release(ctx, lease)
+		}
+	}, nil},
 	"ticks are forgotten": {"ticks", "step 2", func(f *faulty) {
 		f.release = func(ctx context.Context, lease holdfast.Lease) error {
 			job, _, _ := strings.Cut(lease.Key, ":tick:")

@@ -77,6 +77,7 @@ var checks = []check{
 	{"dead members", nil, deadMembers},
 	{"leaders", nil, leaders},
 	{"ticks", nil, ticks},
+	{"jobs", nil, jobs},
 	{"options", nil, options},
 	{"guarantees", nil, guarantees},
 	{"close", nil, closing},

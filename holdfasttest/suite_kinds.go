@@ -3,12 +3,14 @@ package holdfasttest
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // has reports whether the store has a kind of lock. One that has not must refuse it by name.
@@ -219,4 +221,59 @@ func ticks(s *suite) {
 			s.t.Errorf("step %d: %v, want %v", i, err, step.want)
 		}
 	}
+}
+
+// plannedOnce is a schedule with one planned time.
+type plannedOnce time.Time
+
+func (p plannedOnce) Next(t time.Time) time.Time {
+	if t.Before(time.Time(p)) {
+		return time.Time(p)
+	}
+	return time.Time{}
+}
+
+// jobs: a store that lists and forgets ticks does so, and a record in the future stops no schedule.
+func jobs(s *suite) {
+	ctx, l := s.t.Context(), s.locker(s.lasting())
+	ticks, isTickStore := l.Store().(store.TickStore)
+	forgetter, isForgetter := l.Store().(store.TickForgetter)
+	if !isTickStore || !isForgetter {
+		s.t.Log("the store cannot forget ticks")
+		return
+	}
+	key, planned := s.key+"~0%[x]", time.Now().Add(-24*time.Hour).Truncate(time.Second)
+	must := func(err error) {
+		s.t.Helper()
+		if err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	recorded := func(want time.Time, when string) {
+		s.t.Helper()
+		all, err := l.Jobs(ctx, key)
+		must(err)
+		if !all[0].LastTick.Equal(want) {
+			s.t.Errorf("%s the latest tick is %v, want %v", when, all[0].LastTick, want)
+		}
+	}
+	future := planned.AddDate(1, 0, 0)
+	must(ticks.RecordTick(ctx, key, future, time.Hour))
+	must(forgetter.ForgetTick(ctx, key, future.Add(time.Millisecond)))
+	recorded(future, "after ForgetTick from a later time")
+
+	must(l.Do(ctx, key, func(context.Context) error { return nil }, holdfast.OnSchedule(plannedOnce(planned)),
+		holdfast.WithWait(time.Minute), holdfast.WithLogger(slog.New(slog.DiscardHandler))))
+	recorded(planned, "after a run")
+	if _, lists := l.Store().(store.TickLister); lists {
+		all, err := l.Jobs(ctx)
+		must(err)
+		all = slices.DeleteFunc(all, func(j holdfast.JobInfo) bool { return !strings.HasPrefix(j.Key, s.key) })
+		if len(all) != 1 || all[0].Key != key {
+			s.t.Errorf("Jobs lists %+v, want %q", all, key)
+		}
+	}
+	must(l.ForgetTick(ctx, key))
+	must(l.ForgetTick(ctx, key))
+	recorded(time.Time{}, "after ForgetTick")
 }

@@ -52,6 +52,8 @@ var (
 	Lead = join("read", "others", "lead")
 	// Tick reads and raises the latest tick of a job.
 	Tick = join("read", "place", "others", "tick")
+	// Forget deletes the latest tick of a job.
+	Forget = join("read", "others", "forget")
 
 	// Take takes a lock without a token, on one instance of a majority.
 	Take = join("read", "take")

@@ -62,6 +62,8 @@ var (
 	_ store.KindAware     = (*quorumStore)(nil)
 	_ store.LeaderReader  = (*quorumStore)(nil)
 	_ store.TickStore     = (*quorumStore)(nil)
+	_ store.TickLister    = (*quorumStore)(nil)
+	_ store.TickForgetter = (*quorumStore)(nil)
 	_ store.Breaker       = (*quorumStore)(nil)
 	_ store.ContextAware  = (*quorumStore)(nil)
 	_ store.RenewMeasurer = (*quorumStore)(nil)

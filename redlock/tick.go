@@ -2,10 +2,12 @@ package redlock
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
@@ -13,7 +15,13 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-var tickScript = script.New(lua.Tick)
+var (
+	tickScript   = script.New(lua.Tick)
+	forgetScript = script.New(lua.Forget)
+)
+
+// maxRepairAhead is how far in the future a record may be and still be copied. The Locker deletes none so near.
+const maxRepairAhead = 30 * time.Second
 
 func tickQuery(key string, args ...any) query {
 	return query{script: tickScript, keys: []any{keyspace.Tick(key)}, args: args}
@@ -23,7 +31,8 @@ func tickQuery(key string, args ...any) query {
 //
 // A quorum must answer, but the first one is not enough: the instance that it shares with the quorum of the
 // record may have come back without its data, and a record outlasts the time in which that has no vote. So all
-// are waited for, and those that lack the record get it again.
+// are waited for, and those that lack the record get it again. A record in the future is not copied: another
+// process may be deleting it.
 func (s *quorumStore) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	b, err := s.poll(ctx, "read tick", tickQuery(key), func(b *ballot) bool { return b.count.Complete() })
 	if err != nil {
@@ -39,18 +48,46 @@ func (s *quorumStore) LastTick(ctx context.Context, key string) (last, now time.
 			last, latest = time.UnixMilli(ms), a
 		}
 	}
+	slices.Sort(clocks)
+	now = time.UnixMilli(clocks[len(clocks)/2])
 	lacks := func(a answer) bool { return a.vote == quorum.Yes && a.value != latest.value }
-	if !last.IsZero() && slices.ContainsFunc(b.answers, lacks) {
+	if !last.IsZero() && !last.After(now.Add(maxRepairAhead)) && slices.ContainsFunc(b.answers, lacks) {
 		if left := script.Field[int64](latest.from.list, 2); left > 0 {
 			s.ask(tickQuery(key, latest.value, left), byQuorum)
 		}
 	}
-	slices.Sort(clocks)
-	return last, time.UnixMilli(clocks[len(clocks)/2]), nil
+	return last, now, nil
 }
 
 // RecordTick records a tick on all instances, and returns when a quorum has it or a later one.
 func (s *quorumStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	_, err := s.poll(ctx, "record tick", tickQuery(key, tick.UnixMilli(), clock.Millis(keep)), byQuorum)
 	return err
+}
+
+// ForgetTick implements [store.TickForgetter]. It waits for all instances, because LastTick does.
+func (s *quorumStore) ForgetTick(ctx context.Context, key string, from time.Time) error {
+	q := query{script: forgetScript, keys: []any{keyspace.Tick(key)}, args: []any{from.UnixMilli()}}
+	_, err := s.poll(ctx, "forget tick", q, func(b *ballot) bool { return b.count.Complete() })
+	return err
+}
+
+// ListTicks implements [store.TickLister]. It scans all instances, of which a quorum must reply.
+func (s *quorumStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
+	replies := 0
+	for _, client := range s.clients {
+		records := client.WithTimeout(s.timeout).Scan(ctx, 0, keyspace.TickPattern(prefix), scanPage).Iterator()
+		for records.Next(ctx) {
+			keys = append(keys, keyspace.OfTick(records.Val()))
+		}
+		if records.Err() != nil {
+			err = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(records.Err(), client.Options().Password))
+			continue
+		}
+		replies++
+	}
+	if replies < quorum.Needed(len(s.clients)) {
+		return nil, err
+	}
+	return keys, nil
 }

@@ -79,7 +79,7 @@ type LeaderReader interface {
 	Leader(ctx context.Context, key string) (Leader, error)
 }
 
-// TickStore is a store that remembers which run of a scheduled job has succeeded; see holdfast.ForTick.
+// TickStore is a store that remembers which run of a scheduled job has succeeded; see holdfast.OnSchedule.
 type TickStore interface {
 	// LastTick returns the latest tick that was recorded for key and is still kept, or the zero time; and the
 	// server's time.
@@ -87,6 +87,21 @@ type TickStore interface {
 
 	// RecordTick keeps tick for at least keep, unless a later one is recorded.
 	RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error
+}
+
+// TickLister is a [TickStore] that can list its jobs, for Locker.Jobs.
+type TickLister interface {
+	// ListTicks returns the keys with this prefix that have a tick on record, in any order. It may return a key
+	// twice, or one whose record has expired.
+	ListTicks(ctx context.Context, prefix string) (keys []string, err error)
+}
+
+// TickForgetter is a [TickStore] that supports Locker.ForgetTick. With other stores, a record that lies in the
+// future makes the Locker skip and log each tick until then.
+type TickForgetter interface {
+	// ForgetTick deletes the record of key, unless its tick is before from. The comparison and the deletion are
+	// one atomic step. A key without a record is no error.
+	ForgetTick(ctx context.Context, key string, from time.Time) error
 }
 
 // Inspector is a store that supports Locker.Inspect and Locker.List. Its methods change nothing, and must return

@@ -16,7 +16,8 @@
 //
 //   - life cycle: [Configurer], [CallChecker], [Guarantor], [Drainer]
 //   - waiting: [Awaiter], [Watcher]
-//   - features: [KindAware], [Sharer], [LeaderReader], [TickStore], [Inspector], [Breaker], [Attacher]
+//   - features: [KindAware], [Sharer], [LeaderReader], [TickStore], [TickLister], [TickForgetter],
+//     [Inspector], [Breaker], [Attacher]
 //   - tuning: [Sharder], [Locator], [RenewMeasurer], [ContextAware], [SelfCleaner]
 //
 // # Errors

@@ -1,6 +1,6 @@
-// Command cron runs a scheduled job on three replicas, whose timers fire at different moments:
-// one is more than a whole period late. Each tick succeeds once all the same. The first run of the
-// last tick fails, and a later replica makes up for it.
+// Command cron runs a scheduled job on three replicas, whose timers fire at different moments.
+// Each planned time succeeds once all the same. The first run of the last one fails, and a later
+// replica makes up for it.
 //
 // It runs on an embedded miniredis, or on the server that REDIS_URL names. It exits with 1 if a step
 // does not go as told.
@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	period = 500 * time.Millisecond // short, so that the program is
+	period = time.Second // short, so that the program is
 	ticks  = 3
 )
 
@@ -48,8 +48,8 @@ func run(ctx context.Context) error {
 			return err
 		}
 	}
-	j := &job{start: time.Now()}
-	lateness := []time.Duration{0, period / 3, period * 5 / 3}
+	j := &job{start: schedule{}.Next(time.Now())}
+	lateness := []time.Duration{0, period / 10, period / 5}
 	errs := make([]error, len(lateness))
 	var wg sync.WaitGroup
 	for i, late := range lateness {
@@ -68,7 +68,12 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-// job is the schedule, and what its runs have done.
+// schedule plans each multiple of the period. A service would parse a cron expression.
+type schedule struct{}
+
+func (schedule) Next(t time.Time) time.Time { return t.Truncate(period).Add(period) }
+
+// job is what the runs have done.
 type job struct {
 	start   time.Time
 	failed  atomic.Bool
@@ -91,10 +96,10 @@ func (j *job) replica(ctx context.Context, options redis.Options, name string, l
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		err := locker.Do(ctx, "example:report", func(context.Context) error { return j.report(tick) }, holdfast.ForTick(planned))
+		err := locker.Do(ctx, "example:report", j.report, holdfast.OnSchedule(schedule{}))
 		outcome := "wrote the report"
 		switch {
-		case errors.Is(err, holdfast.ErrNotAcquired):
+		case errors.Is(err, holdfast.ErrTickSkipped):
 			outcome = "skipped"
 		case errors.Is(err, errPrinter):
 			outcome = "failed: " + err.Error()
@@ -106,7 +111,11 @@ func (j *job) replica(ctx context.Context, options redis.Options, name string, l
 	return nil
 }
 
-func (j *job) report(tick int) error {
+func (j *job) report(ctx context.Context) error {
+	tick := int(holdfast.TickFrom(ctx).Sub(j.start) / period)
+	if tick < 0 || tick >= ticks {
+		return errors.New("the clock of the server differs from that of this machine")
+	}
 	if tick == ticks-1 && !j.failed.Swap(true) {
 		return errPrinter
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
@@ -21,20 +22,22 @@ type Store struct {
 }
 
 var (
-	_ store.Store        = (*Store)(nil)
-	_ store.Configurer   = (*Store)(nil)
-	_ store.CallChecker  = (*Store)(nil)
-	_ store.Guarantor    = (*Store)(nil)
-	_ store.Drainer      = (*Store)(nil)
-	_ store.Awaiter      = (*Store)(nil)
-	_ store.KindAware    = (*Store)(nil)
-	_ store.Sharer       = (*Store)(nil)
-	_ store.LeaderReader = (*Store)(nil)
-	_ store.TickStore    = (*Store)(nil)
-	_ store.Breaker      = (*Store)(nil)
-	_ store.Attacher     = (*Store)(nil)
-	_ store.ContextAware = (*Store)(nil)
-	_ deadlock.Store     = (*Store)(nil)
+	_ store.Store         = (*Store)(nil)
+	_ store.Configurer    = (*Store)(nil)
+	_ store.CallChecker   = (*Store)(nil)
+	_ store.Guarantor     = (*Store)(nil)
+	_ store.Drainer       = (*Store)(nil)
+	_ store.Awaiter       = (*Store)(nil)
+	_ store.KindAware     = (*Store)(nil)
+	_ store.Sharer        = (*Store)(nil)
+	_ store.LeaderReader  = (*Store)(nil)
+	_ store.TickStore     = (*Store)(nil)
+	_ store.TickLister    = (*Store)(nil)
+	_ store.TickForgetter = (*Store)(nil)
+	_ store.Breaker       = (*Store)(nil)
+	_ store.Attacher      = (*Store)(nil)
+	_ store.ContextAware  = (*Store)(nil)
+	_ deadlock.Store      = (*Store)(nil)
 )
 
 // NewStore returns a Store for one more Locker.
@@ -231,4 +234,25 @@ func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep
 		}
 		return nil
 	})
+}
+
+// ForgetTick implements [store.TickForgetter].
+func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) error {
+	return s.table.request(ctx, key, func(l *lock) error {
+		if !l.tick.Before(from) {
+			l.tick, l.tickEnd = time.Time{}, 0
+		}
+		return nil
+	})
+}
+
+// ListTicks implements [store.TickLister].
+func (s *Store) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
+	if err := s.table.ready(ctx); err != nil {
+		return nil, err
+	}
+	for _, state := range s.table.states(func(l *lock) bool { return l.tickEnd != 0 && strings.HasPrefix(l.key, prefix) }) {
+		keys = append(keys, state.Key)
+	}
+	return keys, nil
 }

@@ -25,11 +25,11 @@ import (
 var sentinels = map[string]error{
 	"ErrNotAcquired": ErrNotAcquired, "ErrUnavailable": ErrUnavailable, "ErrNotHeld": ErrNotHeld,
 	"ErrLost": ErrLost, "ErrMaxHold": ErrMaxHold, "ErrReleased": ErrReleased, "ErrDeadlock": ErrDeadlock,
-	"ErrInvalid": ErrInvalid, "ErrClosed": ErrClosed,
+	"ErrInvalid": ErrInvalid, "ErrClosed": ErrClosed, "ErrTickSkipped": ErrTickSkipped,
 }
 
 // kindOf has the sentinels that match others: ErrLost is a kind of ErrNotHeld, ErrMaxHold one of ErrLost.
-var kindOf = map[error][]error{ErrLost: {ErrNotHeld}, ErrMaxHold: {ErrLost, ErrNotHeld}}
+var kindOf = map[error][]error{ErrTickSkipped: {ErrNotAcquired}, ErrLost: {ErrNotHeld}, ErrMaxHold: {ErrLost, ErrNotHeld}}
 
 // requireError asserts that err matches each error in want and contains each string; and that, however it is
 // wrapped, it matches no other sentinel and no other error of package context.

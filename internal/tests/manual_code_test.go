@@ -371,7 +371,7 @@ func writeReport(context.Context) error {
 
 func report(ctx context.Context, planned time.Time) error {
 	err := locker.Do(ctx, "report", writeReport, holdfast.ForTick(planned))
-	if errors.Is(err, holdfast.ErrNotAcquired) {
+	if errors.Is(err, holdfast.ErrTickSkipped) {
 		return nil // another replica writes it, or has written it
 	}
 	return err

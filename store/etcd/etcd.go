@@ -65,16 +65,18 @@ type etcdStore struct {
 }
 
 var (
-	_ store.Store        = (*etcdStore)(nil)
-	_ store.Configurer   = (*etcdStore)(nil)
-	_ store.CallChecker  = (*etcdStore)(nil)
-	_ store.Guarantor    = (*etcdStore)(nil)
-	_ store.Drainer      = (*etcdStore)(nil)
-	_ store.Awaiter      = (*etcdStore)(nil)
-	_ store.KindAware    = (*etcdStore)(nil)
-	_ store.Sharer       = (*etcdStore)(nil)
-	_ store.LeaderReader = (*etcdStore)(nil)
-	_ store.TickStore    = (*etcdStore)(nil)
+	_ store.Store         = (*etcdStore)(nil)
+	_ store.Configurer    = (*etcdStore)(nil)
+	_ store.CallChecker   = (*etcdStore)(nil)
+	_ store.Guarantor     = (*etcdStore)(nil)
+	_ store.Drainer       = (*etcdStore)(nil)
+	_ store.Awaiter       = (*etcdStore)(nil)
+	_ store.KindAware     = (*etcdStore)(nil)
+	_ store.Sharer        = (*etcdStore)(nil)
+	_ store.LeaderReader  = (*etcdStore)(nil)
+	_ store.TickStore     = (*etcdStore)(nil)
+	_ store.TickLister    = (*etcdStore)(nil)
+	_ store.TickForgetter = (*etcdStore)(nil)
 )
 
 func newStore(client *clientv3.Client) *etcdStore {

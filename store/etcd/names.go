@@ -31,7 +31,16 @@ func namesOf(l holdfast.Lease) names {
 }
 
 // tickKey returns the key of the latest tick of a job that has succeeded.
-func tickKey(name string) string { return escape(name) + "~tick" }
+func tickKey(name string) string { return escape(name) + tickSuffix }
+
+const tickSuffix = "~tick"
+
+// jobOf is the reverse of tickKey. It returns false for other keys.
+func jobOf(key string) (name string, ok bool) {
+	escaped, ok := strings.CutSuffix(key, tickSuffix)
+	name = strings.ReplaceAll(escaped, "~0", "~")
+	return name, ok && escape(name) == escaped
+}
 
 func escape(name string) string { return strings.ReplaceAll(name, "~", "~0") }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/go-zookeeper/zk"
@@ -52,6 +53,43 @@ func (s *zkStore) RecordTick(ctx context.Context, key string, tick time.Time, ke
 			return err
 		}
 	}
+}
+
+// ForgetTick implements [store.TickForgetter].
+func (s *zkStore) ForgetTick(ctx context.Context, key string, from time.Time) error {
+	path := s.root + ticksNode + "/" + nodeOf(key)
+	for {
+		c, now, err := s.serverTime(ctx)
+		if err != nil {
+			return err
+		}
+		last, stat, err := c.readTick(path, now)
+		if stat == nil || last.Before(from) {
+			return err
+		}
+		err = c.send(true, func(client *zk.Conn) error { return client.Delete(path, stat.Version) })
+		if !isConflict(err) {
+			return err
+		}
+	}
+}
+
+// ListTicks implements [store.TickLister]. It leaves out keys that are so long that their nodes are named by a digest.
+func (s *zkStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
+	c, _, err := s.serverTime(ctx)
+	if err != nil {
+		return nil, err
+	}
+	names, err := c.children(s.root + ticksNode)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) { // an empty container may be deleted at any time
+		return nil, err
+	}
+	for _, name := range names {
+		if key := unescape(name); nodeOf(key) == name && strings.HasPrefix(key, prefix) {
+			keys = append(keys, key)
+		}
+	}
+	return keys, nil
 }
 
 // serverTime returns the time that the leader gives to a write. Reads on c then show all that was done before.

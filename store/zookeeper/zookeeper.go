@@ -105,16 +105,18 @@ type zkStore struct {
 }
 
 var (
-	_ store.Store        = (*zkStore)(nil)
-	_ store.Configurer   = (*zkStore)(nil)
-	_ store.CallChecker  = (*zkStore)(nil)
-	_ store.Guarantor    = (*zkStore)(nil)
-	_ store.Drainer      = (*zkStore)(nil)
-	_ store.Awaiter      = (*zkStore)(nil)
-	_ store.KindAware    = (*zkStore)(nil)
-	_ store.Sharer       = (*zkStore)(nil)
-	_ store.LeaderReader = (*zkStore)(nil)
-	_ store.TickStore    = (*zkStore)(nil)
+	_ store.Store         = (*zkStore)(nil)
+	_ store.Configurer    = (*zkStore)(nil)
+	_ store.CallChecker   = (*zkStore)(nil)
+	_ store.Guarantor     = (*zkStore)(nil)
+	_ store.Drainer       = (*zkStore)(nil)
+	_ store.Awaiter       = (*zkStore)(nil)
+	_ store.KindAware     = (*zkStore)(nil)
+	_ store.Sharer        = (*zkStore)(nil)
+	_ store.LeaderReader  = (*zkStore)(nil)
+	_ store.TickStore     = (*zkStore)(nil)
+	_ store.TickLister    = (*zkStore)(nil)
+	_ store.TickForgetter = (*zkStore)(nil)
 )
 
 // Configure takes the settings of the Locker.

@@ -55,7 +55,15 @@ func Companion(key, suffix string) (string, bool) {
 }
 
 // Tick returns the key of a job's latest tick. It shares no script with a lock, and so needs no slot of one.
-func Tick(key string) string { return key + ":tick:done" }
+func Tick(key string) string { return key + tickSuffix }
+
+const tickSuffix = ":tick:done"
+
+// TickPattern returns a pattern for SCAN that matches the [Tick] of each job with this prefix.
+func TickPattern(prefix string) string { return Tick(QuoteGlob(prefix) + "*") }
+
+// OfTick returns the job that has this [Tick].
+func OfTick(tick string) string { return strings.TrimSuffix(tick, tickSuffix) }
 
 // Companions are the keys that stand beside a lock, in its slot.
 type Companions struct{ Queue, Waiters, Fence string }

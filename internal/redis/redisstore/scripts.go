@@ -32,6 +32,7 @@ var (
 	holderScript    = script.New(lua.Holder)
 	leadScript      = script.New(lua.Lead)
 	tickScript      = script.New(lua.Tick)
+	forgetScript    = script.New(lua.Forget)
 	noteScript      = script.New(lua.Note)
 	timeScript      = script.New(lua.Time)
 )

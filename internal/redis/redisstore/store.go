@@ -59,6 +59,8 @@ var (
 	_ store.Sharer        = (*Store)(nil)
 	_ store.LeaderReader  = (*Store)(nil)
 	_ store.TickStore     = (*Store)(nil)
+	_ store.TickLister    = (*Store)(nil)
+	_ store.TickForgetter = (*Store)(nil)
 	_ store.Breaker       = (*Store)(nil)
 	_ store.Attacher      = (*Store)(nil)
 	_ store.Sharder       = (*Store)(nil)

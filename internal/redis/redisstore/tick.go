@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -23,4 +25,21 @@ func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	_, err := s.run(ctx, s.urgent, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
 	return err
+}
+
+// ForgetTick implements [store.TickForgetter].
+func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) error {
+	_, err := s.run(ctx, s.ordinary, forgetScript, repeatable, 1, keyspace.Tick(key), from.UnixMilli())
+	return err
+}
+
+// ListTicks implements [store.TickLister].
+func (s *Store) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
+	err = s.scan(ctx, keyspace.TickPattern(prefix), func(_ redis.UniversalClient, records []string) (bool, error) {
+		for _, record := range records {
+			keys = append(keys, keyspace.OfTick(record))
+		}
+		return true, nil
+	})
+	return keys, err
 }
