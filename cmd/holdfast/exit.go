@@ -105,6 +105,7 @@ var (
 	flagOf        = map[string]string{
 		"WithTTL": "--ttl", "WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold",
 		"WithLabels": "--label", "WithInspect, WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
+		"OnSchedule": "--cron", "WithInspect": "--label",
 	}
 )
 

@@ -11,6 +11,8 @@ const helpGeneral = `holdfast looks at locks of package holdfast on Redis, and r
   holdfast inspect KEY                one lock, with its holder and waiters
   holdfast break KEY --owner VALUE    takes a lock away from its holder
   holdfast run KEY -- COMMAND ...     runs a command while it holds the lock
+  holdfast jobs [KEY...]              scheduled jobs: their latest success, and who runs them
+  holdfast forget KEY                 deletes the record of a job's latest success
   holdfast lead KEY -- COMMAND ...    runs a command whenever this host is the leader
   holdfast leader KEY                 who leads
   holdfast deadlocks                  holders that wait for each other
@@ -43,7 +45,7 @@ Colours are used on a terminal only, and not if NO_COLOR is set.
 
 const helpExit = `Exit codes:
   0   fine
-  1   it has failed, doctor has found something bad, or nobody leads
+  1   it has failed, doctor has found something bad, nobody leads, or a job is overdue
   2   wrong usage
   69  the service is unavailable: nothing could be learned
   70  run: the lock was lost
@@ -97,10 +99,16 @@ cannot deadlock.
   --grace D        see below; default 5s, or a third of the TTL if that is shorter
   --limit N        one of at most N places, 1 to 1000, in place of an exclusive lock
   --shared         as a reader: beside other readers, while nobody has the exclusive lock
-  --tick D         for a cron job on many hosts: runs once for the multiple of D (in UTC) that is nearest
+  --cron EXPR      for a cron job on many hosts: runs once for each planned time of EXPR, which has the five
+                   fields of crontab or is a name such as @daily. A call is for the latest planned time by the
+                   server's clock, or one at most 30s ahead. Exit code 75 if that has ended with 0, or the job
+                   is running. It waits, for the lock or the server, only with --wait. Planned times that
+                   are missed, or skipped because the lock is held, are reported on stderr, also with --quiet
+  --tz ZONE        the time zone of --cron, such as Europe/Berlin; default: that of this host
+  --tick D         in place of --cron: runs once for the multiple of D (in UTC) that is nearest
                    by the server's clock, under the lock KEY:tick:TIME. Exit code 75 at once if that tick
                    is running or has ended with 0. Runs of different ticks may overlap. Do not start it
-                   halfway between two ticks, as at 12:00 UTC with 24h
+                   halfway between two ticks, as at 12:00 UTC with 24h. --wait waits only for the server
   --min-hold D     how long the lock stays at least, also when the command has ended:
                    --limit 20 --min-hold 1m is 20 a minute
   --conflict-exit-code N  in place of 75, for a command that may end with 75 itself (as flock has it)
@@ -117,6 +125,7 @@ cannot deadlock.
 The command finds in its environment HOLDFAST_KEY, HOLDFAST_OWNER, with --limit HOLDFAST_SLOT (0 to N-1),
 and with --fence HOLDFAST_TOKEN: for resources that refuse older tokens. They tell of the first key; with
 several there are also HOLDFAST_KEY_1, HOLDFAST_TOKEN_2 and so on, in the order given.
+With --cron and --tick, HOLDFAST_TICK is the planned time (RFC 3339, in UTC).
 
 If the lock is lost, the command and all that it has started get SIGTERM, and after the grace
 SIGKILL; the exit code is 70. Processes that this user may not end are named. (On other systems than
@@ -136,6 +145,27 @@ its lease has ended, the lock is lost. A signal to the whole job (kill %1, timeo
 reaches the command more than once there; SIGINT or SIGQUIT to holdfast alone, in the foreground, does
 not reach it.
 --json changes nothing.
+`
+
+const helpJobs = `holdfast jobs [KEY...]
+
+Lists scheduled jobs, those of "run --cron" and "run --tick" and those of services: the latest planned time
+that has succeeded, how long ago that is by the server's clock, and who runs the job now. Without a KEY it
+lists all below --prefix. It goes through all keys of the server by SCAN.
+
+  --max-age D      for a monitor: exit code 1 if a job has no success within D of now, or if there is no job.
+                   Give the keys: a job that has never succeeded, or whose record has expired, is not
+                   listed otherwise. Records of --tick expire after a day, or its period
+
+--json: server, key, last_tick (RFC 3339), age_ms (negative: in the future), holder, overdue
+`
+
+const helpForget = `holdfast forget KEY
+
+Deletes the record of a job's latest success, such as one that a wrong clock has put into the future.
+The next call runs the job, even if its planned time has succeeded. For a majority give all its servers.
+
+--json: server, key
 `
 
 const helpLead = `holdfast lead KEY [flags] -- COMMAND ...
@@ -208,6 +238,7 @@ func (i *invocation) help(c *command) error {
 		text = map[string]string{
 			"ls": helpLs, "inspect": helpInspect, "break": helpBreak, "run": helpRun, "doctor": helpDoctor,
 			"deadlocks": helpDeadlocks, "watch": helpWatch, "version": helpVersion, "lead": helpLead, "leader": helpLeader,
+			"jobs": helpJobs, "forget": helpForget,
 		}[c.name] + "\n" + helpCommon + "\n" + helpExit
 	}
 	if c != nil && c.name == "help" {

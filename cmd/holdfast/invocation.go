@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-go/holdfast"
 )
 
 const (
@@ -54,7 +56,13 @@ func commands() []*command {
 			f.Func("limit", "", optionalFlag(&i.limit, parseNumber))
 			f.BoolVar(&i.shared, "shared", false, "")
 			f.Func("tick", "", optionalFlag(&i.tick, parseDuration))
+			f.Func("cron", "", func(text string) error { i.cron = &text; return nil })
+			f.Func("tz", "", func(text string) (err error) { i.zone, err = time.LoadLocation(text); return err })
 		}},
+		{name: "jobs", maxOperands: math.MaxInt, do: jobs, flags: func(i *invocation, f *flag.FlagSet) {
+			f.Func("max-age", "", optionalFlag(&i.maxAge, parseDuration))
+		}},
+		{name: "forget", minOperands: 1, maxOperands: 1, do: forget},
 		{name: "lead", minOperands: 1, maxOperands: 1, runs: true, leads: true, do: lead, flags: func(i *invocation, f *flag.FlagSet) {
 			i.holderFlags(f)
 			f.StringVar(&i.announce, "announce", "", "")
@@ -118,8 +126,12 @@ type invocation struct {
 	fence        bool
 	durable      bool
 	every        time.Duration
-	limit        *int           // nil: none
-	tick         *time.Duration // nil: none
+	limit        *int            // nil: none
+	tick         *time.Duration  // nil: none
+	cron         *string         // nil: none
+	zone         *time.Location  // nil: none
+	scheduled    holdfast.Option // what tick or cron mean; nil: neither is given
+	maxAge       *time.Duration  // nil: none
 	shared       bool
 	announce     string
 }
@@ -241,8 +253,8 @@ func (i *invocation) check(dashes bool) error {
 		return usage("%[1]s: the command is missing: %[1]s KEY -- command args...", c.name)
 	case i.limit != nil && i.shared:
 		return usage("--limit and --shared contradict each other")
-	case i.tick != nil && (n > 1 || i.limit != nil || i.shared || i.wait > 0):
-		return usage("--tick takes one KEY and never waits: no --limit, --shared or --wait")
+	case i.maxAge != nil && *i.maxAge <= 0:
+		return usage("--max-age %v: must be positive", *i.maxAge)
 	case c.name == "break" && i.owner == "":
 		return usage("break: --owner is missing: the OWNER that inspect shows")
 	case c.name == "ls" && n == 0 && i.prefix == "":
@@ -265,7 +277,35 @@ func (i *invocation) check(dashes bool) error {
 	if c.local {
 		return nil
 	}
+	if err := i.resolveSchedule(); err != nil {
+		return err
+	}
 	return i.resolve()
+}
+
+// resolveSchedule checks --tick, --cron and --tz, and sets i.scheduled.
+func (i *invocation) resolveSchedule() error {
+	name := "--tick"
+	switch {
+	case i.tick != nil && i.cron != nil:
+		return usage("--tick and --cron contradict each other")
+	case i.zone != nil && i.cron == nil:
+		return usage("--tz is for --cron")
+	case i.tick != nil:
+		i.scheduled = holdfast.EachTick(*i.tick)
+	case i.cron != nil:
+		schedule, err := parseCron(*i.cron, i.zone)
+		if err != nil {
+			return usage("--cron %q: %v", *i.cron, err)
+		}
+		name, i.scheduled = "--cron", holdfast.OnSchedule(schedule)
+	default:
+		return nil
+	}
+	if len(i.operands) > 1 || i.limit != nil || i.shared {
+		return usage("%s takes one KEY, and no --limit or --shared", name)
+	}
+	return nil
 }
 
 // resolve makes targets of the URLs.

@@ -3,7 +3,7 @@
 // "holdfast help" tells the rest.
 //
 // invocation.go parses the arguments, url.go the URLs, and server.go connects. Each subcommand
-// has a file of its name. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
+// has a file of its name; forget is in jobs.go. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
 // watches it and the command, group_*.go signals its processes, and guard_*.go ends them if this
 // program is killed. Text from servers passes through secrets.go and text.go.
 package main

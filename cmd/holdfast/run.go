@@ -3,6 +3,9 @@ package main
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"strings"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -10,7 +13,7 @@ import (
 // runCommand is the command run.
 func runCommand(ctx context.Context, i *invocation) error {
 	do := (*runner).runOnce
-	if i.tick != nil {
+	if i.scheduled != nil {
 		do = (*runner).runTick
 	}
 	err := i.withRunner(ctx, do)
@@ -44,7 +47,7 @@ func (r *runner) runTick(ctx context.Context) error {
 			status = r.i.afterRelease(status, lock.Release())
 		}
 		return status
-	}, holdfast.EachTick(*r.i.tick))
+	}, r.i.scheduled)
 	switch {
 	case status != nil:
 		return status
@@ -61,10 +64,35 @@ func (i *invocation) afterRelease(status, failed error) error {
 	case errors.Is(failed, holdfast.ErrLost):
 		i.warnf("%s (found when the command had ended: it may have overlapped with another)", message(failed))
 		return &exitError{code: exitLost}
-	case i.tick != nil: // the text says whether it was the record or the release
+	case i.scheduled != nil: // the text says whether it was the record or the release
 		i.warnf("%s", message(failed))
 	default:
 		i.warnf("the lock could not be released, and stays for what is left of its lease: %s", message(failed))
 	}
 	return status
+}
+
+// tickLog prints the library's warnings about ticks, also with --quiet: they report runs that did not happen.
+// All else that the library would log, the command reports itself.
+type tickLog struct{ i *invocation }
+
+func (tickLog) Enabled(context.Context, slog.Level) bool { return true }
+func (h tickLog) WithAttrs([]slog.Attr) slog.Handler     { return h }
+func (h tickLog) WithGroup(string) slog.Handler          { return h }
+
+func (h tickLog) Handle(_ context.Context, r slog.Record) error {
+	var details []string
+	hasTick := false
+	for a := range r.Attrs {
+		hasTick = hasTick || a.Key == "tick"
+		value := quoteWord(a.Value.String())
+		if a.Value.Kind() == slog.KindTime {
+			value = a.Value.Time().UTC().Format(time.RFC3339Nano)
+		}
+		details = append(details, a.Key+"="+value)
+	}
+	if hasTick {
+		h.i.warnf("%s (%s)", strings.TrimPrefix(r.Message, "holdfast: "), strings.Join(details, " "))
+	}
+	return nil
 }

@@ -129,7 +129,7 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 	opts := []holdfast.Option{
 		holdfast.WithPrefix(i.prefix), holdfast.WithTTL(i.ttl), holdfast.WithMargin(margin),
 		holdfast.WithMaxHold(holdfast.Unlimited),
-		holdfast.WithLogger(slog.New(slog.DiscardHandler)), // all it would say is said here
+		holdfast.WithLogger(slog.New(tickLog{i})),
 	}
 	if i.wait >= 0 {
 		opts = append(opts, holdfast.WithWait(i.wait))

@@ -62,6 +62,7 @@ func TestScripts(t *testing.T) {
 			"sentinel": cmdSentinel,
 			"server":   cmdServer,
 			"drop":     cmdDrop,
+			"set":      cmdSet,
 			"hold":     cmdHold,
 			"queue":    cmdQueue,
 			"ring":     cmdRing,
@@ -130,6 +131,11 @@ func cmdServer(ts *testscript.TestScript, _ bool, args []string) {
 	default:
 		ts.Fatalf("server: %q", args[1])
 	}
+}
+
+// set NAME KEY VALUE: writes a key.
+func cmdSet(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Check(stageOf(ts).server(ts, args[0]).Admin().Set(context.Background(), args[1], args[2], 0).Err())
 }
 
 // drop NAME KEY: deletes a key.

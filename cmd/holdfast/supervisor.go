@@ -157,7 +157,7 @@ func (s *supervisor) end() {
 }
 
 // lockVariable matches what environment sets. If it is inherited, it is another lock's.
-var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT)(_[0-9]+)?=`)
+var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK)(_[0-9]+)?=`)
 
 // environment is that of the command.
 func environment(locks []*holdfast.Lock) []string {
@@ -170,6 +170,9 @@ func environment(locks []*holdfast.Lock) []string {
 		if len(lock.Slots()) > 0 {
 			env = append(env, "HOLDFAST_SLOT"+suffix+"="+strconv.Itoa(lock.Slot()))
 		}
+	}
+	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
+		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
 	}
 	if add("", locks[0]); len(locks) > 1 {
 		for n, lock := range locks {
