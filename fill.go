@@ -3,6 +3,9 @@ package holdfast
 import (
 	"context"
 	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -12,7 +15,7 @@ import (
 // load reads the cache, and reports whether the value is there. compute runs under the lock of key, as the function
 // of [Locker.Do] does, and must write the value to the cache before it returns it. The other callers wait for that
 // and then call load again, all at once. If compute fails, its caller gets the error and a waiting one computes
-// instead. The same happens after the TTL if its process dies.
+// instead. The same happens after the TTL if its process dies. The other processes then load one after the other.
 //
 // key must not be the cache's own key, unless the Locker has a prefix. The options and errors are those of
 // [Locker.Do]; [WithWait] limits all waiting of the call. The lock is exclusive: WithLimit, Shared and ticks are refused.
@@ -32,7 +35,11 @@ func Fill[T any](
 	if !cfg.kind.Exclusive() || cfg.ticks() {
 		return value, invalid("Fill takes an exclusive lock: no WithLimit, Shared or tick")
 	}
-	f := fill{l: l, cfg: cfg, key: key, start: clock.Early()}
+	full, err := cfg.fullKey(key)
+	if err != nil {
+		return value, err
+	}
+	f := fill{l: l, cfg: cfg, key: key, full: full, start: clock.Early()}
 	f.load = func(ctx context.Context) (found bool, err error) {
 		value, found, err = load(ctx)
 		return found, err
@@ -47,15 +54,22 @@ func Fill[T any](
 
 // fill is one call of Fill. Its functions keep the value.
 type fill struct {
-	l       *Locker
-	cfg     *config
-	key     string
-	start   clock.Instant
-	load    func(context.Context) (found bool, err error)
-	compute func(context.Context) error
+	l         *Locker
+	cfg       *config
+	key, full string
+	start     clock.Instant
+	load      func(context.Context) (found bool, err error)
+	compute   func(context.Context) error
 }
 
-// run lets one caller of this Locker at a time contend with the other processes. The rest wait in memory.
+// fillers are the callers of one Locker that fill the same key. One at a time contends with the other processes.
+type fillers struct {
+	turn   chan struct{} // one element while a caller contends
+	filled chan struct{} // closed when it has the value
+	busy   atomic.Bool   // the store has replied that the lock is taken, or has granted it
+	calls  int           // guarded by Locker.mu
+}
+
 func (f *fill) run(ctx context.Context) error {
 	for {
 		found, err := f.load(ctx)
@@ -63,23 +77,19 @@ func (f *fill) run(ctx context.Context) error {
 			return err
 		}
 		if LockFrom(ctx) != nil { // a wait in memory would be hidden from deadlock detection
-			return f.contend(ctx)
+			return f.contend(ctx, new(fillers))
 		}
-		key, done := f.cfg.prefix+f.key, make(chan struct{})
-		other, busy := f.l.fills.LoadOrStore(key, done)
-		if !busy {
-			defer close(done)
-			defer f.l.fills.Delete(key)
-			return f.contend(ctx)
-		}
-		if err := f.await(ctx, other.(chan struct{})); err != nil {
+		filled, err := f.takeTurn(ctx)
+		if !filled {
 			return err
 		}
 	}
 }
 
-// await waits until another caller of this Locker is done.
-func (f *fill) await(ctx context.Context, done <-chan struct{}) error {
+// takeTurn waits in memory, and then contends. It returns early, with true, if another caller has got the value.
+func (f *fill) takeTurn(ctx context.Context) (filledByOther bool, err error) {
+	local := f.join()
+	defer f.leave(local)
 	var end clock.Instant
 	if f.cfg.wait >= 0 {
 		end = capAt(f.start, f.cfg.wait)
@@ -87,31 +97,72 @@ func (f *fill) await(ctx context.Context, done <-chan struct{}) error {
 	waiting, _, stop := f.l.waitContext(ctx, end)
 	defer stop()
 	select {
-	case <-done:
-		return nil
+	case local.turn <- struct{}{}:
+	case <-local.filled:
+		return true, nil
 	case <-waiting.Done():
+		if ctx.Err() != nil && local.busy.Load() {
+			return false, withContext(ctx, &HeldError{Key: f.key})
+		}
+		return false, f.contend(ctx, local) // one last attempt, whose error says why the wait has failed
 	}
-	if errors.Is(context.Cause(waiting), ErrClosed) {
-		return ErrClosed
+	passTurn := sync.OnceFunc(func() { <-local.turn })
+	defer passTurn()
+	compute := f.compute
+	f.compute = func(ctx context.Context) error {
+		defer context.AfterFunc(ctx, passTurn)() // a computation that outlasts its lock keeps nobody waiting
+		return compute(ctx)
 	}
-	return withContext(ctx, &HeldError{Key: f.key})
+	err = f.contend(ctx, local)
+	if err == nil {
+		f.notifyFilled(local)
+	}
+	return false, err
+}
+
+func (f *fill) join() *fillers {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	local := f.l.fillers[f.full]
+	if local == nil {
+		local = &fillers{turn: make(chan struct{}, 1), filled: make(chan struct{})}
+		f.l.fillers[f.full] = local
+	}
+	local.calls++
+	return local
+}
+
+func (f *fill) leave(local *fillers) {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	local.calls--
+	if local.calls == 0 && f.l.fillers[f.full] == local {
+		delete(f.l.fillers, f.full)
+	}
+}
+
+// notifyFilled makes all who wait in memory load the value. Later callers begin anew.
+func (f *fill) notifyFilled(local *fillers) {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	if f.l.fillers[f.full] == local {
+		delete(f.l.fillers, f.full)
+		close(local.filled)
+	}
 }
 
 // contend computes the value, or waits for the process that does. It waits as a reader first, because readers are
 // all admitted at once. If the value is still missing then, it queues for the exclusive lock.
-func (f *fill) contend(ctx context.Context) error {
-	reader := *f.cfg
-	reader.kind.Shared, reader.minHold, reader.replicas, reader.least = true, 0, 0, Guarantees{}
-	reader.fencing, reader.counterExpires, reader.source = false, false, nil
-	_, badKey := reader.fullKey(f.key)
-	if badKey == nil && f.l.checkStore(&reader, reader.ttl) == nil {
-		k, err := f.acquire(ctx, *f.cfg, false)
-		if err == nil {
-			return runUnder(k, f.computeIfMissing)
-		}
-		if f.cfg.wait == 0 {
-			return err
-		}
+func (f *fill) contend(ctx context.Context, local *fillers) error {
+	k, err := f.acquire(ctx, *f.cfg, false)
+	local.busy.Store(err == nil || errors.Is(err, ErrNotAcquired))
+	if err == nil {
+		return runUnder(k, f.computeIfMissing)
+	}
+	if f.waitLeft() == 0 {
+		return err
+	}
+	if reader, ok := f.readerConfig(); ok {
 		k, err = f.acquire(ctx, reader, true)
 		if err != nil {
 			return err
@@ -122,11 +173,30 @@ func (f *fill) contend(ctx context.Context) error {
 			return err
 		}
 	}
-	k, err := f.acquire(ctx, *f.cfg, true)
+	k, err = f.acquire(ctx, *f.cfg, true)
 	if err != nil {
 		return err
 	}
 	return runUnder(k, f.computeIfMissing)
+}
+
+// readerConfig returns the settings of a shared lock that is only waited for, and whether the store supports them.
+func (f *fill) readerConfig() (reader config, ok bool) {
+	reader = *f.cfg
+	reader.kind.Shared = true
+	reader.minHold, reader.replicas = 0, 0
+	reader.fencing, reader.counterExpires, reader.source = false, false, nil
+	reader.least = Guarantees{}
+	_, err := reader.fullKey(f.key)
+	return reader, err == nil && f.l.checkStore(&reader, reader.ttl) == nil
+}
+
+// waitLeft returns what is left of WithWait; negative without it.
+func (f *fill) waitLeft() time.Duration {
+	if f.cfg.wait < 0 {
+		return f.cfg.wait
+	}
+	return max(0, f.cfg.wait-clock.Now().Sub(f.start))
 }
 
 func (f *fill) computeIfMissing(ctx context.Context) error {
@@ -139,9 +209,7 @@ func (f *fill) computeIfMissing(ctx context.Context) error {
 
 // acquire takes the lock, within what is left of WithWait.
 func (f *fill) acquire(ctx context.Context, cfg config, wait bool) (*Lock, error) {
-	if cfg.wait > 0 {
-		cfg.wait = max(0, cfg.wait-clock.Now().Sub(f.start))
-	}
+	cfg.wait = f.waitLeft()
 	a := acquisition{l: f.l, ctx: ctx, scoped: true}
 	return a.acquireKey("acquire", f.key, &cfg, wait)
 }

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
+	"math/rand/v2"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +15,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -163,4 +168,262 @@ func TestIsFinal(t *testing.T) {
 	require.True(t, isFinal(fmt.Errorf("y: %w", refusal.Final(errors.New("x")))))
 	require.True(t, isFinal(unavailable("acquire", "k", refusal.Final(errors.New("x")))))
 	require.False(t, isFinal(unavailable("acquire", "k", errors.New("x"))))
+}
+
+// The tests in this file read the private config. All tests of the public API are in internal/tests.
+
+// requireInvalid asserts that NewWithStore and each call refuse opts with an ErrInvalid that contains all words.
+func requireInvalid(t *testing.T, words []string, opts ...Option) {
+	t.Helper()
+	s := &stubStore{}
+	l := stubLocker(t, s)
+	_, atNew := NewWithStore(s, opts...)
+	_, atAcquire := l.Acquire(t.Context(), "k", opts...)
+	_, atTry := l.TryAcquire(t.Context(), "k", opts...)
+	atDo := l.Do(t.Context(), "k", func(context.Context) error { return nil }, opts...)
+	for _, err := range []error{atNew, atAcquire, atTry, atDo} {
+		require.ErrorIs(t, err, ErrInvalid)
+		require.Regexp(t, "^holdfast: ", err.Error())
+		for _, word := range words {
+			require.ErrorContains(t, err, word)
+		}
+	}
+	require.Zero(t, s.acquisitions.Load())
+}
+
+func words(w ...string) []string { return w }
+
+// resolved returns the settings that opts give, to a Locker without options.
+func resolved(t *testing.T, opts ...Option) *config {
+	t.Helper()
+	d := defaults()
+	c, err := d.with(opts)
+	require.NoError(t, err)
+	return c
+}
+
+func TestDefaults(t *testing.T) {
+	c := resolved(t)
+	require.Equal(t, 30*time.Second, c.ttl)
+	require.Negative(t, c.wait)
+	require.Equal(t, 10*time.Second, c.renewalOf(c.ttl))
+	require.Equal(t, 3*time.Second, c.marginOf(c.ttl))
+	require.Equal(t, 10*time.Minute, c.maxHoldOf(c.ttl))
+	require.Equal(t, time.Hour, c.maxHoldOf(time.Hour), "the TTL, if that is longer")
+	require.False(t, c.noRenewal || c.fencing)
+	require.Zero(t, c.replicas)
+	require.Empty(t, c.prefix)
+	require.Same(t, slog.Default(), c.log())
+}
+
+// The TTL table: what is below or above the bounds is refused, never corrected.
+func TestTTL(t *testing.T) {
+	for _, d := range []time.Duration{
+		math.MinInt64, -time.Second, -1, 0, 1, 500 * time.Microsecond, 999 * time.Microsecond, time.Millisecond,
+		minTTL - 1, maxTTL + 1, 100 * 365 * 24 * time.Hour, Unlimited,
+	} {
+		t.Run(d.String(), func(t *testing.T) { requireInvalid(t, words("TTL", d.String()), WithTTL(d)) })
+	}
+	for _, d := range []time.Duration{
+		minTTL, minTTL + 1, 50 * time.Millisecond, 999 * time.Millisecond, time.Second, 1500 * time.Millisecond,
+		time.Hour, 30 * 24 * time.Hour, 10 * 365 * 24 * time.Hour,
+	} {
+		t.Run(d.String(), func(t *testing.T) {
+			c := resolved(t, WithTTL(d))
+			require.Equal(t, d, c.ttl)
+			require.GreaterOrEqual(t, time.Duration(clock.Millis(d))*time.Millisecond, d)
+			require.Positive(t, c.validity(d))
+			require.Less(t, c.validity(d), d)
+			require.Less(t, c.renewalOf(d), c.validity(d))
+		})
+	}
+}
+
+func TestWait(t *testing.T) {
+	require.Zero(t, resolved(t, WithWait(-1)).wait)
+	require.Zero(t, resolved(t, WithWait(math.MinInt64)).wait)
+	for _, d := range []time.Duration{0, 1, time.Hour, Unlimited} {
+		require.Equal(t, d, resolved(t, WithWait(d)).wait)
+	}
+}
+
+func TestRenewEvery(t *testing.T) {
+	for _, d := range []time.Duration{math.MinInt64, -1, 0, 1, time.Millisecond - 1} {
+		requireInvalid(t, words("WithRenewEvery", d.String()), WithRenewEvery(d))
+	}
+	// Boundary equality: 1 s has a validity of 1 s - 10 ms - 2 ms - 100 ms.
+	left := 888 * time.Millisecond
+	requireInvalid(t, words("888ms", "1s"), WithTTL(time.Second), WithRenewEvery(left))
+	require.Equal(t, left-1, resolved(t, WithTTL(time.Second), WithRenewEvery(left-1)).renewalOf(time.Second))
+	require.Equal(t, time.Millisecond, resolved(t, WithRenewEvery(time.Millisecond)).renewalOf(defaultTTL))
+	requireInvalid(t, words("WithRenewEvery(1m0s)", "WithTTL(30s)"), WithRenewEvery(time.Minute))
+}
+
+func TestMargin(t *testing.T) {
+	requireInvalid(t, words("WithMargin(-1ns)"), WithMargin(-1))
+	requireInvalid(t, words("WithMargin"), WithMargin(math.MinInt64))
+	// 1 s - 10 ms - 2 ms: all of it as margin leaves nothing.
+	requireInvalid(t, nil, WithTTL(time.Second), WithMargin(988*time.Millisecond))
+	requireInvalid(t, words("WithMargin(988ms)", "WithTTL(1s)"), WithTTL(time.Second), WithMargin(988*time.Millisecond), WithoutRenewal())
+	c := resolved(t, WithTTL(time.Second), WithMargin(988*time.Millisecond-1), WithoutRenewal())
+	require.Equal(t, time.Duration(1), c.validity(c.ttl))
+	require.Zero(t, resolved(t, WithMargin(0)).marginOf(time.Second), "0 is none, not the default")
+	requireInvalid(t, words("WithMargin"), WithMargin(Unlimited))
+}
+
+func TestMaxHoldOption(t *testing.T) {
+	for _, d := range []time.Duration{math.MinInt64, -1, 0} {
+		requireInvalid(t, words("WithMaxHold", "Unlimited"), WithMaxHold(d))
+	}
+	for _, d := range []time.Duration{1, time.Second, Unlimited} {
+		require.Equal(t, d, resolved(t, WithMaxHold(d)).maxHoldOf(defaultTTL))
+	}
+}
+
+func TestReplicas(t *testing.T) {
+	requireInvalid(t, words("WithReplicas(-1, 1s)"), WithReplicas(-1, time.Second))
+	for _, d := range []time.Duration{-1, 0, time.Millisecond - 1} {
+		requireInvalid(t, words("WithReplicas(1,", "1ms"), WithReplicas(1, d))
+	}
+	requireInvalid(t, words("WithReplicas", "888ms"), WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond))
+	resolved(t, WithTTL(time.Second), WithReplicas(1, 888*time.Millisecond-1))
+	c := resolved(t, WithReplicas(2, time.Second), WithReplicas(0, 0))
+	require.Zero(t, c.replicas, "0 switches it off")
+}
+
+// What a call says overrides what New said; the Locker stays as it was.
+func TestCallOverridesNew(t *testing.T) {
+	base := resolved(t, WithTTL(time.Minute), WithWait(time.Second), WithRenewEvery(7*time.Second),
+		WithPrefix("p:"), WithHolder("a"), WithMaxHold(time.Hour))
+	before := *base
+
+	c, err := base.with([]Option{WithTTL(20 * time.Second), WithWait(0), WithHolder("b"), WithPrefix(""), WithFencing()})
+	require.NoError(t, err)
+	require.Equal(t, 20*time.Second, c.ttl)
+	require.Zero(t, c.wait)
+	require.Equal(t, "b", c.holder)
+	require.Empty(t, c.prefix)
+	require.True(t, c.fencing)
+	require.Equal(t, 7*time.Second, c.renewalOf(c.ttl), "what a call does not say stays")
+	require.Equal(t, time.Hour, c.maxHoldOf(c.ttl))
+
+	c, err = base.with([]Option{WithoutRenewal()})
+	require.NoError(t, err, "between New and a call it is no contradiction")
+	require.True(t, c.noRenewal)
+	c, err = c.with([]Option{WithRenewEvery(time.Second)})
+	require.NoError(t, err)
+	require.False(t, c.noRenewal)
+
+	_, err = base.with([]Option{WithTTL(7 * time.Second)})
+	require.ErrorIs(t, err, ErrInvalid, "too short for the Locker's own WithRenewEvery")
+	require.Equal(t, before, *base)
+
+	same, err := base.with(nil)
+	require.NoError(t, err)
+	require.Same(t, base, same)
+}
+
+func TestHolderNames(t *testing.T) {
+	for _, name := range []string{
+		"", strings.Repeat("a", identity.MaxHolder+1), strings.Repeat("я", identity.MaxHolder/2) + "a", "a/b", "/", "a\nb", "\x00", "a\x7f", "a\u200bb",
+	} {
+		requireInvalid(t, words("holder name"), WithHolder(name))
+	}
+	for _, name := range []string{
+		"a", strings.Repeat("a", identity.MaxHolder), strings.Repeat("я", identity.MaxHolder/2), "worker 7", "host-1-ab12", "名前", `"quoted"`, "{a}",
+	} {
+		require.Equal(t, name, resolved(t, WithHolder(name)).holder)
+	}
+	name := identity.DefaultHolder()
+	require.NoError(t, identity.CheckHolder(name))
+	require.Regexp(t, `^.*-\d+-[0-9a-f]{4}$`, name)
+}
+
+func FuzzMillis(f *testing.F) {
+	for _, d := range []int64{0, 1, 999_999, 1_000_000, 1_000_001, int64(minTTL), int64(maxTTL), math.MaxInt64} {
+		f.Add(d)
+	}
+	f.Fuzz(func(t *testing.T, n int64) {
+		d := time.Duration(n)
+		if checkTTL(d) != nil {
+			require.False(t, d >= minTTL && d <= maxTTL, "%v is refused", d)
+			return
+		}
+		require.Positive(t, d)
+		onServer := time.Duration(clock.Millis(d)) * time.Millisecond
+		require.GreaterOrEqual(t, onServer, d)
+		require.Less(t, onServer, d+time.Millisecond)
+		require.Positive(t, validityOf(d, d/10))
+		require.Less(t, validityOf(d, d/10), d)
+	})
+}
+
+// withMargin returns the default settings with a margin.
+func withMargin(margin time.Duration) *config {
+	c := defaults()
+	c.margin = margin
+	return &c
+}
+
+// validityOf is the validity of a lease by default settings but for the margin.
+func validityOf(d, margin time.Duration) time.Duration { return withMargin(margin).validity(d) }
+
+// The arithmetic, written out.
+func TestValidity(t *testing.T) {
+	for _, c := range []struct{ ttl, margin, drift, validity time.Duration }{
+		{30 * time.Second, 3 * time.Second, 302 * time.Millisecond, 26698 * time.Millisecond},
+		{10 * time.Millisecond, time.Millisecond, 2100 * time.Microsecond, 6900 * time.Microsecond},
+		{time.Second, 0, 12 * time.Millisecond, 988 * time.Millisecond},
+		{time.Second, 988 * time.Millisecond, 12 * time.Millisecond, 0},
+		{time.Second, 2 * time.Second, 12 * time.Millisecond, -1012 * time.Millisecond},
+	} {
+		require.Equal(t, c.drift, withMargin(0).driftOf(c.ttl))
+		require.Equal(t, c.validity, validityOf(c.ttl, c.margin))
+	}
+}
+
+func TestDrift(t *testing.T) {
+	c := resolved(t, WithDrift(0.25, 5*time.Millisecond))
+	require.Equal(t, 255*time.Millisecond, c.driftOf(time.Second))
+	require.Equal(t, 645*time.Millisecond, c.validity(time.Second))
+	require.Equal(t, 3*time.Millisecond, resolved(t, WithDrift(0.25, 0)).driftOf(12*time.Millisecond-3), "rounded up")
+	require.Zero(t, resolved(t, WithDrift(0, 0)).driftOf(time.Hour))
+	require.Equal(t, 900*time.Millisecond, resolved(t, WithDrift(0, 0)).validity(time.Second))
+	require.Positive(t, resolved(t, WithDrift(math.Nextafter(0.5, 0), 0), WithTTL(maxTTL), WithoutRenewal()).validity(maxTTL))
+	for _, share := range []float64{math.NaN(), math.Inf(1), math.Inf(-1), -0.01, -math.SmallestNonzeroFloat64, 0.5, 1} {
+		requireInvalid(t, words("WithDrift(", "share"), WithDrift(share, 0))
+	}
+	for _, plus := range []time.Duration{-1, math.MinInt64, maxTTL + 1, Unlimited} {
+		requireInvalid(t, words("WithDrift(0.1, "+plus.String()+")"), WithDrift(0.1, plus))
+	}
+	requireInvalid(t, words("WithMargin(100ms)", "drift of 900ms", "WithTTL(1s)"), WithTTL(time.Second), WithDrift(0.4, 500*time.Millisecond))
+	requireInvalid(t, words("WithRenewEvery", "validity 50ms"), WithTTL(time.Second), WithDrift(0.35, 500*time.Millisecond))
+}
+
+// Validity never reaches to the end of the lease or beyond the cap.
+func TestValidityProperty(t *testing.T) {
+	for range 10_000 {
+		sent := clock.Instant(rand.Int64N(1 << 60))
+		ttl := minTTL + time.Duration(rand.Float64()*rand.Float64()*float64(maxTTL-minTTL))
+		margin := time.Duration(rand.Int64N(int64(ttl)))
+		limit := sent.Add(rand.N(2 * ttl))
+		until := withMargin(margin).validUntil(sent, ttl, limit)
+		require.LessOrEqual(t, until, limit)
+		require.LessOrEqual(t, until, sent.Add(ttl-margin-ttl/100-2*time.Millisecond))
+		require.Equal(t, min(limit, sent.Add(ttl-margin-ttl/100-2*time.Millisecond)), until)
+	}
+}
+
+func TestFencingOption(t *testing.T) {
+	source := struct{ fencing.Source }{}
+	c := defaults()
+	n, err := c.with([]Option{WithFencing(source), WithFencing(fencing.ClockFloor)})
+	require.NoError(t, err)
+	require.True(t, n.fencing && n.counterExpires && n.source == nil)
+	n, err = n.with([]Option{WithFencing()})
+	require.NoError(t, err)
+	require.True(t, n.fencing && !n.counterExpires)
+	n, err = n.with([]Option{WithFencing(source)})
+	require.NoError(t, err)
+	require.True(t, !n.fencing && n.source != nil)
 }

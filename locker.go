@@ -33,7 +33,6 @@ type Locker struct {
 	settler    *settle.Settler
 	turns      turns.Turns
 	candidates turns.Turns   // the calls of Lead
-	fills      sync.Map      // a chan struct{} by key, closed when the call of Fill that contends for the key returns
 	takingName chan struct{} // one element: a holder's name is being taken
 
 	// These contexts are ended with mu held.
@@ -51,6 +50,7 @@ type Locker struct {
 	watch      watchdog
 	acquiring  schedule.Heap[*Lock] // whose acquisition is under way, in no order
 	nameLocks  map[string]*Lock     // of ReleaseHolder: by holder's name that is in use here
+	fillers    map[string]*fillers  // the calls of Fill, by key
 	unreleased map[*Lock]error      // whose release has failed, while the key may still be there
 }
 
@@ -123,7 +123,7 @@ func NewWithStore(s Store, opts ...Option) (*Locker, error) {
 func newLocker(resource any) *Locker {
 	l := &Locker{
 		resource: resource, takingName: make(chan struct{}, 1), closed: make(chan struct{}),
-		nameLocks: make(map[string]*Lock), unreleased: make(map[*Lock]error),
+		nameLocks: make(map[string]*Lock), unreleased: make(map[*Lock]error), fillers: make(map[string]*fillers),
 		acquiring: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return 0, &k.index }),
 		warnings:  warnings{counts: make(map[string]int)},
 		watch: watchdog{

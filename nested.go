@@ -85,40 +85,39 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 // outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
 // background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
 func outlives(ctx context.Context, k *Lock) bool {
-	for ; ctx != nil; ctx = parentOf(ctx) {
-		if own, ok := ctx.(*flowContext); ok {
-			ctx = own.caller
-		}
-		switch ctx.Done() {
-		case k.ctx.Done():
-			return false
-		case nil:
+	for ctx != nil && ctx.Done() != k.ctx.Done() {
+		parent := parentOf(ctx)
+		_, ours := ctx.(*flowContext)
+		cutsOff := ctx.Done() == nil && (parent == nil || parent.Done() != nil)
+		if cutsOff && !ours {
 			return LockFrom(ctx) != nil // else the walk has passed all locks
 		}
+		ctx = parent
 	}
 	return false
 }
 
 // parentOf returns the context that ctx is derived from, or nil if that is not known. Package context has no
-// function for this, but by convention a derived context embeds its parent.
+// function for this, but by convention a derived context has its parent in an exported field, mostly by embedding it.
 func parentOf(ctx context.Context) context.Context {
-	if lock, ok := ctx.(*lockContext); ok {
-		return lock.ctx
+	switch ctx := ctx.(type) {
+	case *lockContext:
+		return ctx.ctx
+	case *flowContext:
+		return ctx.caller
 	}
 	derived := reflect.Indirect(reflect.ValueOf(ctx))
 	if derived.Kind() != reflect.Struct {
 		return nil
 	}
-	field, ok := derived.Type().FieldByName("Context")
-	if !ok || !field.Anonymous {
-		return nil
+	for _, field := range reflect.VisibleFields(derived.Type()) {
+		value, err := derived.FieldByIndexErr(field.Index)
+		if err == nil && value.CanInterface() && field.Type == reflect.TypeFor[context.Context]() {
+			parent, _ := value.Interface().(context.Context)
+			return parent
+		}
 	}
-	embedded, err := derived.FieldByIndexErr(field.Index)
-	if err != nil || !embedded.CanInterface() {
-		return nil
-	}
-	parent, _ := reflect.TypeAssert[context.Context](embedded)
-	return parent
+	return nil
 }
 
 // acquireNested deals with a lock that the flow holds already. It returns a nested Lock, an error, or neither
@@ -285,7 +284,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 			return false
 		},
 	}
-	if k.config.withoutQueue {
+	if a.queueKind() == noQueue {
 		w.Owner = "" // it has no place in the queue that would confirm its wait
 	}
 	for _, h := range held {

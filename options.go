@@ -78,6 +78,7 @@ func WithoutCancel() Option {
 // WithoutQueue is for the time in which processes on another lock library, such as redsync, share keys with this one.
 // Those only poll, and a lock that is handed from waiter to waiter is never free for them. With this option waiters
 // poll too, each 50 to 200 ms apart, and a release frees the key. There is then no order among them, see [Guarantees].
+// [WithMaxWaiters] counts only those of this Locker, and neither [Locker.Inspect] nor [Locker.Deadlocks] sees them.
 //
 // It can be removed again by a rolling update: a waiter joins the queue after all if it finds that processes without
 // the option hand the lock over among themselves. On etcd, on ZooKeeper and in memory waiters queue in any case.

@@ -27,9 +27,6 @@ const (
 	noQueue                        // of WithoutQueue: each waiter polls
 )
 
-// pollsPerCheck is after how many polls a waiter of WithoutQueue checks whether others queue for the lock.
-const pollsPerCheck = 4
-
 func (a *acquisition) queueKind() queueKind {
 	switch f := &a.l.features; {
 	case a.follower != nil:
@@ -53,6 +50,9 @@ func (a *acquisition) waitForLock() (err error) {
 		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
 		}
+	}
+	if kind == noQueue && a.lastSeen.Failure == nil && a.othersQueue() {
+		kind = handOverQueue
 	}
 	held := heldIn(a.ctx, l.resource)
 	p := a.joinQueue(kind, held)
@@ -82,7 +82,7 @@ func (a *acquisition) waitForLock() (err error) {
 		if a.lastSeen.Failure != nil {
 			outage.lastFailure = clock.Early()
 			l.warnOfSilence(a.k.config, key, outage.since, a.lastSeen.Failure)
-		} else if kind == noQueue && a.attempts%pollsPerCheck == 0 && a.othersQueue(ctx) {
+		} else if kind == noQueue && a.othersQueue() {
 			p.Leave()
 			kind = handOverQueue
 			p = a.joinQueue(kind, held)
@@ -93,11 +93,12 @@ func (a *acquisition) waitForLock() (err error) {
 }
 
 // othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves.
-func (a *acquisition) othersQueue(wait context.Context) (busy bool) {
+func (a *acquisition) othersQueue() (busy bool) {
 	if !a.l.features.handsOver(a.k.key) {
 		return false
 	}
-	_, err := a.l.run(&call{op: opOther, caller: a.ctx, stop: wait.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
+	limit := min(attemptLimit, a.timeLeft(clock.Now(), false))
+	_, err := a.l.run(&call{op: opOther, caller: a.ctx, stop: a.ctx.Done(), limit: limit, closes: true, other: func(ctx context.Context) error {
 		busy = a.l.features.handOver.BusyQueue(ctx, a.k.key)
 		return nil
 	}})

@@ -11,12 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 func TestMain(m *testing.M) {
 	redistest.RunChild(map[string]func(){"replica": replica})
-	m.Run()
+	leaktest.Main(m)
 }
 
 // replica builds the report, if it is its turn, when it has read a line.

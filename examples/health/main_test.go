@@ -8,16 +8,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 func TestMain(m *testing.M) {
 	redistest.RunChild(map[string]func(){"replica": main})
-	m.Run()
+	leaktest.Main(m)
 }
 
 func status(t *testing.T, url string) int {
 	t.Helper()
+	defer http.DefaultClient.CloseIdleConnections()
 	reply, err := http.Get(url)
 	require.NoError(t, err)
 	require.NoError(t, reply.Body.Close())

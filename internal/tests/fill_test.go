@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 	"github.com/holdfast-go/holdfast/internal/memstore"
 )
 
@@ -21,12 +22,14 @@ import (
 type cache struct {
 	value    atomic.Int64
 	computes atomic.Int64
+	loads    atomic.Int64
 	failures int64 // so many computations fail
 }
 
 var errCompute = errors.New("the computation has failed")
 
 func (c *cache) load(context.Context) (int64, bool, error) {
+	c.loads.Add(1)
 	time.Sleep(time.Millisecond)
 	value := c.value.Load()
 	return value, value != 0, nil
@@ -74,6 +77,50 @@ func TestFillAfterFailures(t *testing.T) {
 			require.EqualValues(t, 3, c.computes.Load())
 		})
 	}
+}
+
+func TestFillWakesOneCallerForEachFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := holdfasttest.New()
+		defer l.Close()
+		c := &cache{failures: 100}
+		require.EqualValues(t, 100, fillAtOnce(t, c, 100, []*Locker{l}))
+		require.EqualValues(t, 200, c.loads.Load(), "each caller before the lock, and under it")
+	})
+}
+
+func TestFillReportsAnOutageAsSuch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, server := holdfasttest.New(quiet())
+		defer l.Close()
+		defer server.Answer()
+		server.Refuse(errCause)
+		c := new(cache)
+		together(10, func(i int) {
+			_, err := Fill(timeoutAfter(t, 2*time.Second), l, "k", c.load, c.compute, WithWait(time.Duration(1+i%3)*time.Second))
+			assert.ErrorIs(t, err, ErrUnavailable)
+			assert.NotErrorIs(t, err, ErrNotAcquired)
+		})
+	})
+}
+
+func TestFillGoesOnWithoutAStuckComputation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := holdfasttest.New(quiet())
+		defer l.Close()
+		c, start := new(cache), time.Now()
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			_, _ = Fill(t.Context(), l, "k", c.load, func(context.Context) (int64, error) {
+				time.Sleep(time.Hour)
+				return 0, errCompute
+			})
+		})
+		time.Sleep(time.Second)
+		require.Zero(t, fillAtOnce(t, c, 10, []*Locker{l}))
+		require.Less(t, time.Since(start), 15*time.Minute)
+	})
 }
 
 // withoutReaders hides the optional interfaces of a store, and so its shared locks.

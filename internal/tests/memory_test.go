@@ -25,7 +25,7 @@ func onRedisAndInMemory(t *testing.T, fn func(t *testing.T, l *Locker)) {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) { fn(t, memLocker(t, m, production...)) })
 	})
 	production = append(production, WithReplicas(1, time.Second),
-		RequireGuarantees(Guarantees{Tokens: TokensClockFloor, Failover: KeptIfAcknowledged, Fair: true}))
+		RequireGuarantees(Guarantees{Tokens: TokensClockFloor, Failover: KeptIfAcknowledged}))
 	t.Run("memory", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l, err := memory.New(production...)
@@ -98,6 +98,20 @@ func TestMemoryDetachesAndAttaches(t *testing.T) {
 		}
 		require.NoError(t, k.Release())
 		require.True(t, infoOf(t, l, "k").Free())
+	})
+}
+
+func TestMemoryEndsDeadlocksWithoutQueue(t *testing.T) {
+	onRedisAndInMemory(t, func(t *testing.T, l *Locker) {
+		keys, errs := []string{"a", "b"}, make([]error, 2)
+		together(2, func(i int) {
+			errs[i] = l.Do(t.Context(), keys[i], func(ctx context.Context) error {
+				time.Sleep(time.Second)
+				return l.Do(ctx, keys[1-i], noWork, WithoutQueue(), WithWait(time.Minute))
+			})
+		})
+		require.ErrorIs(t, errors.Join(errs...), ErrDeadlock)
+		require.Contains(t, errs, nil)
 	})
 }
 

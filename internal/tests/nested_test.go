@@ -301,7 +301,7 @@ func TestReentrantTellsBackgroundTasks(t *testing.T) {
 			"framework": func(ctx context.Context) context.Context { return timeout(&embeddingContext{timeout(ctx)}) },
 			"lock":      func(ctx context.Context) context.Context { return holdIn(t, timeout(ctx), l, rand.Text()).Context() },
 			"lock that ignores cancellation": func(ctx context.Context) context.Context {
-				return holdIn(t, ctx, l, rand.Text(), WithoutCancel()).Context()
+				return holdIn(t, ctx, l, rand.Text(), WithoutCancel(), WithFencing()).Context()
 			},
 		}
 		for name, wrap := range wrappers {

@@ -2,7 +2,6 @@ package tests
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -136,18 +135,28 @@ func TestWithoutQueueTakesNoPlace(t *testing.T) {
 	})
 }
 
-func TestWithoutQueueFindsDeadlocks(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		l, keys, errs := memLocker(t, m, WithoutQueue(), WithWait(time.Minute)), []string{"a", "b"}, make([]error, 2)
-		together(2, func(i int) {
-			errs[i] = l.Do(t.Context(), keys[i], func(ctx context.Context) error {
-				time.Sleep(time.Second)
-				return l.Do(ctx, keys[1-i], noWork)
-			})
+// A wait that is shorter than a few polls must not starve either.
+func TestWithoutQueueJoinsAtOnce(t *testing.T) {
+	for holder, joins := range map[string]bool{"queues": true, "polls": false, "polls, and has released": false, "foreign": false} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			polling, queueing := memLocker(t, m, WithoutQueue()), memLocker(t, m)
+			switch holder {
+			case "queues":
+				hold(t, queueing, "k")
+			case "polls":
+				hold(t, polling, "k", Shared())
+			case "polls, and has released":
+				require.NoError(t, hold(t, polling, "k", WithMinHold(time.Minute)).Release())
+			default:
+				require.NoError(t, m.Set("k", "foreign"))
+			}
+			for _, l := range []*Locker{queueing, polling} {
+				acquiring(t.Context(), l, "k")
+				time.Sleep(10 * time.Millisecond)
+			}
+			require.Equal(t, joins, len(infoOf(t, queueing, "k").Waiters) == 2, holder)
 		})
-		require.ErrorIs(t, errors.Join(errs...), ErrDeadlock)
-		require.Contains(t, errs, nil)
-	})
+	}
 }
 
 // Another library announces no release, so the first waiter polls, whatever its kind and without any option.

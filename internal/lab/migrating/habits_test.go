@@ -2,6 +2,7 @@ package migrating
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -70,10 +71,13 @@ type locksByName struct {
 
 func (n *locksByName) Lock(ctx context.Context, name string) error {
 	lock, err := n.locker.Acquire(ctx, name, holdfast.WithoutCancel())
-	if err == nil {
-		n.held.Store(name, lock)
+	if err != nil {
+		return err
 	}
-	return err
+	if _, busy := n.held.LoadOrStore(name, lock); busy { // a caller here has lost it, and is still at work
+		return errors.Join(holdfast.ErrNotAcquired, lock.Release())
+	}
+	return nil
 }
 
 func (n *locksByName) Unlock(_ context.Context, name string) error {
@@ -91,6 +95,11 @@ func TestByName(t *testing.T) {
 	require.True(t, server.Exists("k"))
 	require.NoError(t, locks.Unlock(ctx, "k"))
 	require.ErrorIs(t, locks.Unlock(ctx, "k"), holdfast.ErrNotHeld)
+
+	require.NoError(t, locks.Lock(t.Context(), "k"))
+	server.Del("k")
+	require.ErrorIs(t, locks.Lock(t.Context(), "k"), holdfast.ErrNotAcquired)
+	require.ErrorIs(t, locks.Unlock(ctx, "k"), holdfast.ErrLost)
 }
 
 func TestFastForward(t *testing.T) {
