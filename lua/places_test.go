@@ -131,3 +131,22 @@ func TestRead(t *testing.T) {
 	require.Equal(t, 1, s.eval(withoutGet, k, longest, 1500))
 	require.Equal(t, 1, s.eval(strings.ReplaceAll(lua.Extend, "'GETRANGE'", "'FORBIDDEN'"), k, longest, 1500))
 }
+
+// The list of places on a majority is shared with a release that writes it without a summary, in any order.
+func TestListOfSlots(t *testing.T) {
+	s := newServer(t)
+	s.SetTime(noon)
+	const group = "WithLimit/00000000-0000-0000-0000-000000000000.group"
+	s.put("k", group, time.Minute)
+	s.put("slots", "3:4:43209000 1:5:43199999 0:4:43202000 ", time.Minute)
+	keys := []string{"slot", "k", "slots"}
+	require.Equal(t, []any{1, "", 0, "nyyn", 4}, s.eval(lua.Slotted(lua.Take), keys, mine, 5000, 2, 4, "take"))
+	s.requireKey("slots", "nynn/4=3, 0:4:43202000 2:4:43205000 3:4:43209000 ", 9*time.Second)
+	s.eval(lua.Slotted(lua.Extend), keys, mine, 20000, 2, 4, "")
+	s.requireKey("slots", "nynn/4=3, 0:4:43202000 3:4:43209000 2:4:43220000 ", 20*time.Second)
+	s.eval(lua.Slotted(lua.Extend), keys, mine, 1000, 2, 4, "")
+	s.requireKey("slots", "nynn/4=3, 2:4:43201000 0:4:43202000 3:4:43209000 ", 9*time.Second)
+	s.eval(lua.Slotted(lua.GiveUp), keys, mine, "", 0, 2, 4, "")
+	s.requireKey("slots", "nyyn/4=2, 0:4:43202000 3:4:43209000 ", 9*time.Second)
+	s.requireKey("k", group, 9*time.Second)
+}

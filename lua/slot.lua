@@ -10,16 +10,16 @@ local now, whole, before = time(), read(K), read(KEYS[1])
 if type(whole) == 'table' and (verb ~= '' or not string.find(whole.err, 'WRONGTYPE', 1, true)) then return whole end
 local list = whole == GROUP and redis.call('GET', P)
 if verb ~= '' and whole and not list and others(K, whole) then return {0, whole, redis.call('PTTL', K)} end
-local limits, ends = parse(list or '', now)
-if type(before) == 'string' and not ends[slot] and redis.call('DEL', KEYS[1]) then before = false end
-local free = verb == 'take' and before ~= ARGV[1] and type(before) ~= 'table' and vacant(limits, limit)
+local places = open(list or '/ ', now)
+local ends = deadlineOf(places, slot)
+if type(before) == 'string' and not ends and redis.call('DEL', KEYS[1]) then before = false end
+local free = verb == 'take' and before ~= ARGV[1] and type(before) ~= 'table' and vacant(places, limit)
 if free and string.sub(free[1], slot + 1, slot + 1) ~= 'y' and others(K, whole) then
-  return {0, before or whole, before and ends[slot] - now or redis.call('PTTL', K), unpack(free)}
+  return {0, before or whole, before and ends - now or redis.call('PTTL', K), unpack(free)}
 end
 local reply = step({unpack(KEYS, 1, #KEYS - 2)}, {unpack(ARGV, 1, #ARGV - 3)})
 local after, left = read(KEYS[1]), redis.call('PTTL', KEYS[1])
-if before == ARGV[1] or after == ARGV[1] or ends[slot] and not after then
-  limits[slot], ends[slot] = limit, after and string.format('%.0f', time() + left) or nil
-  save(K, P, limits, ends, now)
+if before == ARGV[1] or after == ARGV[1] or ends and not after then
+  save(K, P, places, slot, limit, after and time() + left, now)
 end
 return free and after == ARGV[1] and {1, '', 0, unpack(free)} or reply

@@ -103,17 +103,20 @@ func (s *slotSearch) full(b *ballot) bool {
 	if s.limit == 0 {
 		return false
 	}
-	taken, smallest := make(map[int]bool), s.limit
+	var taken []bool
+	count, smallest := 0, s.limit
 	for _, a := range b.answers {
 		if a.vote != quorum.Yes {
 			continue
 		}
 		smallest = min(smallest, a.from.smallest)
-		for slot, state := range a.from.vacant {
-			if state == 'n' {
+		taken = append(taken, make([]bool, max(0, len(a.from.vacant)-len(taken)))...)
+		for slot, state := range []byte(a.from.vacant) {
+			if state == 'n' && !taken[slot] {
 				taken[slot] = true
+				count++
 			}
 		}
 	}
-	return len(taken) >= smallest
+	return count >= smallest
 }
