@@ -73,8 +73,8 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if cfg.ticks() {
 		return nil, invalid("OnSchedule, ForTick, EachTick: only Do can tell whether a tick has succeeded")
 	}
-	a.k = &Lock{l: a.l, config: cfg, key: full, owner: a.l.newOwner(cfg), ttl: cfg.ttl, scoped: a.scoped}
-	a.finishing = a.l.serving.Err() != nil && len(heldIn(a.ctx, a.l.resource)) > 0
+	a.k = &Lock{l: a.l, config: cfg, key: full, owner: a.l.newOwner(cfg), ttl: cfg.ttl, scoped: a.scoped, among: a.among}
+	a.finishing = a.l.serving.Err() != nil && holdsAny(a.ctx, a.l.resource)
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
 	}
@@ -192,6 +192,7 @@ type acquisition struct {
 	finishing bool              // the Locker is shutting down, and this flow holds one of its locks
 	from      *string           // of Attach, see call.from
 	taken     *takenLock        // of AcquireAll
+	among     *Locks            // of AcquireAll
 	follower  contract.Follower // of Lead, if the store has a leader feed
 	attempts  int
 

@@ -240,9 +240,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	}
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
-	lease := Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)}
-	err = refusal.Contain(func() error { return l.features.breaker.Break(limited, lease) })
-	l.turns.Wake(lease.Key)
+	err = l.breakLease(limited, Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)})
 	var lost *LostError
 	switch {
 	case errors.As(err, &lost):
@@ -255,6 +253,14 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 		return withContext(ctx, unavailable("break", key, err))
 	}
 	return nil
+}
+
+// breakLease takes a lock away, within inspectLimit, and returns the store's error.
+func (l *Locker) breakLease(ctx context.Context, lease Lease) error {
+	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
+	defer cancel()
+	defer l.turns.Wake(lease.Key)
+	return refusal.Contain(func() error { return l.features.breaker.Break(ctx, lease) })
 }
 
 // kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.
@@ -378,11 +384,12 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 			if h.Holder != holder || identity.GivenUp(h.Owner) || l.owns(h.Owner) {
 				continue
 			}
-			switch err := l.Break(ctx, info.Key, h.Owner); {
+			err := l.breakLease(ctx, Lease{Key: l.config.prefix + info.Key, Owner: h.Owner, Kind: h.Kind})
+			switch {
 			case err == nil:
 				n++
 			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
-				return n, err
+				return n, withContext(ctx, unavailable("break", info.Key, err))
 			}
 		}
 	}
@@ -393,6 +400,5 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 func (l *Locker) owns(owner string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	is := func(k *Lock) bool { return k.owner == owner }
-	return slices.ContainsFunc(l.acquiring.All(), is) || slices.ContainsFunc(l.watch.expiries.All(), is)
+	return l.liveLock(owner) != nil || slices.ContainsFunc(l.acquiring.All(), func(k *Lock) bool { return k.owner == owner })
 }

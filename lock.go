@@ -25,6 +25,7 @@ type Lock struct {
 	cancel context.CancelCauseFunc
 	since  clock.Instant // when it was granted
 	root   *Lock         // whose grant this nested Lock stands on; nil: its own
+	among  *Locks        // those that it was acquired with; nil: it was acquired alone
 
 	// until is the end of validity. It only moves under l.mu, and forward only,
 	// but for an Extend to a shorter lease; a moment that has passed stays.

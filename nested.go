@@ -35,6 +35,32 @@ func flowOf(ctx context.Context) iter.Seq[*Lock] {
 	}
 }
 
+// flowWithKey yields those locks of [flowOf] that have a key. It does not go through all locks of an AcquireAll.
+func flowWithKey(ctx context.Context, key string) iter.Seq[*Lock] {
+	return func(yield func(*Lock) bool) {
+		for k := LockFrom(ctx); k != nil; {
+			found, outer := k, k.ctx
+			if k.among != nil {
+				found, outer = k.among.upTo(k, key), k.among.base
+			}
+			if found != nil && found.key == key && found.inEffect() && !yield(found) {
+				return
+			}
+			k = LockFrom(outer)
+		}
+	}
+}
+
+// holdsAny reports whether ctx's flow holds a lock on resource.
+func holdsAny(ctx context.Context, resource any) bool {
+	for k := range flowOf(ctx) {
+		if k.root == nil && k.l.resource == resource {
+			return true
+		}
+	}
+	return false
+}
+
 // inEffect reports whether the lock's context has not been canceled, or its function is still finishing.
 func (k *Lock) inEffect() bool {
 	if k.ctx.Err() == nil {
@@ -86,6 +112,9 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 // background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
 func outlives(ctx context.Context, k *Lock) bool {
 	for ctx != nil && ctx.Done() != k.ctx.Done() {
+		if link, ok := ctx.(*linkContext); ok && link.among == k.among {
+			return false // nothing cuts the locks of an AcquireAll off from each other
+		}
 		parent := parentOf(ctx)
 		_, ours := ctx.(*flowContext)
 		cutsOff := ctx.Done() == nil && (parent == nil || parent.Done() != nil)
@@ -105,6 +134,8 @@ func parentOf(ctx context.Context) context.Context {
 		return ctx.ctx
 	case *flowContext:
 		return ctx.caller
+	case *linkContext:
+		return ctx.among.base
 	}
 	derived := reflect.Indirect(reflect.ValueOf(ctx))
 	if derived.Kind() != reflect.Struct {
@@ -125,8 +156,8 @@ func parentOf(ctx context.Context) context.Context {
 func (a *acquisition) acquireNested(wait bool) (*Lock, error) {
 	var outer *Lock
 	want, places := a.k.config.kind, 0
-	for k := range flowOf(a.ctx) {
-		if k.key == a.k.key && k.l.resource == a.l.resource && a.from == nil {
+	for k := range flowWithKey(a.ctx, a.k.key) {
+		if k.l.resource == a.l.resource && a.from == nil {
 			if outer = cmp.Or(outer, k); k.root == nil {
 				places += k.kind().Places
 			}
@@ -179,16 +210,24 @@ func (a *acquisition) awaitEnd(k *Lock) bool {
 	return k.l.waitFor(ctx, func() bool { return !k.held() })
 }
 
-// nest returns a Lock on the grant of root, or nil if that is being given up.
+// nest returns a Lock on the grant of root, or nil if that is being given up or cannot get the token that is asked for.
 func (a *acquisition) nest(root *Lock) (*Lock, error) {
 	ctx, cfg := a.lockParent(), a.k.config
-	if (cfg.fencing || cfg.source != nil) && root.token == 0 {
-		return nil, invalid("Reentrant: %q is held by the same flow, without a token", root.Key())
+	token, claim := root.token, root.Claim()
+	if (cfg.fencing || cfg.source != nil) && token == 0 {
+		if !root.kind().Shared {
+			return nil, invalid("Reentrant: %q is held by the same flow, without a token", root.Key())
+		}
+		token = a.readersToken(root)
+		if token == 0 {
+			return nil, nil
+		}
+		claim = readersClaim(token)
 	}
 	if cfg.withoutCancel && !root.config.withoutCancel && !root.config.leads {
 		return nil, invalid("WithoutCancel: %q is held by the same flow without that option, and would end with its context", root.Key())
 	}
-	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: root.token, since: root.since, scoped: a.scoped}
+	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: token, since: root.since, scoped: a.scoped, among: a.among}
 	root.l.mu.Lock()
 	live := root.held() && (!root.releaseCalled || root.extraForRead().nested > 0)
 	if live {
@@ -202,7 +241,7 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 		return nil, nil
 	}
 	if k.token != 0 { // a lock in between may have put another one there
-		ctx = fencing.WithClaim(ctx, root.Claim())
+		ctx = fencing.WithClaim(ctx, claim)
 	}
 	k.ctx, k.cancel = context.WithCancelCause(ctx)
 	if cfg.withoutCancel && a.parent == nil {
@@ -211,6 +250,21 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 	// A context of the user's own type may not pass on the end of the grant.
 	k.extraForWrite().unhook = context.AfterFunc(root.ctx, func() { k.cancel(context.Cause(root.ctx)) })
 	return k, nil
+}
+
+// readersToken returns the readers' token for root, a shared lock that was acquired without one, or 0 if the store does not
+// give it. A second reader would have to queue behind a writer, which waits for root.
+func (a *acquisition) readersToken(root *Lock) fencing.Token {
+	c := call{op: opShare}
+	if a.l.features.sharer == nil || !a.completeCall(&c, clock.Early()) {
+		return 0
+	}
+	c.request.Owner = root.owner
+	g, err := a.l.run(&c)
+	if err != nil {
+		return 0
+	}
+	return g.Token
 }
 
 // Deadlocks returns the cycles of waits that stand now among the locks with the Locker's prefix,

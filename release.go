@@ -125,6 +125,33 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 	return k.finishRelease(op, k.sendRelease(&c, end, least))
 }
 
+// beginBatchRelease begins the release of a lock whose key has only to be deleted, as giveUp does. It reports false, and
+// does nothing, for any other lock.
+func (k *Lock) beginBatchRelease() (Lease, bool) {
+	l := k.l
+	l.mu.Lock()
+	simple := k.root == nil && k.stage == live && k.release == releaseState{} && k.extraForRead().nested == 0 &&
+		k.kind().Exclusive() && k.config.minHold == 0
+	if !simple {
+		l.mu.Unlock()
+		return Lease{}, false
+	}
+	k.release.busy, k.release.asked = true, true
+	l.drop(k, over)
+	lease := k.lease()
+	l.group.Add() // Close waits for it
+	l.mu.Unlock()
+	k.cancel(ErrReleased)
+	return lease, true
+}
+
+// finishBatchRelease goes on, by end, with a lock that a batch has failed to release with err.
+func (k *Lock) finishBatchRelease(lease Lease, err error, end clock.Instant) error {
+	_ = k.interpret(err) // it notes whether the batch may have run
+	c := call{op: opRelease, request: Request{Lease: lease}, lock: k, caller: k.ctx}
+	return k.finishRelease(opRelease, k.sendRelease(&c, end, releaseLeast))
+}
+
 // leaveToNested is giveUp while nested Locks stand on the grant; l.mu is held, and is unlocked.
 func (k *Lock) leaveToNested(op operation) error {
 	releaseCalled := k.releaseCalled
@@ -399,7 +426,9 @@ func (l *Locker) drop(k *Lock, next stage) bool {
 	if was != live {
 		return false
 	}
+	k.among.disturb()
 	l.watch.expiries.Remove(k)
+	delete(l.watch.byOwner, k.owner)
 	l.stopRenewing(k)
 	return true
 }

@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
@@ -17,14 +20,21 @@ import (
 // Locks are the locks of several keys, taken by AcquireAll. They are safe for concurrent use, and must be given
 // back with Release. The methods of nil Locks say that nothing is held.
 type Locks struct {
-	locks  []*Lock // by key; each was taken under the context of the one before
+	keys   []string // sorted, without the prefix
+	prefix string
+	locks  []*Lock         // by key; the context of each is canceled with that of the one before, see linkContext
+	base   context.Context // the parent of the first
 	ctx    context.Context
 	cancel context.CancelCauseFunc
+
+	// These save Err from asking each lock, see surelyValid.
+	validUntil atomic.Int64 // no lock's validity ends before
+	disturbed  atomic.Bool  // a lock has ended, was shortened, or is a nested one
 }
 
 // AcquireAll takes the locks of all keys, or none. Duplicates count once. It takes them in the order of
 // their keys, as every caller does, so callers that name them in other orders do not deadlock. On one Redis
-// exclusive locks that are all free cost one command, if they share a cluster slot or there are no slots.
+// exclusive locks that are free are taken and released in batches.
 //
 // The options are those of Acquire and count for each key, but WithWait bounds the whole call. So are the
 // errors, and ErrLost if a lock is lost while the next is waited for. What was taken before an error is given back.
@@ -72,38 +82,52 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 		return nil, err
 	}
 	start := clock.Early()
-	taken, failure := l.takeAtOnce(ctx, keys, cfg, wait)
-	all := &Locks{}
+	all := &Locks{keys: keys, prefix: cfg.prefix, locks: make([]*Lock, len(keys))}
 	parent := ctx
 	if cfg.withoutCancel {
 		parent = withoutCancel(ctx)
 	}
 	inner, cancel := context.WithCancelCause(parent)
-	all.cancel = cancel
+	all.base, all.cancel = inner, cancel
 	if cfg.withoutCancel {
 		cancelOnOuterLoss(ctx, inner, cancel)
 	}
+	var taken []takenLock // the rest of the current batch
+	var failure error
 	for i, key := range keys {
-		a := acquisition{l: l, ctx: inner, parent: inner, start: start, scoped: mode == waitEachScoped}
-		if wait && cfg.wait > 0 && failure == nil && clock.Now().Sub(start)-briefAttempt > cfg.wait {
+		if failure == nil && wait && cfg.wait > 0 && clock.Now().Sub(start)-briefAttempt > cfg.wait {
 			failure = &contract.NoAnswerError{Limit: cfg.wait} // else each further key would get its first attempt
 		}
-		if taken != nil {
-			a.taken = &taken[i]
+		if failure == nil && i%maxBatch == 0 {
+			taken, failure = l.takeAtOnce(ctx, keys[i:min(i+maxBatch, len(keys))], cfg, start, wait)
+		}
+		a := acquisition{l: l, ctx: inner, parent: inner, start: start, scoped: mode == waitEachScoped, among: all}
+		if len(taken) > 0 {
+			a.taken = &taken[0]
 		} else if failure != nil {
 			a.taken = &takenLock{err: failure}
 		}
 		k, err := a.acquireNext(ctx, key, cfg, wait)
 		if err != nil {
-			l.settleTaken(taken[min(i, len(taken)):])
-			return nil, all.abandon(err)
+			l.settleTaken(taken)
+			return nil, all.abandon(all.locks[:i], err)
 		}
-		if taken != nil && k.root != nil { // it stands on a grant whose key was gone
-			l.settleTaken(taken[i : i+1])
+		if k.root != nil {
+			all.disturb()
 		}
-		all.locks, inner = append(all.locks, k), k.Context()
+		if len(taken) > 0 {
+			if k.root != nil { // it stands on a grant whose key was gone
+				l.settleTaken(taken[:1])
+			}
+			taken = taken[1:]
+		}
+		all.locks[i], inner = k, &linkContext{k.Context(), all}
 	}
-	all.ctx = &locksContext{inner, all.locks}
+	all.ctx = &locksContext{
+		Context: all.locks[len(keys)-1].Context(), all: all,
+		fenced: slices.ContainsFunc(all.locks, func(k *Lock) bool { return k.Token() != 0 }),
+		fixed:  slices.DeleteFunc(all.All(), func(k *Lock) bool { return !k.config.noRenewal }),
+	}
 	return all, nil
 }
 
@@ -120,21 +144,22 @@ func (a *acquisition) acquireNext(caller context.Context, key string, cfg *confi
 	return a.acquireKey("acquire", key, cfg, wait)
 }
 
-// takeAtOnce takes all locks by one command if it can. If it returns neither locks nor an error, they
+// takeAtOnce takes a batch of locks in one round trip if it can. If it returns neither locks nor an error, they
 // are to be taken one by one.
-func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wait bool) ([]takenLock, error) {
-	if l.features.batchAcquirer == nil || len(keys) < 2 || len(keys) > maxBatch || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
+func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, start clock.Instant, wait bool) ([]takenLock, error) {
+	if l.features.batchAcquirer == nil || len(keys) < 2 || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
 		ctx.Err() != nil || l.serving.Err() != nil || l.watch.overloaded.Load() {
 		return nil, nil
 	}
 	l.group.Add()
 	defer l.group.Done()
-	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}}
+	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}, start: start}
 	a.begin(wait)
+	sent := clock.Early()
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))
 	for i, key := range keys {
 		leases[i] = Lease{Key: cfg.prefix + key, Owner: l.newOwner(cfg), TTL: cfg.ttl}
-		taken[i] = takenLock{Lease: leases[i], sent: a.start}
+		taken[i] = takenLock{Lease: leases[i], sent: sent}
 	}
 	var tokens []fencing.Token
 	var repeated bool
@@ -143,7 +168,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, wai
 		tokens, repeated, err = l.features.batchAcquirer.AcquireAll(ctx, c.request, leases, cfg.prefix)
 		return err
 	}
-	a.completeCall(&c, a.start)
+	a.completeCall(&c, sent)
 	if _, err := l.run(&c); err != nil {
 		if l.settleTaken(taken); !wait || cfg.wait == 0 || !a.keepsWaiting(err) {
 			return nil, err
@@ -170,13 +195,13 @@ func (l *Locker) settleTaken(taken []takenLock) {
 
 // abandon gives back what was taken before err, and returns the error of the whole call. It does not wait
 // long for a server that has failed: the releases go on in the background.
-func (s *Locks) abandon(err error) error {
-	for _, k := range slices.Backward(s.locks) {
+func (s *Locks) abandon(taken []*Lock, err error) error {
+	for _, k := range slices.Backward(taken) {
 		if lost := k.ownLoss(); lost != nil {
 			err = lost
 		}
 	}
-	_ = s.releaseBy((*Lock).releaseUnused)
+	_ = s.releaseBy(taken, (*Lock).releaseUnused, 2*releaseLeast)
 	return err
 }
 
@@ -191,6 +216,9 @@ func (s *Locks) Context() context.Context {
 
 // Err is nil only while all locks are valid now, see Lock.Err.
 func (s *Locks) Err() error {
+	if s != nil && s.ctx != nil && s.surelyValid() {
+		return nil
+	}
 	var first error
 	for _, k := range s.All() {
 		err := k.Err()
@@ -200,6 +228,39 @@ func (s *Locks) Err() error {
 		first = cmp.Or(first, err)
 	}
 	return cmp.Or(first, context.Cause(s.Context()))
+}
+
+// surelyValid reports whether all locks are valid now. It goes through them only about once in a lease. After false
+// they must be asked.
+func (s *Locks) surelyValid() bool {
+	now := clock.Now()
+	if now >= clock.Instant(s.validUntil.Load()) {
+		earliest := s.locks[0].validUntil()
+		for _, k := range s.locks {
+			earliest = min(earliest, k.validUntil())
+		}
+		s.validUntil.Store(int64(earliest))
+	}
+	return now < clock.Instant(s.validUntil.Load()) && !s.disturbed.Load() && s.base.Err() == nil
+}
+
+// disturb must be called before one of the locks is canceled or shortened. s may be nil.
+func (s *Locks) disturb() {
+	if s != nil {
+		s.disturbed.Store(true)
+	}
+}
+
+// upTo returns the lock with a key as on the server, if that is k or was acquired before it; else nil.
+func (s *Locks) upTo(k *Lock, key string) *Lock {
+	if key == k.key {
+		return k
+	}
+	name, ok := strings.CutPrefix(key, s.prefix)
+	if !ok || key > k.key { // the later ones may be being acquired
+		return nil
+	}
+	return s.Lock(name)
 }
 
 // All returns the locks, in the order of their keys. To release one of them ends the context of all.
@@ -212,10 +273,11 @@ func (s *Locks) All() []*Lock {
 
 // Lock returns the lock of one key, for its Token, Claim or Slot; nil if it is not among them.
 func (s *Locks) Lock(key string) *Lock {
-	for _, k := range s.All() {
-		if k.Key() == key {
-			return k
-		}
+	if s == nil {
+		return nil
+	}
+	if i, found := slices.BinarySearch(s.keys, key); found {
+		return s.locks[i]
 	}
 	return nil
 }
@@ -223,21 +285,42 @@ func (s *Locks) Lock(key string) *Lock {
 // Token returns the fencing token of one key; 0 without WithFencing, or if it is not among them.
 func (s *Locks) Token(key string) fencing.Token { return s.Lock(key).Token() }
 
-// Release ends the context and gives back each lock by itself, side by side, as Lock.Release does: one that
+// Release ends the context and releases each lock as Lock.Release does: one that
 // was lost keeps none of the others. It returns their errors, joined.
 func (s *Locks) Release() error {
 	if s == nil || s.ctx == nil {
 		return ErrNotHeld
 	}
-	return s.releaseBy((*Lock).Release)
+	return s.releaseBy(s.locks, (*Lock).Release, releaseLimit)
 }
 
-func (s *Locks) releaseBy(release func(*Lock) error) error {
+// minReleaseBatch is from how many locks on a batch pays: it costs those that have waiters a second round trip.
+const minReleaseBatch = 8
+
+// releaseBy releases locks side by side: in batches that take at most limit, and the others by release.
+func (s *Locks) releaseBy(locks []*Lock, release func(*Lock) error, limit time.Duration) error {
 	s.cancel(ErrReleased)
-	errs := make([]error, len(s.locks))
+	errs := make([]error, len(locks))
+	batched := len(locks) >= minReleaseBatch && locks[0].l.features.batchAcquirer != nil
+	var begun []releasing
 	var wg sync.WaitGroup
-	for i, k := range s.locks {
+	for i, k := range locks {
+		if batched {
+			lease, ok := k.beginBatchRelease()
+			if ok {
+				begun = append(begun, releasing{k, lease, &errs[i]})
+				continue
+			}
+		}
 		wg.Go(func() { errs[i] = release(k) }) // ends within releaseLimit
+	}
+	if len(begun) > 0 {
+		l := begun[0].k.l
+		for _, part := range byServer(l, begun, func(r releasing) string { return r.lease.Key }) {
+			for batch := range slices.Chunk(part, maxBatch) {
+				wg.Go(func() { l.releaseBatch(batch, limit) }) // ends within limit
+			}
+		}
 	}
 	wg.Wait()
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, ErrNotHeld) && !errors.Is(err, ErrLost) }); len(errs) == 0 {
@@ -246,20 +329,89 @@ func (s *Locks) releaseBy(release func(*Lock) error) error {
 	return errors.Join(errs...)
 }
 
+// releasing is a lock whose release in a batch has begun.
+type releasing struct {
+	k      *Lock
+	lease  Lease
+	result *error
+}
+
+// releaseBatch releases locks in one call, and each of those that are left by a call of its own.
+func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
+	now := clock.Now()
+	end, leases := now.Add(limit), make([]Lease, len(batch))
+	for i, r := range batch {
+		end, leases[i] = min(end, r.k.releaseBound()), r.lease
+	}
+	var results []error
+	c := call{op: opOther, caller: batch[0].k.ctx, limit: end.Sub(now) / 2}
+	c.other = func(ctx context.Context) error {
+		results = l.features.batchAcquirer.ReleaseAll(ctx, leases)
+		return nil
+	}
+	_, failure := l.run(&c)
+	var released []releasing
+	var wg sync.WaitGroup
+	for i, r := range batch {
+		err := failure
+		if err == nil {
+			err = results[i]
+		}
+		if err == nil {
+			released = append(released, r)
+			continue
+		}
+		wg.Go(func() { *r.result = r.k.finishBatchRelease(r.lease, err, end) }) // ends by end
+	}
+	for _, r := range released { // last, because the observer takes its own time
+		*r.result = r.k.finishRelease(opRelease, nil)
+	}
+	wg.Wait()
+}
+
+// linkContext is the context of one of several locks, as the parent of the next. It passes on the cancellation, but
+// looks up values without going through all locks before it.
+type linkContext struct {
+	context.Context
+	among *Locks
+}
+
+func (c *linkContext) Deadline() (time.Time, bool) { return c.among.locks[0].Context().Deadline() }
+
+func (c *linkContext) Value(key any) any {
+	if key == (lockKey{}) {
+		return c.Context.Value(key)
+	}
+	v := c.among.base.Value(key)
+	if ctx, ok := v.(context.Context); ok && ctx == c.among.base { // package context looks for the nearest one that can be canceled
+		return c.Context.Value(key)
+	}
+	return v
+}
+
 // locksContext is the context of the last of several locks, as that of all.
 type locksContext struct {
 	context.Context
-	locks []*Lock
+	all    *Locks
+	fenced bool    // some lock has a token
+	fixed  []*Lock // those that are not renewed
 }
 
 func (c *locksContext) String() string { return fmt.Sprint(c.Context) }
 
-func (c *locksContext) Err() error {
-	for _, k := range c.locks {
-		if k.Context().Err() != nil {
-			<-c.Done() // it descends from that context, whose end may still be on its way
-			break
+func (c *locksContext) Deadline() (time.Time, bool) {
+	deadline, ok := c.Context.Deadline()
+	for _, k := range c.fixed {
+		if end := k.ValidUntil(); !ok || end.Before(deadline) {
+			deadline, ok = end, true
 		}
+	}
+	return deadline, ok
+}
+
+func (c *locksContext) Err() error {
+	if !c.all.surelyValid() && slices.ContainsFunc(c.all.locks, func(k *Lock) bool { return k.Context().Err() != nil }) {
+		<-c.Done() // it descends from that context, whose end may still be on its way
 	}
 	return c.Context.Err()
 }
@@ -268,7 +420,7 @@ func (c *locksContext) Err() error {
 // tokens pass on that of an outer lock, as a single one does.
 func (c *locksContext) Value(key any) any {
 	v := c.Context.Value(key)
-	if _, isClaim := v.(fencing.Claim); isClaim && slices.ContainsFunc(c.locks, func(k *Lock) bool { return k.Token() != 0 }) {
+	if _, isClaim := v.(fencing.Claim); isClaim && c.fenced {
 		return nil
 	}
 	return v

@@ -34,6 +34,7 @@ const (
 type watchdog struct {
 	expiries   schedule.Heap[*Lock] // by expiry
 	renewals   schedule.Heap[*Lock] // by the next renewal due
+	byOwner    map[string]*Lock     // the locks in expiries; nil until liveLock needs it
 	running    bool
 	idle       bool          // it had nothing to do when it looked last
 	wake       chan struct{} // one element: something became due earlier
@@ -52,6 +53,9 @@ type watchdog struct {
 func (l *Locker) arm(k *Lock, renewAt clock.Instant) {
 	d := &l.watch
 	d.expiries.Add(k)
+	if d.byOwner != nil {
+		d.byOwner[k.owner] = k
+	}
 	due := k.validUntil()
 	if k.renewAt = renewAt; !k.config.noRenewal {
 		d.renewals.Add(k)
@@ -98,6 +102,9 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	}
 	// It stays for one more sleep: a service that takes one short lock after the other need not start it each time.
 	none := d.expiries.Len() == 0
+	if none {
+		d.byOwner = nil
+	}
 	d.running, d.idle = !none || !d.idle && l.open.Err() == nil, none
 	if l.features.connections != nil {
 		l.features.connections.Holding(!none)
@@ -368,6 +375,9 @@ func (l *Locker) renewBy(k *Lock, at clock.Instant) {
 }
 
 func (l *Locker) setValidity(k *Lock, until clock.Instant) {
+	if until < k.validUntil() {
+		k.among.disturb()
+	}
 	k.until.Store(int64(until))
 	l.watch.expiries.Moved(k)
 }
@@ -427,16 +437,27 @@ func (l *Locker) subscribed(channel string) {
 	}
 }
 
+// liveLock returns the live lock with an owner value, or nil; l.mu is held. Most Lockers never ask, and so do not
+// pay for the index.
+func (l *Locker) liveLock(owner string) *Lock {
+	d := &l.watch
+	if d.byOwner == nil && d.expiries.Len() > 0 {
+		d.byOwner = make(map[string]*Lock, d.expiries.Len())
+		for _, k := range d.expiries.All() {
+			d.byOwner[k.owner] = k
+		}
+	}
+	return d.byOwner[owner]
+}
+
 // verifyOwner is told that the lock of an owner, which may be one of this Locker, may have ended.
 func (l *Locker) verifyOwner(owner string, broken bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, k := range l.watch.expiries.All() {
-		if k.owner == owner && k.held() {
-			k.broken = k.broken || broken
-			l.verify([]*Lock{k})
-			return
-		}
+	if k := l.liveLock(owner); k != nil && k.held() {
+		k.broken = k.broken || broken
+		l.verify([]*Lock{k})
+		return
 	}
 	for _, k := range l.acquiring.All() { // its grant may be on the way
 		if k.owner == owner {

@@ -3,23 +3,32 @@
 -- the place is kept; ARGV[5] most waiters, 0 any; ARGV[6] the rest of its entry, see place.lua;
 -- ARGV[8], if given: the ticket of the place that it has had
 -- Returns nothing itself. enqueue returns {0, value, left, waiters before it (1 for any when new), ticket} queued;
---         {-1, value, left} the queue is full. rejoin returns {4} it has its lost place again, or nil.
-local function full(Q, W, now)
-  local over = redis.call('ZCARD', Q) - ARGV[5]
-  local all = over >= 0 and redis.call('ZRANGE', Q, 0, -1, 'WITHSCORES') or {}
-  for i = 1, #all, 2 do
-    if over >= 0 and not alive(W, all[i], all[i + 1], now) then
-      drop(Q, W, all[i])
-      over = over - 1
+--         {-1, value, left} the queue is full; AGAIN, see steps.lua. rejoin returns {4} it has its lost place again, or nil.
+
+-- purge drops the dead among STEP of the count waiters, spread evenly over the queue, and returns how many. Which ones
+-- it checks varies with the time, so that calls in a row find all.
+local function purge(Q, W, count, now)
+  local checks, shift, purged = math.min(count, STEP), now % 997 / 997, 0
+  for i = checks - 1, 0, -1 do
+    local rank = math.floor((i + shift) * count / checks)
+    local waiter = redis.call('ZRANGE', Q, rank, rank, 'WITHSCORES')
+    if not alive(W, waiter[1], waiter[2], now) then
+      drop(Q, W, waiter[1])
+      purged = purged + 1
     end
   end
-  return over >= 0
+  return purged
 end
 local function enqueue(K, Q, W, value, left, now)
-  local owner, name = ARGV[1], string.sub(value, 1, 256)
-  if ARGV[5] ~= '0' and not redis.call('ZSCORE', Q, owner) and full(Q, W, now) then
-    others(K, value)
-    return {-1, name, left}
+  local owner, name, most = ARGV[1], string.sub(value, 1, 256), tonumber(ARGV[5])
+  local count = most > 0 and not redis.call('ZSCORE', Q, owner) and redis.call('ZCARD', Q)
+  if count and count >= most then
+    local purged = purge(Q, W, count, now)
+    if purged == 0 then
+      others(K, value)
+      return {-1, name, left}
+    end
+    if count - purged >= most then return AGAIN end
   end
   local last = redis.call('ZRANGE', Q, '-1', '-1', 'WITHSCORES')
   local window = tonumber(ARGV[4])

@@ -3,22 +3,28 @@
 -- set of the holders by deadline in ms. P is a hash of holder to 'limit token slots' (limit 0: a reader), of '@holder'
 -- to its labels, and of '' to the group's state: 'token of readers, one digit for each slot, limit:places taken ...'.
 -- R is the readers' latest token. Q, W, F as in queue.lua. The scripts that follow have these keys, or only K, H, P.
--- Returns nothing itself, but drops expired holders. value is K's, g the state or nil; save must follow changes.
+-- Returns nothing itself, but drops expired holders: all, unless it is unfinished.
+-- value is K's, g the state or nil; save must follow changes.
 local K, Q, W, F, H, P, R = unpack(KEYS)
 if not P then H, P, Q = Q, W, nil end -- a slot that moves refuses all use of keys that do not exist
 local now, value, g = time(), read(K)
 if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE', 1, true) then return value end
-local function mark(slot, digit)
-  g.slots = string.sub(g.slots, 1, slot) .. digit .. string.sub(g.slots, slot + 2)
+local function mark(slots, digit) -- slots are listed in ascending order; returns how many they are
+  local parts, from = {}, 1
+  for slot in string.gmatch(slots, '%d+') do
+    parts[#parts + 1], from = string.sub(g.slots, from, tonumber(slot)) .. digit, slot + 2
+  end
+  g.slots = table.concat(parts) .. string.sub(g.slots, from)
+  return #parts
 end
 local function holder(owner) -- its limit, token and slots
   return string.match(g and redis.call('HGET', P, owner) or '', '^(%d+) (%d+) (.*)$')
 end
 local function remove(owner)
   local limit, _, slots = holder(owner)
-  for slot in string.gmatch(slots or '', '%d+') do
-    if limit ~= '0' then mark(tonumber(slot), '0') end
-    g.taken[limit] = g.taken[limit] > 1 and g.taken[limit] - 1 or nil
+  if limit then
+    local freed = limit == '0' and 1 or mark(slots, '0')
+    g.taken[limit] = g.taken[limit] > freed and g.taken[limit] - freed or nil
   end
   g.changed = true
   if next(g.taken) then
@@ -54,7 +60,7 @@ while g do
   g.first = redis.call('ZRANGE', H, '0', '0', 'WITHSCORES')
   if not g.first[1] then
     g = nil -- a part was evicted: K keeps all out until every lease has ended
-  elseif tonumber(g.first[2]) > now then
+  elseif tonumber(g.first[2]) > now or not mayDrop() then
     break
   else
     remove(g.first[1])

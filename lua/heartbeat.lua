@@ -16,12 +16,11 @@ local function keep(K, Q, W, at, now)
   local before = redis.call('ZRANK', Q, fields[1])
   local out = {string.sub(value or '', 1, 256), redis.call('PTTL', K), before or 0}
   if redis.call('HSET', W, unpack(fields)) > 0 or not before then
+    local missing = {}
     for j = 1, count do
-      if not redis.call('ZSCORE', Q, fields[2 * j - 1]) then
-        redis.call('HDEL', W, fields[2 * j - 1])
-        out[#out + 1] = j
-      end
+      if not redis.call('ZSCORE', Q, fields[2 * j - 1]) then missing[#missing + 1], out[#out + 1] = fields[2 * j - 1], j end
     end
+    if missing[1] then redis.call('HDEL', W, unpack(missing)) end
   end
   redis.call('PEXPIRE', W, '5000')
   return out

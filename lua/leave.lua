@@ -1,6 +1,11 @@
 -- Gives up a shared lock, places of a limit, or the wait for them, and serves the queue. Keys as in group.lua.
 -- ARGV[1] owner value; ARGV[2] the caller's channel; ARGV[3], unless '': what it has stays taken for so many ms
--- Returns {1 given up, 0 absent, or -1 somebody else's; messages for the caller's waiters}.
+-- Returns {1 given up, 0 absent, or -1 somebody else's; messages for the caller's waiters}; AGAIN, also
+--         behind these, see steps.lua.
+if unfinished then
+  save()
+  return AGAIN
+end
 local owner, kept, out = ARGV[1], ARGV[3] ~= '' and ARGV[1] .. '.kept', 1
 local limit, token, slots = holder(owner)
 if limit and kept and not holder(kept) then -- else a late copy has let it in once more
@@ -21,7 +26,9 @@ elseif value == owner then -- it was not converted
 elseif not (kept and (value == kept or holder(kept))) then
   if Q then drop(Q, W, owner) end
   out = others(K, not g and value)
+  if Q and g then g.changed = true end -- K may have been prolonged for this waiter, see awaitKept
 end
 local untold = Q and select(2, admit(nil, ARGV[2])) or {}
 save()
-return {out, untold}
+if Q then awaitKept() end
+return {out, untold, unfinished and AGAIN or nil}

@@ -13,9 +13,9 @@ var (
 	// Acquire takes a free lock, or tells who holds it.
 	Acquire = join("read", "token", "others", "acquire")
 	// Release gives a lock up if it is the caller's: it hands it to the first waiter, or deletes it.
-	Release = join("read", "free", "token", "place", "presence", "queue", "others", "release")
+	Release = join("read", "free", "steps", "token", "place", "presence", "queue", "others", "release")
 	// Wait takes the lock, or a place in its queue.
-	Wait = join("place", "join", "read", "token", "presence", "queue", "others", "enqueue", "wait")
+	Wait = join("place", "join", "read", "steps", "token", "presence", "queue", "others", "enqueue", "wait")
 	// Heartbeat keeps the places of many waiters.
 	Heartbeat = join("read", "place", "presence", "heartbeat")
 	// Renew raises what is left of many leases, each if it is the caller's.
@@ -36,16 +36,18 @@ var (
 	Time = join("time")
 
 	// Enter takes a shared lock or places of a limit, or a place in the queue for them.
-	Enter = join("place", "join", "read", "token", "presence", "queue", "others", "enqueue", "group", "admit", "enter")
+	Enter = join("place", "join", "read", "steps", "token", "presence", "queue", "others", "enqueue", "group", "admit", "enter")
 	// Leave gives that up.
-	Leave = join("read", "token", "place", "presence", "queue", "others", "group", "admit", "leave")
+	Leave = join("read", "steps", "token", "place", "presence", "queue", "others", "group", "admit", "leave")
 	// Prolong renews or extends such leases.
-	Prolong = join("read", "place", "others", "group", "prolong")
+	Prolong = join("read", "steps", "place", "others", "group", "prolong")
 	// Label tells more of one.
 	Label = join("label")
 
 	// All takes several locks, or none.
 	All = join("read", "token", "others", "all")
+	// FreeAll deletes those of several locks that nobody waits for.
+	FreeAll = join("read", "freeall")
 	// Holder tells who holds a lock, with its token and its description.
 	Holder = join("read", "others", "holder")
 	// Lead checks a leader's lock and publishes what is left of its lease.

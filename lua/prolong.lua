@@ -5,6 +5,7 @@ local out = {}
 if g then redis.call('PEXPIRE', P, redis.call('PTTL', K) + 1000) end -- after a write, a full server lets a script go on
 for i = 2, #ARGV, 2 do
   local deadline = g and redis.call('ZSCORE', H, ARGV[i])
+  if deadline and tonumber(deadline) <= now then deadline = nil end -- expired, but not yet dropped
   local left = deadline and deadline - now or value == ARGV[i] and redis.call('PTTL', K)
   local longer = left and ARGV[1] == 'renew' and left > tonumber(ARGV[i + 1])
   if deadline then

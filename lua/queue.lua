@@ -27,13 +27,14 @@ local function alive(W, owner, ticket, now)
 end
 
 -- first returns the first live waiter, the rest of its entry, its call, what alive says is left, and its
--- ticket. It drops the dead before it.
+-- ticket. It drops the dead before it, and returns nil if that leaves the script unfinished.
 local function first(Q, W, now)
   while true do
     local head = redis.pcall('ZRANGE', Q, 0, 0, 'WITHSCORES')
     if not head[1] then return nil end
     local n, rest, left = alive(W, head[1], head[2], now or time())
     if n then return head[1], rest, n, left, head[2] end
+    if not mayDrop() then return nil end
     redis.call('ZREM', Q, head[1]) -- one that is refused must end this
     redis.pcall('HDEL', W, head[1])
   end
@@ -59,9 +60,9 @@ end
 
 -- hand gives K to the first live waiter, with a token unless its fencing is 0, and tells it. known is a waiter of
 -- the caller's own, whose entry need not be read: its call and its rest are given. hand returns
--- {1, owner, call, token, and the ttl if that is the lease}, or nil (nobody) and perhaps an error.
+-- {1, owner, call, token, and the ttl if that is the lease}, or nil (nobody, or unfinished) and perhaps an error.
 local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
-  while true do
+  repeat
     local popped = redis.pcall('ZPOPMIN', Q)
     local owner, n, rest, left = popped[1], knownCall, knownRest
     if not owner then return nil, popped.err end
@@ -80,5 +81,5 @@ local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
         return {1, owner, tonumber(n), token, ttl}
       end
     end
-  end
+  until not mayDrop()
 end

@@ -3,7 +3,7 @@
 -- ARGV[1] owner value; ARGV[2] the caller's channel, on which it need not be told; ARGV[3], unless '': the lock stays
 --         for so many ms, under a value that is no owner's; ARGV[4], ARGV[5], ARGV[6]: see hand in queue.lua
 -- Returns 1 deleted, or left for that time; what hand returns: handed over, or left and
---         told with call 0; 0 absent; -1 somebody else's (or no lock at all).
+--         told with call 0; 0 absent; -1 somebody else's (or no lock at all); AGAIN, see steps.lua.
 local value = read(KEYS[1])
 if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE', 1, true) then return value end
 local kept = ARGV[3] and ARGV[3] ~= '' and ARGV[1] .. '.kept'
@@ -27,5 +27,6 @@ if kept then
 end
 local handed = KEYS[3] and hand(KEYS[1], KEYS[2], KEYS[3], KEYS[4], ARGV[2], ARGV[4], ARGV[5], ARGV[6])
 if handed then return handed end
+if unfinished then return AGAIN end
 redis.call('DEL', KEYS[1])
 return 1

@@ -173,7 +173,8 @@ func (a *acquisition) vote(r *request) answer {
 	if rest, ok := strings.CutPrefix(r.holder, a.owner); ok && strings.Trim(rest, ".:0123456789") == "" {
 		return answer{vote: quorum.Fault, err: errOwn}
 	}
-	return answer{vote: quorum.No, err: &holdfast.HeldError{Key: r.key, Holder: identity.Holder(r.holder), TTL: r.left}, value: r.holder, from: r}
+	held := &holdfast.HeldError{Key: r.key, Holder: identity.Holder(r.holder), TTL: r.left, Taken: strings.Count(r.vacant, "n"), Limit: r.smallest}
+	return answer{vote: quorum.No, err: held, value: r.holder, from: r}
 }
 
 // tries counts the failed tries of an attempt, by their reasons.

@@ -35,10 +35,14 @@ type HeldError struct {
 	TTL    time.Duration // what was left of its lease; 0 unknown, negative: no expiry
 	Full   bool          // there was no place in the queue (WithMaxWaiters)
 	Self   bool          // Holder is the name of the Locker that has asked
+
+	// Taken of Limit places were taken when a call with WithLimit was refused. Limit is the smallest among the
+	// caller and the holders. Both are 0 for other kinds of lock, and if the store does not tell.
+	Taken, Limit int
 }
 
 func (e *HeldError) Error() string {
-	if e.Self {
+	if e.Self && e.Limit == 0 {
 		return e.text() + " (another call in this process)"
 	}
 	return e.text()
@@ -46,6 +50,12 @@ func (e *HeldError) Error() string {
 
 func (e *HeldError) text() string {
 	switch {
+	case e.Limit > 0 && e.Full:
+		return fmt.Sprintf("holdfast: lock %q: %d of %d places are taken, and its wait queue is full", e.Key, e.Taken, e.Limit)
+	case e.Limit > 0 && e.Holder != "":
+		return fmt.Sprintf("holdfast: lock %q: %d of %d places are taken; one is held by %q", e.Key, e.Taken, e.Limit, e.Holder)
+	case e.Limit > 0:
+		return fmt.Sprintf("holdfast: lock %q: %d of %d places are taken", e.Key, e.Taken, e.Limit)
 	case e.Full:
 		return fmt.Sprintf("holdfast: lock %q is held by %q, and its wait queue is full", e.Key, e.Holder)
 	case e.Holder == "":

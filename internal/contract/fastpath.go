@@ -62,12 +62,15 @@ type BriefReleaser interface {
 	ReleaseBrief(ctx context.Context, l store.Lease) error
 }
 
-// BatchAcquirer is a store that can take several locks by one command.
+// BatchAcquirer is a store that can take and release several locks in one round trip.
 type BatchAcquirer interface {
 	// AcquireAll takes the exclusive locks of leases with the settings of r, and returns their tokens. It returns
 	// none, and has taken nothing, if one is held or they cannot share a command. prefix is where it may write keys of
 	// its own for a moment. repeated reports whether a copy of the command may still run.
 	AcquireAll(ctx context.Context, r store.Request, leases []store.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error)
+	// ReleaseAll releases those of some exclusive locks that nobody waits for. It returns nil for each that it has
+	// released. The others need a Release, and their errors tell whether this call may have released them all the same.
+	ReleaseAll(ctx context.Context, leases []store.Lease) []error
 }
 
 // Describer is a store that keeps [store.Request.Description] only when the first Acquire of a free, exclusive lock

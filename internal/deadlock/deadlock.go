@@ -45,8 +45,9 @@ type Graph interface {
 	Note(ctx context.Context, id string, records []Record, ttl time.Duration) error
 	// Unnote takes them away.
 	Unnote(ctx context.Context, id string, records []Record) error
-	// Look returns who holds key, and what their flows wait for.
-	Look(ctx context.Context, key string) (State, []Record, error)
+	// Look returns who holds key, and what their flows wait for. Of several holders it need only return those
+	// that have records or are among own, and one other if there is any.
+	Look(ctx context.Context, key string, own []string) (State, []Record, error)
 	// Queued reports whether a wait goes on: a record may outlive it.
 	Queued(ctx context.Context, r Record) (bool, error)
 }

@@ -43,7 +43,7 @@ func (g *model) Unnote(_ context.Context, id string, records []Record) error {
 
 func (g *model) Queued(context.Context, Record) (bool, error) { return true, nil }
 
-func (g *model) Look(_ context.Context, key string) (State, []Record, error) {
+func (g *model) Look(_ context.Context, key string, _ []string) (State, []Record, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return State{Owners: []string{g.owners[key]}}, slices.Clone(g.waits[key]), nil
@@ -55,9 +55,9 @@ type changing struct {
 	change func()
 }
 
-func (g changing) Look(ctx context.Context, key string) (State, []Record, error) {
+func (g changing) Look(ctx context.Context, key string, own []string) (State, []Record, error) {
 	g.change()
-	return g.model.Look(ctx, key)
+	return g.model.Look(ctx, key, own)
 }
 
 // Random waits without a cycle, which begin and end while they are looked at: never a false

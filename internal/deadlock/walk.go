@@ -9,10 +9,22 @@ import (
 
 // node is a lock as one walk has seen it.
 type node struct {
-	holders []string
-	limited bool     // they hold places of a limit
-	mine    []string // those of them that are this flow
-	waits   []Record // of the others
+	holders map[string]bool // see Graph.Look
+	limited bool            // they hold places of a limit
+	mine    []string        // those of them that are this flow
+	waits   []Record        // of the others
+	waiting int             // how many holders are this flow, or have waits
+
+	followed bool // the walk has gone on to the locks that waits name
+}
+
+// setWaits replaces the waits of the other flows.
+func (n *node) setWaits(waits []Record) {
+	owners := make(map[string]bool)
+	for _, r := range waits {
+		owners[r.Owner] = true
+	}
+	n.waits, n.waiting = waits, len(n.mine)+len(owners)
 }
 
 // finding is a deadlock as one walk has seen it.
@@ -25,31 +37,46 @@ type finding struct {
 
 // walk reads the waits that this one depends on, and returns the deadlock that it is part of, or nil.
 func (p *Prober) walk(ctx context.Context) (*finding, error) {
+	own := make(map[string][]string) // this flow's owner values, by key
+	for _, k := range p.wait.Held {
+		if k.Context.Err() == nil {
+			own[k.Key] = append(own[k.Key], k.Owner)
+		}
+	}
 	nodes := make(map[string]*node)
-	for todo := []string{p.wait.Key}; len(todo) > 0 && len(nodes) < maxEdges; todo = todo[1:] {
-		key := todo[0]
-		if nodes[key] != nil {
-			continue
-		}
-		state, waits, err := p.graph.Look(ctx, key)
-		if err != nil {
-			return nil, err
-		}
-		n := &node{holders: state.Owners, limited: state.Limited}
-		for _, k := range p.wait.Held {
-			if k.Key == key && k.Context.Err() == nil && slices.Contains(n.holders, k.Owner) {
-				n.mine = append(n.mine, k.Owner)
+	for todo := []Record{{For: p.wait.Key, ForPlace: p.wait.ForPlace}}; len(todo) > 0 && len(nodes) < maxEdges; todo = todo[1:] {
+		key := todo[0].For
+		if nodes[key] == nil {
+			n, err := p.readNode(ctx, key, own[key])
+			if err != nil {
+				return nil, err
 			}
+			nodes[key] = n
 		}
-		slices.SortFunc(waits, func(a, b Record) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Owner, b.Owner)) })
-		for _, r := range waits {
-			if r.Key == key && slices.Contains(n.holders, r.Owner) && !slices.Contains(n.mine, r.Owner) { // else of a former holder
-				n.waits, todo = append(n.waits, r), append(todo, r.For)
-			}
+		if n := nodes[key]; !n.followed && n.blocks(todo[0].ForPlace) { // else this wait can end, whatever the holders wait for
+			n.followed, todo = true, append(todo, n.waits...)
 		}
-		nodes[key] = n
 	}
 	return p.find(nodes), nil
+}
+
+// readNode reads one lock, for which this flow may have the owner values own.
+func (p *Prober) readNode(ctx context.Context, key string, own []string) (*node, error) {
+	state, waits, err := p.graph.Look(ctx, key, own)
+	if err != nil {
+		return nil, err
+	}
+	n := &node{holders: make(map[string]bool), limited: state.Limited}
+	for _, owner := range state.Owners {
+		n.holders[owner] = true
+	}
+	n.mine = slices.DeleteFunc(slices.Clone(own), func(owner string) bool { return !n.holders[owner] })
+	waits = slices.DeleteFunc(waits, func(r Record) bool { // those of former holders, and this flow's
+		return r.Key != key || !n.holders[r.Owner] || slices.Contains(n.mine, r.Owner)
+	})
+	slices.SortFunc(waits, func(a, b Record) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Owner, b.Owner)) })
+	n.setWaits(waits)
+	return n, nil
 }
 
 // find looks for a deadlock in what a walk has read.
@@ -58,7 +85,10 @@ func (p *Prober) find(nodes map[string]*node) *finding {
 		again = false
 		for _, n := range nodes {
 			stuck := slices.DeleteFunc(slices.Clone(n.waits), func(r Record) bool { return !nodes[r.For].blocks(r.ForPlace) })
-			n.waits, again = stuck, again || len(stuck) < len(n.waits)
+			if len(stuck) < len(n.waits) {
+				n.setWaits(stuck)
+				again = true
+			}
 		}
 	}
 	if !nodes[p.wait.Key].blocks(p.wait.ForPlace) {
@@ -72,10 +102,15 @@ func (p *Prober) find(nodes map[string]*node) *finding {
 	f := &finding{closing: p.wait.Held[i], path: path, proof: path, rivals: path}
 	if p.wait.ForPlace || slices.ContainsFunc(path, func(r Record) bool { return r.ForPlace }) { // then a cycle is not enough
 		f.proof, f.rivals = nil, nil
+		leadsHome := make(map[string]bool) // by key
 		for _, key := range slices.Sorted(maps.Keys(nodes)) {
 			for _, r := range nodes[key].waits {
 				f.proof = append(f.proof, r)
-				if _, owner := pathHome(nodes, r.For, map[string]bool{}); owner != "" {
+				if _, known := leadsHome[r.For]; !known {
+					_, owner := pathHome(nodes, r.For, map[string]bool{})
+					leadsHome[r.For] = owner != ""
+				}
+				if leadsHome[r.For] {
 					f.rivals = append(f.rivals, r)
 				}
 			}
@@ -87,15 +122,10 @@ func (p *Prober) find(nodes map[string]*node) *finding {
 // blocks reports whether a wait for this lock cannot end while the waits of its holders, and this
 // flow's, do not. A place can come from any holder; all other waits need every holder gone.
 func (n *node) blocks(forPlace bool) bool {
-	if n == nil || len(n.mine)+len(n.waits) == 0 {
+	if n == nil || n.waiting == 0 {
 		return false
 	}
-	if !forPlace || !n.limited {
-		return true
-	}
-	return len(n.mine)+len(n.waits) >= len(n.holders) && !slices.ContainsFunc(n.holders, func(owner string) bool {
-		return !slices.Contains(n.mine, owner) && !slices.ContainsFunc(n.waits, func(r Record) bool { return r.Owner == owner })
-	})
+	return !forPlace || !n.limited || n.waiting == len(n.holders)
 }
 
 // pathHome returns waits that lead from key to a lock of this flow, and its owner; "" if none do.

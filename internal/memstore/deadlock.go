@@ -44,10 +44,16 @@ func (s *Store) withRecorded(ctx context.Context, records []deadlock.Record, fn 
 }
 
 // Look implements [deadlock.Graph].
-func (s *Store) Look(ctx context.Context, key string) (state deadlock.State, records []deadlock.Record, err error) {
+func (s *Store) Look(ctx context.Context, key string, own []string) (state deadlock.State, records []deadlock.Record, err error) {
 	err = s.table.request(ctx, key, func(l *lock) error {
-		state = deadlock.StateOf(l.state())
+		var other bool
 		for _, h := range l.holders {
+			waits := len(h.waits) > 0 || slices.Contains(own, h.Owner)
+			if !waits && other {
+				continue
+			}
+			other = other || !waits
+			state.Owners, state.Limited = append(state.Owners, h.Owner), h.Limit > 0
 			records = slices.AppendSeq(records, maps.Values(h.waits))
 		}
 		return nil

@@ -137,11 +137,14 @@ func (l *lock) owned(owner string) (*holder, error) {
 	return nil, &store.LostError{Key: l.key, Reason: store.LostTaken}
 }
 
-// refusal names the holder whose lease ends first.
-func (l *lock) refusal() *store.HeldError {
+// refusal tells a caller of this kind of the holder whose lease ends first.
+func (l *lock) refusal(kind store.Kind) *store.HeldError {
 	held := &store.HeldError{Key: l.key}
 	if h := l.first(); h != nil {
 		held.Holder, held.TTL = identity.Holder(h.Owner), h.left()
+	}
+	if kind.Limit > 0 && l.places.count > 0 {
+		held.Taken, held.Limit = l.places.count, l.places.smallest(kind.Limit)
 	}
 	return held
 }
@@ -192,11 +195,15 @@ type places struct {
 
 // haveRoom reports whether the places of kind fit under its limit, and under that of each holder.
 func (p *places) haveRoom(kind store.Kind) bool {
-	limit := kind.Limit
+	return p.count+kind.Places <= p.smallest(kind.Limit)
+}
+
+// smallest returns the smallest among limit and those of the holders.
+func (p *places) smallest(limit int) int {
 	for other := range p.limits {
 		limit = min(limit, other)
 	}
-	return p.count+kind.Places <= limit
+	return limit
 }
 
 // take returns the lowest free slots, or nil for a kind without a limit.

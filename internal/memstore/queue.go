@@ -26,7 +26,9 @@ func (s *Store) Await(ctx context.Context, r store.Request) error {
 	err := t.request(ctx, r.Key, func(l *lock) error {
 		w = l.waiters[r.Owner]
 		if w == nil && r.MaxWaiters > 0 && len(l.waiters) >= r.MaxWaiters {
-			return &store.HeldError{Key: r.Key, Holder: l.refusal().Holder, Full: true}
+			held := l.refusal(r.Kind)
+			held.TTL, held.Full = 0, true
+			return held
 		}
 		if w == nil {
 			w = l.join(store.Waiter{Owner: r.Owner, Kind: r.Kind, Holds: contract.HoldsFrom(ctx)})

@@ -96,7 +96,7 @@ func (s *Store) Acquire(ctx context.Context, r store.Request) (g store.Grant, er
 		w := l.waiters[r.Owner]
 		if !l.admits(r) {
 			t.keepPlace(l, w, r.TTL)
-			return l.refusal()
+			return l.refusal(r.Kind)
 		}
 		l.leave(w)
 		g = l.add(r, t.drawToken(l, r)).grant(0)
@@ -182,7 +182,7 @@ func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g sto
 		h := cmp.Or(l.holders[r.Owner], l.holders[from+identity.DetachedSuffix])
 		switch {
 		case h == nil:
-			return l.refusal()
+			return l.refusal(r.Kind)
 		case r.Fencing && h.Token == 0:
 			return refusal.Final(errors.New("the lock has no token"))
 		case r.Fencing:

@@ -169,7 +169,7 @@ func TestReadsGoToThePrimary(t *testing.T) {
 
 	wait := deadlock.Record{Key: "k", Owner: k.Owner(), For: "other", Place: "waiter"}
 	require.NoError(t, redisStoreOf(l).Note(ctx, "id", []deadlock.Record{wait}, patience))
-	state, records, err := redisStoreOf(l).Look(ctx, "k")
+	state, records, err := redisStoreOf(l).Look(ctx, "k", nil)
 	require.NoError(t, err)
 	require.Equal(t, []string{k.Owner()}, state.Owners)
 	require.Len(t, records, 1)

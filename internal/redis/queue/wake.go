@@ -21,7 +21,11 @@ func (q *Queue) Handed(owner string, n int, g store.Grant) {
 	sent, believed := p.Terms.Told(&p.calls, n, g.Left, clock.Early())
 	if believed && (g.Token > 0 || !p.Fencing) && p.Exclusive() == (g.Slots == nil) {
 		p.handed, p.grant = sent, g
-		p.keyQueue.lastSeen = contract.LastSeen{Held: &store.HeldError{Holder: identity.Holder(owner)}, Since: sent}
+		seen := &store.HeldError{Holder: identity.Holder(owner)}
+		if earlier := p.keyQueue.lastSeen.Held; earlier != nil && p.Limit > 0 { // a place has only changed hands
+			seen.Taken, seen.Limit = earlier.Taken, earlier.Limit
+		}
+		p.keyQueue.lastSeen = contract.LastSeen{Held: seen, Since: sent}
 	}
 	p.wakeUp()
 }

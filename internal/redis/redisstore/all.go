@@ -2,6 +2,7 @@ package redisstore
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -21,12 +22,11 @@ import (
 // probeKeys is how many keys must all be found on one server before an address counts as one.
 const probeKeys = 24
 
-// AcquireAll takes the exclusive locks of leases in one command, with the settings of r, and returns
-// their tokens. It returns none, and has taken nothing, if one is held or they cannot share a script.
-// prefix is where it may write keys of its own for a moment. repeated says that a copy of the command may yet run.
+// AcquireAll implements [contract.BatchAcquirer]. It runs one script for each slot of a Cluster or shard of a Ring.
 func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error) {
-	if slices.ContainsFunc(leases, func(l store.Lease) bool { return s.Client.Slot(l.Key) != s.Client.Slot(leases[0].Key) }) {
-		return nil, false, nil
+	groups := s.scriptGroups(ctx, leases)
+	if len(groups) > 1 && slices.ContainsFunc(leases, func(l store.Lease) bool { return s.Queue.Contended(l.Key) }) {
+		return nil, false, nil // the others would most likely have to be released again
 	}
 	if err := s.prepare(ctx, leases[0]); err != nil {
 		return nil, false, err
@@ -34,36 +34,118 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
-	tokens, repeated, err = s.takeAll(ctx, r, leases)
+	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
 	if isSplit(err) {
 		err = nil
+	}
+	if tokens != nil && s.Client.Kind == clients.Ring && !slices.EqualFunc(groups, s.scriptGroups(ctx, leases), slices.Equal) {
+		return nil, repeated, errShardsChanged
 	}
 	return tokens, repeated, err
 }
 
-func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lease) (tokens []fencing.Token, repeated bool, err error) {
-	var keys, counters, owners []any
-	for _, l := range leases {
-		if keys, owners = append(keys, l.Key), append(owners, l.Owner); r.Fencing {
-			fence, _ := keyspace.Companion(l.Key, "fence") // checked before the call was made
-			counters = append(counters, fence)
+// errShardsChanged says that a script may have written keys on a shard that is no longer theirs.
+var errShardsChanged = errors.New("the shards of the Ring changed while the locks were acquired")
+
+// scriptGroups returns the indexes of the leases, those together whose keys may share a script.
+func (s *Store) scriptGroups(ctx context.Context, leases []store.Lease) [][]int {
+	type together struct {
+		shard any
+		slot  string
+	}
+	return groupBy(len(leases), func(i int) together {
+		if s.Client.Kind == clients.Ring {
+			if shard := s.ServerOf(ctx, leases[i].Key); shard != nil {
+				return together{shard: shard}
+			}
+		}
+		return together{slot: s.Client.Slot(leases[i].Key)}
+	})
+}
+
+// takeAll runs the script for each group of leases. If some groups are refused it releases the others: a caller that kept
+// them while it waits for earlier keys could deadlock.
+func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lease, groups [][]int) (tokens []fencing.Token, repeated bool, err error) {
+	runs, firsts := make([]*invocation, len(groups)), make([]*ownerArg, len(groups))
+	for g, group := range groups {
+		var keys, counters, owners []any
+		for _, i := range group {
+			if keys, owners = append(keys, leases[i].Key), append(owners, leases[i].Owner); r.Fencing {
+				fence, _ := keyspace.Companion(leases[i].Key, "fence") // checked before the call was made
+				counters = append(counters, fence)
+			}
+		}
+		firsts[g] = &ownerArg{owner: leases[group[0]].Owner}
+		owners[0] = firsts[g]
+		runs[g] = &invocation{keys: len(keys) + len(counters), args: slices.Concat(keys, counters, []any{clock.Millis(r.TTL), r.ClockFloor}, owners)}
+	}
+	s.runEach(ctx, s.ordinary, allScript, repeatable, runs)
+	repeated = slices.ContainsFunc(firsts, (*ownerArg).repeated)
+	tokens = make([]fencing.Token, len(leases))
+	var taken []store.Lease
+	var split error
+	for g, run := range runs {
+		if isSplit(run.err) {
+			split = run.err
+			continue
+		}
+		if run.err != nil {
+			return nil, repeated, run.err
+		}
+		if fields, ok := run.reply.([]any); ok && len(fields) == 0 {
+			continue
+		}
+		for j, i := range groups[g] {
+			token, err := strconv.ParseInt(script.Field[string](run.reply, j), 10, 64)
+			if err != nil {
+				return nil, repeated, unexpected(run.reply)
+			}
+			tokens[i], taken = fencing.Token(token), append(taken, leases[i])
 		}
 	}
-	first := &ownerArg{owner: leases[0].Owner}
-	owners[0] = first
-	args := slices.Concat(keys, counters, []any{clock.Millis(r.TTL), r.ClockFloor}, owners)
-	reply, err := s.run(ctx, s.ordinary, allScript, repeatable, len(keys)+len(counters), args...)
-	if all, ok := reply.([]any); err != nil || ok && len(all) == 0 {
-		return nil, first.repeated(), err
+	if len(taken) == len(leases) {
+		return tokens, repeated, nil
 	}
-	for i := range leases {
-		token, err := strconv.ParseInt(script.Field[string](reply, i), 10, 64)
-		if err != nil {
-			return nil, first.repeated(), unexpected(reply)
+	for i, err := range s.ReleaseAll(ctx, taken) {
+		if err == nil {
+			continue
 		}
-		tokens = append(tokens, fencing.Token(token))
+		if err := s.Release(ctx, taken[i]); err != nil && !errors.Is(err, store.ErrLost) {
+			return nil, repeated, err
+		}
 	}
-	return tokens, first.repeated(), nil
+	return nil, repeated, split
+}
+
+// errLeftToRelease says that a batch has done nothing to a lock.
+var errLeftToRelease = refusal.Unsent(errors.New("the lock needs a release of its own"))
+
+// ReleaseAll implements [contract.BatchAcquirer].
+func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
+	results := slices.Repeat([]error{errLeftToRelease}, len(leases))
+	var runs []*invocation
+	var groups [][]int
+	for _, group := range s.scriptGroups(ctx, leases) {
+		var keys, owners []any
+		var sent []int
+		for _, i := range group {
+			if c, ok := s.companions(leases[i].Key); ok {
+				keys, owners, sent = append(keys, leases[i].Key, c.Queue), append(owners, leases[i].Owner), append(sent, i)
+			}
+		}
+		if len(sent) > 0 {
+			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
+		}
+	}
+	s.runEach(ctx, s.urgent, freeAllScript, once, runs)
+	for g, run := range runs {
+		for j, i := range groups[g] {
+			if run.err != nil || script.Field[int64](run.reply, j) == 1 {
+				results[i] = run.err
+			}
+		}
+	}
+	return results
 }
 
 // isOneServer finds out, once, whether what a script writes to many keys is found at each of them. A
@@ -77,7 +159,7 @@ func (s *Store) isOneServer(ctx context.Context, prefix string) bool {
 		leases[i] = store.Lease{Key: prefix + "holdfast:probe:" + identity.Random(8), Owner: "probe"}
 		deletes[i] = redis.NewCmd(ctx, "del", leases[i].Key)
 	}
-	_, _, err := s.takeAll(ctx, store.Request{Lease: store.Lease{TTL: 5 * time.Second}}, leases)
+	_, _, err := s.takeAll(ctx, store.Request{Lease: store.Lease{TTL: 5 * time.Second}}, leases, s.scriptGroups(ctx, leases))
 	if err == nil {
 		err = s.ordinary.ProcessAll(ctx, deletes)
 	}

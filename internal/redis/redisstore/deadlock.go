@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -12,9 +15,11 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
+
+// recordsPerTrip is how many records are written or deleted in one round trip.
+const recordsPerTrip = 500
 
 // waitsKey is the key of a lock's waits: a hash of waits by id and holder. Each is in the slot of
 // its lock, and is read and written by itself, so any cluster will do.
@@ -29,6 +34,7 @@ func (s *Store) Now(ctx context.Context, key string) (time.Time, error) {
 
 // Note implements [deadlock.Graph].
 func (s *Store) Note(ctx context.Context, id string, records []deadlock.Record, ttl time.Duration) error {
+	var runs []*invocation
 	for _, r := range records {
 		waits, ok := waitsKey(r.Key)
 		if !ok {
@@ -39,8 +45,14 @@ func (s *Store) Note(ctx context.Context, id string, records []deadlock.Record, 
 		if err != nil {
 			return err
 		}
-		if _, err := s.run(ctx, s.ordinary, noteScript, repeatable, 1, waits, id+r.Owner, text, clock.Millis(ttl)); err != nil {
-			return err
+		runs = append(runs, &invocation{keys: 1, args: []any{waits, id + r.Owner, text, clock.Millis(ttl)}})
+	}
+	for some := range slices.Chunk(runs, recordsPerTrip) {
+		s.runEach(ctx, s.ordinary, noteScript, repeatable, some)
+		for _, run := range some {
+			if run.err != nil {
+				return run.err
+			}
 		}
 	}
 	return nil
@@ -48,39 +60,89 @@ func (s *Store) Note(ctx context.Context, id string, records []deadlock.Record, 
 
 // Unnote implements [deadlock.Graph].
 func (s *Store) Unnote(ctx context.Context, id string, records []deadlock.Record) error {
-	var errs []error
+	var deletes []redis.Cmder
 	for _, r := range records {
 		if waits, ok := waitsKey(r.Key); ok {
-			errs = append(errs, s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().HDel(ctx, waits, id+r.Owner)).Err()))
+			deletes = append(deletes, redis.NewIntCmd(ctx, "hdel", waits, id+r.Owner))
 		}
+	}
+	var errs []error
+	for some := range slices.Chunk(deletes, recordsPerTrip) {
+		errs = append(errs, s.grade(clients.Send(ctx, s.Client, true, some...)))
 	}
 	return errors.Join(errs...)
 }
 
 // Look implements [deadlock.Graph].
-func (s *Store) Look(ctx context.Context, key string) (deadlock.State, []deadlock.Record, error) {
+func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.State, []deadlock.Record, error) {
 	value, err := s.value(ctx, fromPrimary(ctx, s, key, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
-	if err != nil && !errors.Is(err, redis.Nil) {
-		return deadlock.State{}, nil, s.grade(err)
+	if errors.Is(err, redis.Nil) {
+		return deadlock.State{}, nil, nil
 	}
-	holders, err := s.holdersOf(ctx, key, store.Holder{Owner: value})
-	state := deadlock.StateOf(store.LockState{Holders: holders})
+	state := deadlock.State{Owners: []string{value}}
 	waits, ok := waitsKey(key)
-	if len(holders) == 0 || !ok {
-		return state, nil, err
+	if err != nil || !ok {
+		return state, nil, s.grade(err)
 	}
 	all, err := fromPrimary(ctx, s, key, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
 	if err != nil {
 		return state, nil, s.grade(err)
 	}
 	var records []deadlock.Record
+	waiting := slices.Clone(own)
 	for _, text := range all {
 		var r deadlock.Record
 		if json.Unmarshal([]byte(text), &r) == nil { // else it is of another version
-			records = append(records, r)
+			records, waiting = append(records, r), append(waiting, r.Owner)
 		}
 	}
-	return state, records, nil
+	if identity.IsGroup(value) && len(waiting) > 0 {
+		state, err = s.membersAmong(ctx, key, waiting)
+	}
+	return state, records, err
+}
+
+// membersAmong returns those of owners that are holders in the group of key, and at least one other holder if there is any.
+func (s *Store) membersAmong(ctx context.Context, key string, owners []string) (state deadlock.State, err error) {
+	c, _ := s.companions(key)
+	pipe := s.Client.Pipeline()
+	latest := pipe.ZRangeWithScores(ctx, c.Named("holders"), -int64(len(owners))-1, -1) // one more than owners can fill
+	now := timeScript.ByText(ctx, pipe, []string{key})                                  // see fromPrimary
+	if _, err := pipe.Exec(ctx); err != nil || len(latest.Val()) == 0 {
+		return state, s.grade(err)
+	}
+	deadlines := make(map[string]float64)
+	for _, z := range latest.Val() {
+		deadlines[fmt.Sprint(z.Member)] = z.Score
+	}
+	scores := make(map[string]*redis.FloatCmd)
+	for _, owner := range owners {
+		if _, known := deadlines[owner]; !known && len(latest.Val()) > len(owners) {
+			scores[owner] = pipe.ZScore(ctx, c.Named("holders"), owner)
+		}
+	}
+	summary := pipe.HGet(ctx, c.Named("places"), "")
+	timeScript.ByText(ctx, pipe, []string{key})
+	cmds, err := pipe.Exec(ctx)
+	for _, cmd := range cmds {
+		if err == nil || errors.Is(err, redis.Nil) {
+			err = cmd.Err()
+		}
+	}
+	if err != nil || summary.Val() == "" { // the group has ended, or a part of it was evicted
+		return state, s.grade(err)
+	}
+	for owner, score := range scores {
+		deadlines[owner] = score.Val()
+	}
+	us, _ := now.Int64()
+	for owner, deadline := range deadlines {
+		if int64(deadline) > us/1000 {
+			state.Owners = append(state.Owners, owner)
+		}
+	}
+	state.Limited = !strings.Contains(summary.Val(), " 0:") // readers count under the limit 0, see group.lua
+	return state, nil
 }
 
 // Queued implements [deadlock.Graph].

@@ -57,6 +57,7 @@ func (s *Store) enter(ctx context.Context, to script.Processor, r store.Request,
 	owner := &ownerArg{owner: r.Owner}
 	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, WaitsFor: r.Kind})
 	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
+	s.finishAdmission(ctx, r.Lease, reply)
 	g, err := grant(r.Key, r.Fencing, reply, err)
 	g.Slots, g.Repeated = parseSlots(script.Field[string](reply, 3)), owner.repeated()
 	return g, err
@@ -81,10 +82,30 @@ func (s *Store) leave(ctx context.Context, l store.Lease) error {
 	if isSplit(err) { // nobody is handed the place: waiters find it free by their calls
 		reply, err = s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
 	}
+	s.deliver(reply)
+	s.finishAdmission(ctx, l, reply)
+	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+}
+
+// deliver passes on the messages for this Locker's waiters in a reply of the leave script.
+func (s *Store) deliver(reply any) {
 	for _, text := range script.Field[[]any](reply, 1) {
 		s.handOverMessage(fmt.Sprint(text))
 	}
-	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+}
+
+// finishAdmission serves the queue further if reply says that a script has stopped among dead waiters. It leaves in the
+// name of an owner that holds nothing. After an error the heartbeats of the live waiters take over.
+func (s *Store) finishAdmission(ctx context.Context, l store.Lease, reply any) {
+	for isUnfinished(reply) && ctx.Err() == nil {
+		reply, _ = s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, l.Owner+".nobody", s.channelOf(l.Key), "")
+		s.deliver(reply)
+	}
+}
+
+func isUnfinished(reply any) bool {
+	fields, _ := reply.([]any)
+	return len(fields) > 2 && fields[len(fields)-1] == again
 }
 
 // parseSlots reads a list of slots, or returns nil if it is none.

@@ -35,7 +35,10 @@ func grant(key string, fenced bool, reply any, err error) (store.Grant, error) {
 	code, text, left := script.Field[any](reply, 0), script.Field[string](reply, 1), script.Left(script.Field[int64](reply, 2))
 	switch code {
 	case int64(0), int64(-1):
-		return store.Grant{}, &store.HeldError{Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1)}
+		return store.Grant{}, &store.HeldError{
+			Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1),
+			Taken: int(script.Field[int64](reply, 5)), Limit: int(script.Field[int64](reply, 6)),
+		}
 	case int64(1), int64(2):
 		token, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || fenced && token <= 0 {

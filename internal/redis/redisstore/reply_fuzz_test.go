@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // A reply, whole or cut short, grants a lock only if it says so, and a fenced lock only with a positive token.
@@ -25,7 +25,7 @@ func FuzzGrant(f *testing.F) {
 		reply := []any{code, text, pttl}[:length%4]
 		g, err := grant("key", fenced, reply, nil)
 
-		held, isHeld := errors.AsType[*contract.HeldError](err)
+		held, isHeld := errors.AsType[*store.HeldError](err)
 		require.Equal(t, len(reply) > 0 && (code == 0 || code == -1), isHeld)
 		if isHeld && len(reply) == 3 {
 			require.Equal(t, pttl < 0, held.TTL < 0, "only a key without expiry has a negative TTL")
@@ -82,7 +82,7 @@ func FuzzWaiterEntry(f *testing.F) {
 		deadline, err := strconv.ParseInt(strings.Split(entry, " ")[1], 10, 64)
 		require.NoError(t, err)
 		require.WithinRange(t, time.UnixMilli(deadline), now, now.Add(time.Minute))
-		require.GreaterOrEqual(t, waiter.Waits, time.Duration(0))
+		require.GreaterOrEqual(t, waiter.Waited, time.Duration(0))
 		require.NotContains(t, waiter.Holds, "")
 	})
 }

@@ -29,6 +29,7 @@ var (
 	prolongScript   = script.New(lua.Prolong)
 	labelScript     = script.New(lua.Label)
 	allScript       = script.New(lua.All)
+	freeAllScript   = script.New(lua.FreeAll)
 	holderScript    = script.New(lua.Holder)
 	leadScript      = script.New(lua.Lead)
 	tickScript      = script.New(lua.Tick)
@@ -48,22 +49,74 @@ const (
 	once repetition = false
 )
 
-// run runs a script, by its text if the server does not know it. The keys come first in args.
+// again is the reply of a script that has only done a step of cleaning up, see steps.lua.
+const again = "again"
+
+// run runs a script until it has done its job, by its text if the server does not know it. The keys come first in args.
 func (s *Store) run(ctx context.Context, to script.Processor, sc *script.Script, r repetition, keys int, args ...any) (any, error) {
-	for text := false; ; text = true {
+	for text := false; ; {
 		cmd := sc.Command(ctx, text, keys, args...)
-		var sent redis.Cmder = cmd
-		if r == once {
-			sent = &script.Single{Cmd: cmd} // a pointer, as mocks of go-redis expect
-		}
-		if err := to.Process(ctx, sent); text || !script.Missing(err) {
+		err := to.Process(ctx, r.mark(cmd))
+		switch {
+		case !text && script.Missing(err):
+			text = true
+		case err != nil || cmd.Val() != again:
 			return cmd.Val(), s.grade(err)
+		case ctx.Err() != nil:
+			return nil, s.grade(ctx.Err())
 		}
-		for _, arg := range args {
-			if owner, ok := arg.(*ownerArg); ok {
-				owner.refused()
+		markRefused(args)
+	}
+}
+
+// mark returns cmd in the form in which it is sent.
+func (r repetition) mark(cmd *redis.Cmd) redis.Cmder {
+	if r == once {
+		return &script.Single{Cmd: cmd} // a pointer, as mocks of go-redis expect
+	}
+	return cmd
+}
+
+// markRefused notes that the command with these arguments has done nothing for its owner.
+func markRefused(args []any) {
+	for _, arg := range args {
+		if owner, ok := arg.(*ownerArg); ok {
+			owner.refused()
+		}
+	}
+}
+
+// invocation is one run of a script, and then its result.
+type invocation struct {
+	keys  int // how many of args are keys
+	args  []any
+	reply any
+	err   error
+}
+
+// runEach runs a script once for each invocation, in one round trip to each server that knows it.
+func (s *Store) runEach(ctx context.Context, to link.Processor, sc *script.Script, r repetition, all []*invocation) {
+	if len(all) == 1 {
+		all[0].reply, all[0].err = s.run(ctx, to, sc, r, all[0].keys, all[0].args...)
+		return
+	}
+	for text := false; len(all) > 0; text = true {
+		cmds, sent := make([]*redis.Cmd, len(all)), make([]redis.Cmder, len(all))
+		for i, in := range all {
+			cmds[i] = sc.Command(ctx, text, in.keys, in.args...)
+			sent[i] = r.mark(cmds[i])
+		}
+		_ = to.ProcessAll(ctx, sent) // each has its error
+		var unknown []*invocation
+		for i, in := range all {
+			if !text && script.Missing(cmds[i].Err()) {
+				markRefused(in.args)
+				unknown = append(unknown, in)
+				continue
 			}
+			in.reply, in.err = cmds[i].Val(), s.grade(cmds[i].Err())
 		}
+		all = unknown
 	}
 }
 

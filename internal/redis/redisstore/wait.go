@@ -57,6 +57,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		owner.refused()
 		reply, err = s.wait(ctx, c, owner)
 	}
+	s.finishAdmission(ctx, c.Lease, reply)
 	switch code := script.Field[any](reply, 0); {
 	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
 		a.Grant, a.Err = s.take(ctx, s.ordinary, store.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, askHolder)

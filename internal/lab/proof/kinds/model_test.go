@@ -272,17 +272,17 @@ func TestModelAtRandom(t *testing.T) {
 
 func TestModelFindsMutants(t *testing.T) {
 	for fault, want := range map[mutant]string{
-		{"return taken <= smallest", "return taken <= smallest + 1"}:         "at most n",
+		{"places <= smallest", "places <= smallest + 1"}:                     "at most n",
 		{"math.min(smallest, tonumber(other))", "smallest"}:                  "at most n",
-		{"mark(tonumber(slots[i]), '1')", ""}:                                "unique slots",
+		{"mark(slots, '1')", ""}:                                             "unique slots",
 		{"if not g then return not value end", "if not g then return 1 end"}: "readers or a writer",
 		{"'ZRANGE', H, '-1', '-1'", "'ZRANGE', H, '0', '0'"}:                 "readers or a writer",
 		{"(before or owner) == owner and ", ""}:                              "first come, first served",
 		{"admit(nil, ARGV[2])", "nil, {}"}:                                   "the first waiter is served",
 		{" or token ~= read(R)", ""}:                                         "tokens grow",
 		{"token ~= read(R)", "true"}:                                         "one token for readers",
-		{"tonumber(g.first[2]) > now", "true"}:                               "a lease of its own",
-		{"and g.taken[limit] - 1", "and g.taken[limit]"}:                     "no place leaks",
+		{"tonumber(g.first[2]) > now", "true"}:                               "no place leaks",
+		{"and g.taken[limit] - freed", "and g.taken[limit]"}:                 "no place leaks",
 		{"(value == owner or ARGV[2]", "(ARGV[2]"}:                           "a hand-over is converted",
 		{"local out = token and {2", "local out = false and {2"}:             "one grant for an owner",
 	} {

@@ -191,7 +191,7 @@ func TestSchedulesFindMutants(t *testing.T) {
 		fault mutant
 		want  string
 	}{
-		{groups, mutant{"return taken <= smallest", "return true"}, "at most n"},
+		{groups, mutant{"return taken + places <= smallest", "return true"}, "at most n"},
 		{severalKeys, mutant{"elseif limit then\n  remove(owner)", "elseif limit then"}, "no key is left"},
 		{leaders, mutant{"and left or ARGV[2 * i]", "and left or 1"}, "readers or a writer"},
 		{ticks, mutant{"local last = read(KEYS[1])", "local last = false"}, "no run after a success"},
