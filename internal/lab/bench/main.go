@@ -11,6 +11,7 @@
 // workload.go lists what is measured, subject.go on which libraries, and targets.go the goals.
 // A measurement (trial.go) starts children (child.go), which do the jobs in alternate.go,
 // cycles.go (with kinds.go), wake.go, held.go, silent.go, leader.go and majority.go. table.go prints the results.
+// growth.go measures holdfast alone, at two sizes.
 package main
 
 import (
@@ -144,10 +145,18 @@ func (b *bench) do(ctx context.Context) (string, error) {
 			fmt.Fprintf(b.progress, "%s: round %d of %d, %.1f s\n", w.id, round+1, rounds, time.Since(begin).Seconds())
 		}
 	}
-	if len(b.table.blocks) == 0 {
+	var text string
+	if len(b.table.blocks) > 0 {
+		text = b.table.markdown(version, load)
+	}
+	if b.run.MatchString("growth") && b.subjects.MatchString("holdfast") && !b.targets {
+		growth, err := b.growthTable(ctx, cmp.Or(b.rounds, b.scale.longRounds))
+		return text + growth, err
+	}
+	if text == "" {
 		return "", errors.New("the flags select no workload")
 	}
-	return b.table.markdown(version, load), nil
+	return text, nil
 }
 
 // round measures each subject once. Each round begins with another.
