@@ -65,6 +65,8 @@ var (
 	Keep = join("read", "keep")
 	// GiveUp gives a lock up on one instance of a majority.
 	GiveUp = join("read", "others", "giveup")
+	// RenewSlots renews many places of one limit on an instance of a majority.
+	RenewSlots = asStep(Renew) + join("read", "place", "slots", "renewslots")
 	// Floor raises the floor under the fence counters of an instance.
 	Floor = join("floor")
 	// Leader tells who has a lock on an instance, with its announcement.

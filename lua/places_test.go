@@ -150,3 +150,20 @@ func TestListOfSlots(t *testing.T) {
 	s.requireKey("slots", "nyyn/4=2, 0:4:43202000 3:4:43209000 ", 9*time.Second)
 	s.requireKey("k", group, 9*time.Second)
 }
+
+func TestRenewSlots(t *testing.T) {
+	s := newServer(t)
+	s.SetTime(noon)
+	s.put("k", "WithLimit/00000000-0000-0000-0000-000000000000.group", time.Minute)
+	s.put("slots", "0:9:43201000 1:9:43208000 2:9:43201000 4:9:43201000 ", time.Minute)
+	s.put("s0", "a", time.Second)
+	s.put("s1", "b", 8*time.Second)
+	s.put("s3", "not listed", time.Second)
+	s.put("s4", other, time.Second)
+	reply := s.eval(lua.RenewSlots, []string{"s0", "s1", "s2", "s3", "s4", "k", "slots"},
+		"a", 5000, "b", 5000, "gone", 5000, "not listed", 5000, mine, 5000, 0, 9, 1, 9, 2, 9, 3, 9, 4, 9)
+	require.Equal(t, []any{1, 2, 0, 0, -1}, reply)
+	s.requireKey("slots", "nnyyn/9=3, 4:9:43201000 0:9:43205000 1:9:43208000 ", 8*time.Second)
+	s.requireKey("s0", "a", 5*time.Second)
+	require.False(t, s.Exists("s3"))
+}

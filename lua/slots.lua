@@ -18,7 +18,7 @@ local function summary(map, counts)
   end
   return text .. ' '
 end
-local function summarize(list) -- one of an earlier release
+local function summarize(list) -- sorts entries, and puts the summary before them
   local entries, map, counts = {}, {}, {}
   for text, slot, limit, deadline in string.gmatch(list, '((%d+):(%d+):(%d+) )') do
     entries[#entries + 1] = string.rep('0', 16 - #deadline) .. deadline .. text
@@ -65,6 +65,13 @@ local function position(places, deadline) -- of the space behind the entries tha
   end
   return (string.find(places.list, ' ', low, true))
 end
+local function write(K, P, list, now)
+  local last = string.match(string.sub(list, -24), ':(%d+) $')
+  if not last then return redis.call('DEL', K, P) end
+  local ms = math.max(last - now, 1)
+  redis.call('SET', K, GROUP, 'PX', ms)
+  redis.call('SET', P, list, 'PX', ms)
+end
 local function save(K, P, places, slot, limit, deadline, now) -- without a deadline the place is removed
   local list, new, at = places.list, '', places.start
   local cut, old, _, oldLimit = locate(places, slot)
@@ -78,10 +85,5 @@ local function save(K, P, places, slot, limit, deadline, now) -- without a deadl
   end
   local a, b = without(places.start, at)
   local c, d = without(at, #list)
-  list = summary(places.map, places.counts) .. a .. b .. new .. c .. d
-  local last = string.match(string.sub(list, -24), ':(%d+) $')
-  if not last then return redis.call('DEL', K, P) end
-  local ms = math.max(last - now, 1)
-  redis.call('SET', K, GROUP, 'PX', ms)
-  redis.call('SET', P, list, 'PX', ms)
+  write(K, P, summary(places.map, places.counts) .. a .. b .. new .. c .. d, now)
 end

@@ -26,6 +26,8 @@ type scripts struct {
 	variants [variants]func() *scripts // made on first use
 }
 
+var renewSlotsScript = script.New(lua.RenewSlots)
+
 // variant says in which script those of a lock are wrapped.
 type variant uint8
 
@@ -66,6 +68,8 @@ func (s *scripts) of(r *request) *script.Script {
 		return r.query.script
 	}
 	switch s = s.forLock(r.lockArgs); {
+	case r.renewsSlots():
+		return renewSlotsScript
 	case r.op == opRenew:
 		return s.renew
 	case r.op == opExtend:
@@ -137,7 +141,11 @@ func (t *redisTransport) command(ctx context.Context, r *request) *redis.Cmd {
 	}
 	if r.lockArgs != nil && r.wrapping != nil {
 		args = appendTo(args, r.wrapping.keys, r.wrapping.args)
-		if r.wrapping.variant == slotted {
+		if r.renewsSlots() {
+			for _, l := range r.leases[1:] {
+				args = append(args, l.wrapping.args...)
+			}
+		} else if r.wrapping.variant == slotted {
 			args = append(args, slotVerbs[r.op])
 		}
 	}

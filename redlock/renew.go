@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,9 @@ import (
 
 // renewTries is how often one instance is asked in a renewal.
 const renewTries = 3
+
+// minSlotBatch is from how many places of one limit on their renewals share a script, which rewrites the whole list.
+const minSlotBatch = 16
 
 // renewal is the renewal of one lease on all instances.
 type renewal struct {
@@ -46,20 +48,33 @@ func (s *quorumStore) Renew(ctx context.Context, leases []holdfast.Lease) []erro
 func (s *quorumStore) RenewAndMeasure(ctx context.Context, leases []holdfast.Lease) (results []error, overlong []int) {
 	var ended atomic.Bool
 	defer ended.Store(true)
-	all, parts := make([]renewal, len(leases)), slices.Repeat([]renewalBatch{{s: s, ended: &ended}}, len(s.nodes))
+	places := make(map[string]int) // by key
+	for _, l := range leases {
+		if l.Limit > 0 {
+			places[l.Key]++
+		}
+	}
+	type batchKey struct {
+		instance int
+		limited  string // the key whose places these are; "": plain locks
+	}
+	all, batches := make([]renewal, len(leases)), make(map[batchKey][]*renewal)
 	for at, l := range leases {
 		r := &all[at]
 		r.h, r.ttl, r.ballot = s.find(l), l.TTL, s.newBallot(byQuorum)
 		r.h.eachReady(r.ttl, r.ballot, func(i int) {
-			if r.h.wrapping == nil {
-				parts[i].all = append(parts[i].all, r)
-			} else { // its script is for one lock
+			key := batchKey{instance: i}
+			if l.Limit > 0 && places[l.Key] >= minSlotBatch {
+				key.limited = l.Key
+			} else if r.h.wrapping != nil { // its script is for one lock
 				(&renewalBatch{s: s, all: []*renewal{r}, ended: &ended}).send(i)
+				return
 			}
+			batches[key] = append(batches[key], r)
 		})
 	}
-	for i := range parts {
-		parts[i].send(i)
+	for key, renewals := range batches {
+		(&renewalBatch{s: s, all: renewals, ended: &ended}).send(key.instance)
 	}
 	results = make([]error, len(leases))
 	for at := range all {

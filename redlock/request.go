@@ -115,6 +115,9 @@ type request struct {
 	counter  int64         // or the instance's clock, with codeAhead
 }
 
+// renewsSlots reports whether the request renews several places of one limit.
+func (r *request) renewsSlots() bool { return len(r.leases) > 1 && r.wrapping != nil }
+
 // mayHaveRun reports whether a request that has failed may have run, or may yet.
 func (r *request) mayHaveRun() bool { return r.sent && refusal.MayHaveRun(r.err) }
 
