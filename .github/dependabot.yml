@@ -4,6 +4,7 @@ updates:
     directories:
       - /
       - /cmd/holdfast
+      - /contrib/gocronlock
       - /examples/same-service
       - /examples/stale-writer
       - /fencing/s3fence

@@ -377,26 +377,6 @@ func report(ctx context.Context, planned time.Time) error {
 	return err
 }
 
-func reportHourly(ctx context.Context) {
-	for {
-		planned := time.Now().Truncate(time.Hour).Add(time.Hour)
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Until(planned)):
-		}
-		if err := report(ctx, planned); err != nil {
-			log.Print("report: ", err)
-		}
-	}
-}
-
-func Example_schedule() {
-	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer cancel()
-	reportHourly(stop)
-}
-
 func Example_forTick() {
 	startService()
 	defer locker.Close()

@@ -1,0 +1,117 @@
+package gocronlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+const (
+	// electionWait is how long IsLeader waits for an election while nobody leads, as right after the start.
+	electionWait = 2 * time.Second
+	pollInterval = 50 * time.Millisecond
+)
+
+// ErrNotLeader says that another process is the leader. It never stands for an outage.
+var ErrNotLeader = errors.New("gocronlock: another process is the leader")
+
+// Elector is a [gocron.Elector] on [holdfast.Locker.Lead]. It stands for election while [Elector.Run] runs.
+// It is safe for concurrent use.
+type Elector struct {
+	locker *holdfast.Locker
+	key    string
+	opts   []holdfast.Option
+
+	mu    sync.Mutex
+	term  context.Context // nil: not leading
+	tasks sync.WaitGroup  // added to only with mu held and during a term
+}
+
+var _ gocron.Elector = (*Elector)(nil)
+
+// NewElector returns an Elector for the leader of key. opts are those of [holdfast.Locker.Lead]. Give a prefix to
+// the constructor of l, not here.
+func NewElector(l *holdfast.Locker, key string, opts ...holdfast.Option) *Elector {
+	return &Elector{locker: l, key: key, opts: opts}
+}
+
+// Run stands for election until ctx is canceled, and returns the error of [holdfast.Locker.Lead]. It hands
+// the lead over when the running tasks of [Elector.Task] have returned.
+func (e *Elector) Run(ctx context.Context) error {
+	return e.locker.Lead(ctx, e.key, func(term context.Context) error {
+		e.mu.Lock()
+		e.term = term
+		e.mu.Unlock()
+
+		<-term.Done()
+
+		e.mu.Lock()
+		e.term = nil
+		e.mu.Unlock()
+		e.tasks.Wait()
+		return term.Err()
+	}, e.opts...)
+}
+
+func (e *Elector) leads() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.term != nil && e.term.Err() == nil
+}
+
+// IsLeader implements [gocron.Elector]. It returns nil while this Elector leads, [ErrNotLeader] if another process does,
+// and [holdfast.ErrUnavailable] in an outage. If nobody leads, it waits up to two seconds for the election, and then
+// returns [holdfast.ErrNotHeld].
+func (e *Elector) IsLeader(ctx context.Context) error {
+	for end := time.Now().Add(electionWait); !e.leads(); {
+		leader, err := e.locker.Leader(ctx, e.key)
+		switch {
+		case err != nil && !errors.Is(err, holdfast.ErrNotHeld):
+			return err
+		case err == nil && !leader.Self:
+			return ErrNotLeader
+		case time.Now().After(end):
+			return fmt.Errorf("gocronlock: no leader of %q was elected: %w", e.key, holdfast.ErrNotHeld)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pollInterval):
+		}
+	}
+	return nil
+}
+
+// Task returns a task whose fn runs under the leader's context, which carries the term as its fencing token.
+// It is canceled when the lead is lost, and when gocron stops the job.
+func (e *Elector) Task(fn func(context.Context) error) gocron.Task {
+	return gocron.NewTask(func(job context.Context) error {
+		term := e.addTask()
+		if term == nil {
+			return fmt.Errorf("gocronlock: the lead of %q has ended: %w", e.key, holdfast.ErrNotHeld)
+		}
+		defer e.tasks.Done()
+		ctx, cancel := context.WithCancel(term)
+		defer cancel()
+		stop := context.AfterFunc(job, cancel)
+		defer stop()
+		return fn(ctx)
+	})
+}
+
+// addTask counts a task and returns the term that it runs in, or nil if there is none.
+func (e *Elector) addTask() context.Context {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.term == nil || e.term.Err() != nil {
+		return nil
+	}
+	e.tasks.Add(1)
+	return e.term
+}

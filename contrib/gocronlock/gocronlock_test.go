@@ -1,0 +1,233 @@
+package gocronlock_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+	"github.com/google/uuid"
+	"github.com/robfig/cron/v3"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/gocronlock"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+)
+
+var errFailed = errors.New("failed")
+
+// replica returns the Locker of one more process.
+func replica(t *testing.T, server *holdfasttest.Server) *holdfast.Locker {
+	l := server.Locker(holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+	t.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+// start starts a scheduler that runs the job "report" each minute from now.
+func start(t *testing.T, distributed gocron.SchedulerOption, task gocron.Task, listeners ...gocron.EventListener) {
+	s, err := gocron.NewScheduler(distributed)
+	require.NoError(t, err)
+	_, err = s.NewJob(gocron.DurationJob(time.Minute), task, gocron.WithName("report"), gocron.WithEventListeners(listeners...))
+	require.NoError(t, err)
+	s.Start()
+	t.Cleanup(func() { assert.NoError(t, s.Shutdown()) })
+}
+
+// sleep returns after d, when all that is due has happened.
+func sleep(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func eachMinute(t *testing.T) holdfast.Option {
+	schedule, err := cron.ParseStandard("* * * * *")
+	require.NoError(t, err)
+	return holdfast.OnSchedule(schedule)
+}
+
+// plainLocker is a gocron.Locker as the adapters of other lock libraries are.
+type plainLocker struct{ *holdfast.Locker }
+
+type plainLock struct{ *holdfast.Lock }
+
+func (l plainLocker) Lock(ctx context.Context, key string) (gocron.Lock, error) {
+	lock, err := l.TryAcquire(ctx, key)
+	return plainLock{lock}, err
+}
+
+func (l plainLock) Unlock(context.Context) error { return l.Release() }
+
+func TestThreeSchedulersRunFourTicks(t *testing.T) {
+	for name, c := range map[string]struct {
+		locker func(*holdfast.Locker) gocron.Locker
+		runs   int32
+	}{
+		"plain lock": {func(l *holdfast.Locker) gocron.Locker { return plainLocker{l} }, 12},
+		"OnSchedule": {func(l *holdfast.Locker) gocron.Locker { return gocronlock.NewLocker(l, eachMinute(t)) }, 4},
+		"EachTick":   {func(l *holdfast.Locker) gocron.Locker { return gocronlock.NewLocker(l, holdfast.EachTick(time.Minute)) }, 4},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var server holdfasttest.Server
+			var runs atomic.Int32
+			for range 3 {
+				start(t, gocron.WithDistributedLocker(c.locker(replica(t, &server))), gocron.NewTask(func() { runs.Add(1) }))
+				sleep(100 * time.Millisecond)
+			}
+			sleep(4 * time.Minute)
+			require.Equal(t, c.runs, runs.Load(), name)
+		})
+	}
+}
+
+func TestTickStaysDueAfterAFailureOrAPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var runs atomic.Int32
+		planned := time.Now().Add(time.Minute)
+		for range 4 {
+			l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
+			start(t, gocron.WithDistributedLocker(l), l.Task("report", func(ctx context.Context) error {
+				assert.WithinDuration(t, planned, holdfast.TickFrom(ctx), 0)
+				switch runs.Add(1) {
+				case 1:
+					return errFailed
+				case 2:
+					panic("out of paper")
+				}
+				return nil
+			}), gocron.AfterJobRunsWithPanic(func(uuid.UUID, string, any) {}))
+			sleep(100 * time.Millisecond)
+		}
+		sleep(time.Minute)
+		require.EqualValues(t, 3, runs.Load())
+	})
+}
+
+func TestLockIsRenewedUntilItIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		causes := make(chan error, 2)
+		for range 2 {
+			l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
+			start(t, gocron.WithDistributedLocker(l), l.Task("report", func(ctx context.Context) error {
+				<-ctx.Done()
+				causes <- context.Cause(ctx)
+				return ctx.Err()
+			}))
+		}
+		sleep(20*time.Minute + time.Second)
+		require.Empty(t, causes)
+		require.True(t, server.Lose("report"))
+		sleep(time.Second)
+		require.Len(t, causes, 1)
+		require.ErrorIs(t, <-causes, holdfast.ErrLost)
+	})
+}
+
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+func TestOutageIsAnError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		log, errs := make(logLines, 10), make(chan error, 10)
+		l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
+		l.Logger = slog.New(slog.NewTextHandler(log, nil))
+		start(t, gocron.WithDistributedLocker(l), gocron.NewTask(func() { server.Refuse(errFailed) }),
+			gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { errs <- err }))
+		require.Contains(t, <-log, "job may run again")
+		err := <-errs
+		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		require.NotErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.Contains(t, <-log, "job not run")
+		server.Answer()
+	})
+}
+
+func TestMisuseOfALocker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		_, err := gocronlock.NewLocker(replica(t, &server), holdfast.WithTTL(time.Minute)).Lock(t.Context(), "report")
+		require.ErrorIs(t, err, holdfast.ErrInvalid)
+
+		l, errs := gocronlock.NewLocker(replica(t, &server), holdfast.EachTick(time.Minute)), make(chan error, 1)
+		start(t, gocron.WithDistributedLocker(l), l.Task("misspelt", func(context.Context) error { return nil }),
+			gocron.AfterJobRunsWithError(func(_ uuid.UUID, _ string, err error) { errs <- err }))
+		lock, err := l.Lock(t.Context(), "long")
+		require.NoError(t, err)
+		require.ErrorContains(t, <-errs, "runs without its lock")
+		_, err = l.Lock(t.Context(), "long")
+		require.ErrorContains(t, err, "still running in this process")
+		require.NoError(t, lock.Unlock(t.Context()))
+	})
+}
+
+// elect returns an Elector that stands for election until resign is called.
+func elect(t *testing.T, server *holdfasttest.Server) (e *gocronlock.Elector, resign func()) {
+	e = gocronlock.NewElector(replica(t, server), "scheduler")
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() { assert.ErrorIs(t, e.Run(ctx), context.Canceled) }() // ends with ctx
+	return e, cancel
+}
+
+func TestOnlyTheLeaderRunsJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var runs [3]atomic.Int32
+		var resign [3]func()
+		for i := range runs {
+			var e *gocronlock.Elector
+			e, resign[i] = elect(t, &server)
+			start(t, gocron.WithDistributedElector(e), gocron.NewTask(func() { runs[i].Add(1) }))
+			sleep(100 * time.Millisecond)
+		}
+		sleep(4 * time.Minute)
+		resign[0]()
+		sleep(2 * time.Minute)
+		require.EqualValues(t, 4, runs[0].Load())
+		require.EqualValues(t, 2, runs[1].Load()+runs[2].Load())
+	})
+}
+
+func TestLeadIsKeptUntilItsTasksHaveReturned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		first, resign := elect(t, &server)
+		require.NoError(t, first.IsLeader(t.Context()), "it waits for the election")
+		second, _ := elect(t, &server)
+		start(t, gocron.WithDistributedElector(first), first.Task(func(ctx context.Context) error {
+			assert.NotZero(t, holdfast.LockFrom(ctx).Token())
+			<-ctx.Done()
+			time.Sleep(10 * time.Second)
+			return nil
+		}))
+		sleep(time.Minute + time.Second)
+		resign()
+		sleep(9 * time.Second)
+		require.ErrorIs(t, second.IsLeader(t.Context()), gocronlock.ErrNotLeader)
+		sleep(2 * time.Second)
+		require.NoError(t, second.IsLeader(t.Context()))
+	})
+}
+
+func TestElectorWithoutALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		e := gocronlock.NewElector(replica(t, &server), "scheduler")
+		require.ErrorIs(t, e.IsLeader(t.Context()), holdfast.ErrNotHeld)
+		server.Refuse(errFailed)
+		err := e.IsLeader(t.Context())
+		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		require.NotErrorIs(t, err, gocronlock.ErrNotLeader)
+	})
+}

@@ -1,0 +1,123 @@
+package gocronlock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"github.com/go-co-op/gocron/v2"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// errPanicked is the result of a task until it has returned.
+var errPanicked = errors.New("gocronlock: the task has panicked")
+
+// Locker is a [gocron.Locker] that runs a job once for each tick. The job's name is its key, so give each job
+// [gocron.WithName]. It is safe for concurrent use.
+type Locker struct {
+	// Logger gets the errors of Lock and Unlock other than a skipped tick, because gocron drops them by default.
+	// If it is nil, [slog.Default] is used. Set it before the scheduler starts.
+	Logger *slog.Logger
+
+	locker *holdfast.Locker
+	opts   []holdfast.Option
+	runs   sync.Map // *run by the name of its job
+}
+
+var _ gocron.Locker = (*Locker)(nil)
+
+// NewLocker returns a Locker that takes locks with l. tick is [holdfast.OnSchedule] with the schedule of a job, for
+// [gocron.WithDistributedJobLocker]; or [holdfast.EachTick] with a period of which all planned times are multiples, for
+// [gocron.WithDistributedLocker]. Only the former keeps a run from overlapping the previous one on another replica.
+//
+// A lock is renewed until its job has returned, unless opts has [holdfast.WithMaxHold].
+func NewLocker(l *holdfast.Locker, tick holdfast.Option, opts ...holdfast.Option) *Locker {
+	return &Locker{locker: l, opts: append([]holdfast.Option{holdfast.WithMaxHold(holdfast.Unlimited), tick}, opts...)}
+}
+
+// Lock implements [gocron.Locker]. Its errors, which [gocron.AfterLockError] receives, are those of
+// [holdfast.Locker.Do]: [holdfast.ErrTickSkipped] if the tick has succeeded or the job is running elsewhere, and
+// [holdfast.ErrUnavailable] in an outage.
+func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	r := &run{l: l, name: name, unlocked: make(chan struct{}), done: make(chan struct{})}
+	locked := make(chan struct{})
+	go func() { // ends with Unlock, or without the lock
+		defer close(r.done)
+		r.err = l.locker.Do(ctx, name, func(held context.Context) error { return r.hold(held, locked) }, l.opts...)
+	}()
+	select {
+	case <-locked:
+		return r, nil
+	case <-r.done:
+		if !errors.Is(r.err, holdfast.ErrTickSkipped) && ctx.Err() == nil {
+			l.warn("job not run", name, r.err)
+		}
+		return nil, r.err
+	}
+}
+
+// Task returns the task for the job with this name. fn gets the lock's context, which is canceled when the lock is
+// lost, and has the planned time for [holdfast.TickFrom]. If fn fails or panics, the tick stays due.
+//
+// Other tasks work too, but gocron does not pass on their results, so each of their runs counts as a success.
+func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
+	return gocron.NewTask(func() error {
+		found, ok := l.runs.Load(name)
+		if !ok {
+			return fmt.Errorf("gocronlock: job %q runs without its lock: it needs this Locker, and WithName(%[1]q)", name)
+		}
+		r := found.(*run)
+		r.result = errPanicked
+		r.result = fn(r.ctx)
+		return r.result
+	})
+}
+
+func (l *Locker) warn(msg, name string, err error) {
+	cmp.Or(l.Logger, slog.Default()).Warn("gocronlock: "+msg, "job", name, "error", err)
+}
+
+// run is one call of Do, whose function lasts from Lock to Unlock.
+type run struct {
+	l    *Locker
+	name string
+	ctx  context.Context // of the lock
+
+	result   error // of the task; read after unlocked is closed
+	unlock   sync.Once
+	unlocked chan struct{}
+
+	err  error // of Do; read after done is closed
+	done chan struct{}
+}
+
+// hold closes locked, and returns the result of the task after Unlock.
+func (r *run) hold(ctx context.Context, locked chan<- struct{}) error {
+	if holdfast.TickFrom(ctx).IsZero() {
+		return fmt.Errorf("gocronlock: NewLocker needs OnSchedule or EachTick: %w", holdfast.ErrInvalid)
+	}
+	r.ctx = ctx
+	_, running := r.l.runs.LoadOrStore(r.name, r)
+	if running { // Task could not tell the two apart
+		return errors.New("gocronlock: the previous run is still running in this process")
+	}
+	defer r.l.runs.Delete(r.name)
+	close(locked)
+	<-r.unlocked
+	return r.result
+}
+
+// Unlock records a success and releases the lock. It returns an error if that fails, or the lock was lost.
+func (r *run) Unlock(context.Context) error {
+	r.unlock.Do(func() { close(r.unlocked) })
+	<-r.done
+	if r.err == nil || (r.result != nil && !errors.Is(r.err, holdfast.ErrLost)) {
+		return nil // gocron has the task's error
+	}
+	r.l.warn("job may run again", r.name, r.err)
+	return r.err
+}
