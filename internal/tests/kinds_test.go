@@ -334,6 +334,7 @@ func useAllKinds(t *testing.T, c redis.UniversalClient, opts ...Option) {
 	tick := ForTick(time.Now())
 	require.NoError(t, l.Do(ctx, "job", noWork, tick))
 	require.ErrorIs(t, other.Do(ctx, "job", noWork, tick), ErrNotAcquired)
+	useSchedules(t, l)
 
 	leads := make(chan int, 2)
 	stop := campaign(t, l, 0, leads)

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/holdfasttest"
 	"github.com/holdfast-go/holdfast/internal/memstore"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -348,4 +349,25 @@ func TestJobsInAnOutage(t *testing.T) {
 		called := time.Now().UTC()
 		require.Equal(t, called, tickOfCall(t, l, "job", eachMultipleOf(time.Minute), WithWait(time.Hour)))
 	})
+}
+
+// useSchedules draws tokens for ticks and forgets a record, for the tests of real topologies and permissions.
+func useSchedules(t *testing.T, l *Locker) {
+	for _, tick := range []Option{eachMultipleOf(24 * time.Hour), EachTick(time.Hour)} {
+		for range 2 {
+			tickOfCall(t, l, "scheduled", tick, WithFencing(), WithWait(patience))
+			require.NoError(t, l.ForgetTick(t.Context(), "scheduled"))
+		}
+	}
+}
+
+func TestJobsOnSeveralServers(t *testing.T) {
+	t.Parallel()
+	l := renewingLocker(t, realRing(t, redistest.StartN(t, 2)))
+	for i := range 20 {
+		tickOfCall(t, l, fmt.Sprint("job", i), eachMultipleOf(time.Hour), WithWait(patience))
+	}
+	jobs, err := l.Jobs(t.Context())
+	require.NoError(t, err)
+	require.Len(t, jobs, 20)
 }
