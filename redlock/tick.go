@@ -53,15 +53,16 @@ func (s *quorumStore) LastTick(ctx context.Context, key string) (last, now time.
 	lacks := func(a answer) bool { return a.vote == quorum.Yes && a.value != latest.value }
 	if !last.IsZero() && !last.After(now.Add(maxRepairAhead)) && slices.ContainsFunc(b.answers, lacks) {
 		if left := script.Field[int64](latest.from.list, 2); left > 0 {
-			s.ask(tickQuery(key, latest.value, left), byQuorum)
+			s.ask(tickQuery(key, latest.value, left), byAllReachable).wait(ctx) // see RecordTick
 		}
 	}
 	return last, now, nil
 }
 
-// RecordTick records a tick on all instances, and returns when a quorum has it or a later one.
+// RecordTick records a tick on all instances, and succeeds if a quorum has it or a later one. It waits for
+// the others too: a write that is still in flight would undo a ForgetTick that follows.
 func (s *quorumStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
-	_, err := s.poll(ctx, "record tick", tickQuery(key, tick.UnixMilli(), clock.Millis(keep)), byQuorum)
+	_, err := s.poll(ctx, "record tick", tickQuery(key, tick.UnixMilli(), clock.Millis(keep)), byAllReachable)
 	return err
 }
 
