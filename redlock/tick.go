@@ -77,15 +77,22 @@ func (s *quorumStore) ForgetTick(ctx context.Context, key string, from time.Time
 func (s *quorumStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
 	replies := 0
 	for _, client := range s.clients {
-		records := client.WithTimeout(s.timeout).Scan(ctx, 0, keyspace.TickPattern(prefix), scanPage).Iterator()
-		for records.Next(ctx) {
-			keys = append(keys, keyspace.OfTick(records.Val()))
+		limited := client.WithTimeout(s.timeout)
+		for cursor := uint64(0); ; {
+			records, next, failed := limited.Scan(ctx, cursor, keyspace.TickPattern(prefix), scanPage).Result()
+			if failed != nil {
+				err = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(failed, client.Options().Password))
+				break
+			}
+			for _, record := range records {
+				keys = append(keys, keyspace.OfTick(record))
+			}
+			cursor = next
+			if cursor == 0 {
+				replies++
+				break
+			}
 		}
-		if records.Err() != nil {
-			err = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(records.Err(), client.Options().Password))
-			continue
-		}
-		replies++
 	}
 	if replies < quorum.Needed(len(s.clients)) {
 		return nil, err

@@ -17,7 +17,7 @@ const crontabSyntax = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow
 
 // parseCron returns the schedule of --cron. zone is that of --tz, or nil.
 func parseCron(text string, zone *time.Location) (holdfast.Schedule, error) {
-	parsed, err := cron.NewParser(crontabSyntax).Parse(strings.TrimSpace(text))
+	parsed, err := cron.MustNewParser(crontabSyntax).Parse(strings.TrimSpace(text))
 	if err != nil {
 		return nil, err
 	}

@@ -176,7 +176,7 @@ func TestErrorOfAJobIsNoSkip(t *testing.T) {
 			} {
 				err := l.Do(t.Context(), "job", job, tick)
 				requireError(t, err, ErrNotAcquired)
-				errorAs[*HeldError](t, err)
+				require.NotEmpty(t, errorAs[*HeldError](t, err).Key)
 			}
 		}
 	})
