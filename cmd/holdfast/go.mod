@@ -3,13 +3,15 @@ module github.com/holdfast-go/holdfast/cmd/holdfast
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20261226013637-3f535e1657e2
+	github.com/holdfast-go/holdfast v0.0.0-20261226040449-baea7c19b9c0
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/rogpeppe/go-internal v1.16.0
 	golang.org/x/sys v0.50.0
 	golang.org/x/term v0.48.0
 	golang.org/x/text v0.44.0
 )
+
+require go.uber.org/goleak v1.3.0 // indirect
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect

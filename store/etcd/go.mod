@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/etcd
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20261226013637-3f535e1657e2
+	github.com/holdfast-go/holdfast v0.0.0-20261226040449-baea7c19b9c0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
@@ -55,6 +55,7 @@ require (
 	go.opentelemetry.io/otel/trace v1.45.0 // indirect
 	go.opentelemetry.io/proto/otlp v1.11.0 // indirect
 	go.uber.org/atomic v1.12.0 // indirect
+	go.uber.org/goleak v1.3.0 // indirect
 	go.uber.org/multierr v1.11.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.3 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
