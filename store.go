@@ -82,7 +82,7 @@ type features struct {
 	tickLister    store.TickLister
 	tickForgetter store.TickForgetter
 
-	kindAware, contextAware, selfCleaner bool
+	kindAware, contextAware, selfCleaner, clockless bool
 
 	// Only built-in stores have these.
 	handOver      contract.HandOverQueue
@@ -113,6 +113,7 @@ func featuresOf(s Store) (f features) {
 	f.sharder, _ = s.(store.Sharder)
 	f.locator, _ = s.(store.Locator)
 	f.measurer, _ = s.(store.RenewMeasurer)
+	_, f.clockless = s.(store.Clockless)
 	_, f.kindAware = s.(store.KindAware)
 	_, f.contextAware = s.(store.ContextAware)
 	_, f.selfCleaner = s.(store.SelfCleaner)

@@ -81,6 +81,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	j := job{l: l, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
 	r, err := j.findTick(ctx)
 	if err == nil {
+		j.warnOfSlowClock(r.now)
 		_, err = j.checkDue(ctx, r)
 	}
 	if err != nil {
@@ -173,6 +174,9 @@ func (j *job) acquire(ctx context.Context, key string, cfg *config) (*Lock, erro
 
 // skipIfHeld makes the error of an acquisition match ErrTickSkipped if somebody else has the lock.
 func skipIfHeld(err error) error {
+	if errors.Is(err, ErrUnavailable) {
+		return nestedSkip{err}
+	}
 	if !errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrDeadlock) {
 		return err
 	}
@@ -191,6 +195,9 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 			return err
 		}
 		j.warn("the job's latest success was recorded for a time in the future, by another period or a wrong clock; that record is deleted")
+		if !r.last.IsZero() { // the success before it still counts if this run fails
+			_ = j.recordOnce(ctx, j.full, r.last, j.memory(r.now))
+		}
 	}
 	if j.cfg.schedule != nil && !r.last.IsZero() {
 		if first := plannedAfter(j.cfg.schedule, r.last); !first.IsZero() && first.Before(j.tick) {
@@ -207,7 +214,7 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 	return j.record(ctx, j.memory(r.now))
 }
 
-// nestedSkip is an error of the function that matches ErrTickSkipped, because it comes from another job. It hides
+// nestedSkip is an error that may match ErrTickSkipped because of another job. It hides
 // that, and nothing else: this job has failed.
 type nestedSkip struct{ error }
 
@@ -248,6 +255,19 @@ func (j *job) findTick(ctx context.Context) (tickRecord, error) {
 	}
 }
 
+// warnOfSlowClock logs if the next planned time has already come by this machine's clock. The call was then probably
+// made for that one, and the job would stay a run behind without any gap in its record.
+func (j *job) warnOfSlowClock(serverTime time.Time) {
+	if j.cfg.schedule == nil || j.tick.IsZero() {
+		return
+	}
+	next := plannedAfter(j.cfg.schedule, j.tick)
+	if !next.IsZero() && !j.start.Wall().Before(next) {
+		j.warn("by this machine's clock the next planned time has come, but not by the server's, which counts; check the clocks",
+			slog.Time("planned", next), slog.Time("server_time", serverTime))
+	}
+}
+
 // tickAt returns the tick of a call at the given time.
 func (j *job) tickAt(called time.Time) (time.Time, error) {
 	if j.cfg.schedule == nil {
@@ -273,12 +293,13 @@ func (j *job) readDue(ctx context.Context) (tickRecord, error) {
 //
 // A record beyond the horizon comes from another period or a wrong clock, and does not count. But what OnSchedule
 // has recorded always does, so that no planned time runs twice when the server's clock is set back. And ForTick,
-// whose ticks need not follow the server's clock, cannot tell which record is wrong.
+// whose ticks need not follow the server's clock, cannot tell which record is wrong; nor can EachTick without that clock.
 func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
 	if j.tick.IsZero() {
 		return r, j.skip("is not run: its first planned time has not come")
 	}
-	if j.cfg.tick.IsZero() && j.l.features.tickForgetter != nil && r.last.After(j.horizon(r.now)) {
+	trustsClock := j.cfg.schedule != nil || (j.cfg.tickEvery > 0 && !j.l.features.clockless)
+	if trustsClock && j.l.features.tickForgetter != nil && r.last.After(j.horizon(r.now)) {
 		own, err := j.read(ctx, j.full+ownRecordSuffix)
 		if err != nil {
 			return r, err
@@ -334,7 +355,7 @@ func (j *job) retry(ctx context.Context, op string, try func() error) error {
 		}
 	}
 	if err != nil {
-		return withContext(ctx, unavailable(op, j.key, err))
+		return nestedSkip{withContext(ctx, unavailable(op, j.key, err))} // the cause of ctx may be another job's skip
 	}
 	return nil
 }
@@ -354,15 +375,9 @@ func (j *job) memory(now time.Time) time.Duration {
 // record records the success, also if ctx, that of the lock, has ended since. OnSchedule adds a copy that the other
 // options never write. It matters only if the record is later found in the future, so it is tried once.
 func (j *job) record(ctx context.Context, keep time.Duration) error {
-	write := func(key string) error {
-		_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
-			return j.l.features.ticks.RecordTick(ctx, key, j.tick, keep)
-		}})
-		return err
-	}
 	start := clock.Now()
 	for n := 1; ; n++ {
-		err := write(j.full)
+		err := j.recordOnce(ctx, j.full, j.tick, keep)
 		if err == nil {
 			break
 		}
@@ -372,9 +387,17 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 		time.Sleep(schedule.Pause(n))
 	}
 	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
-		_ = write(j.full + ownRecordSuffix)
+		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}
 	return nil
+}
+
+// recordOnce makes one call of [store.TickStore.RecordTick].
+func (j *job) recordOnce(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+	_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
+		return j.l.features.ticks.RecordTick(ctx, key, tick, keep)
+	}})
+	return err
 }
 
 // lastTick makes one call of [store.TickStore.LastTick].

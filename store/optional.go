@@ -104,6 +104,13 @@ type TickForgetter interface {
 	ForgetTick(ctx context.Context, key string, from time.Time) error
 }
 
+// Clockless is a [TickStore] whose server reports no time, so that LastTick returns the caller's. EachTick then never
+// deletes a record in the future, because the caller's clock may be the wrong one.
+type Clockless interface {
+	// UsesCallerClock only marks the store. It is never called.
+	UsesCallerClock()
+}
+
 // Inspector is a store that supports Locker.Inspect and Locker.List. Its methods change nothing, and must return
 // when ctx is canceled.
 type Inspector interface {

@@ -18,7 +18,7 @@
 //   - waiting: [Awaiter], [Watcher]
 //   - features: [KindAware], [Sharer], [LeaderReader], [TickStore], [TickLister], [TickForgetter],
 //     [Inspector], [Breaker], [Attacher]
-//   - tuning: [Sharder], [Locator], [RenewMeasurer], [ContextAware], [SelfCleaner]
+//   - tuning: [Sharder], [Locator], [RenewMeasurer], [ContextAware], [SelfCleaner], [Clockless]
 //
 // # Errors
 //

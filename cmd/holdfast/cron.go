@@ -33,12 +33,31 @@ func parseCron(text string, zone *time.Location) (holdfast.Schedule, error) {
 		spec.Location = zone
 	}
 	const allHours = 1<<24 - 1
-	if spec.Hour&allHours == allHours {
+	if spec.Hour&allHours == allHours || hasWildcardTime(text) {
 		return &spec, nil
 	}
 	s := wallClockSchedule{&spec, spec.Location}
 	spec.Location = time.UTC
 	return s, nil
+}
+
+// hasWildcardTime reports whether the minute or the hour of an expression begins with "*". Cron starts such a job by
+// the real time, and makes no adjustment when the clocks change.
+func hasWildcardTime(text string) bool {
+	fields := strings.Fields(text)
+	if len(fields) < 5 {
+		return false
+	}
+	fields = fields[len(fields)-5:] // without a zone
+	return strings.HasPrefix(fields[0], "*") || strings.HasPrefix(fields[1], "*")
+}
+
+// parseZone is [time.LoadLocation], except that an empty name, as of an unset variable, does not mean UTC.
+func parseZone(name string) (*time.Location, error) {
+	if name == "" {
+		return nil, errors.New("the zone is empty")
+	}
+	return time.LoadLocation(name)
 }
 
 // wallClockSchedule plans times of day as cron starts them when the clocks change: a time that is skipped at the

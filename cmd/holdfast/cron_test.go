@@ -13,6 +13,7 @@ func TestCronPlansAsCronDoes(t *testing.T) {
 		{"a skipped midnight", "CRON_TZ=America/Havana @daily", "2031-03-08T00:00:00-05:00 2031-03-09T01:00:00-04:00 2031-03-10T00:00:00-04:00"},
 		{"each hour, in autumn", "CRON_TZ=Europe/Berlin 30 * * * *", "2031-10-26T01:30:00+02:00 2031-10-26T02:30:00+02:00 2031-10-26T02:30:00+01:00"},
 		{"each hour, in spring", "CRON_TZ=Europe/Berlin 30 * * * *", "2031-03-30T01:30:00+01:00 2031-03-30T03:30:00+02:00 2031-03-30T04:30:00+02:00"},
+		{"a wildcard, in autumn", "CRON_TZ=Europe/Berlin */30 1-2 * * *", "2031-10-26T02:30:00+02:00 2031-10-26T02:00:00+01:00 2031-10-26T02:30:00+01:00"},
 		{"a day or a weekday", "CRON_TZ=UTC 0 0 1 * 7", "2031-04-27T00:00:00Z 2031-05-01T00:00:00Z 2031-05-04T00:00:00Z"},
 	} {
 		s, err := parseCron(c.spec, nil)

@@ -151,7 +151,8 @@ const helpJobs = `holdfast jobs [KEY...]
 
 Lists scheduled jobs, those of "run --cron" and "run --tick" and those of services: the latest planned time
 that has succeeded, how long ago that is by the server's clock, and who runs the job now. Without a KEY it
-lists all below --prefix. It goes through all keys of the server by SCAN.
+lists all below --prefix. It goes through all keys of the server by SCAN. The servers of a majority are
+reported one by one; to monitor a majority as a whole, use Locker.Jobs from Go.
 
   --max-age D      for a monitor: exit code 1 if a job has no success within D of now, or if there is no job.
                    Give the keys: a job that has never succeeded, or whose record has expired, is not

@@ -57,7 +57,7 @@ func commands() []*command {
 			f.BoolVar(&i.shared, "shared", false, "")
 			f.Func("tick", "", optionalFlag(&i.tick, parseDuration))
 			f.Func("cron", "", func(text string) error { i.cron = &text; return nil })
-			f.Func("tz", "", func(text string) (err error) { i.zone, err = time.LoadLocation(text); return err })
+			f.Func("tz", "", func(text string) (err error) { i.zone, err = parseZone(text); return err })
 		}},
 		{name: "jobs", maxOperands: math.MaxInt, do: jobs, flags: func(i *invocation, f *flag.FlagSet) {
 			f.Func("max-age", "", optionalFlag(&i.maxAge, parseDuration))

@@ -231,3 +231,18 @@ func TestElectorWithoutALeader(t *testing.T) {
 		require.NotErrorIs(t, err, gocronlock.ErrNotLeader)
 	})
 }
+
+func TestTickStaysDueIfGocronSkipsTheTask(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var runs atomic.Int32
+		for _, before := range []error{errFailed, nil} {
+			l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
+			start(t, gocron.WithDistributedLocker(l), l.Task("report", func(context.Context) error { runs.Add(1); return nil }),
+				gocron.BeforeJobRunsSkipIfBeforeFuncErrors(func(uuid.UUID, string) error { return before }))
+			sleep(100 * time.Millisecond)
+		}
+		sleep(time.Minute)
+		require.EqualValues(t, 1, runs.Load())
+	})
+}

@@ -13,8 +13,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
-// errPanicked is the result of a task until it has returned.
-var errPanicked = errors.New("gocronlock: the task has panicked")
+// errUnfinished is the result of a Task until it has returned: gocron may skip it, or it may panic.
+var errUnfinished = errors.New("gocronlock: the task has not run to its end")
 
 // Locker is a [gocron.Locker] that runs a job once for each tick. The job's name is its key, so give each job
 // [gocron.WithName]. It is safe for concurrent use.
@@ -26,6 +26,7 @@ type Locker struct {
 	locker *holdfast.Locker
 	opts   []holdfast.Option
 	runs   sync.Map // *run by the name of its job
+	tasks  sync.Map // the names given to Task
 }
 
 var _ gocron.Locker = (*Locker)(nil)
@@ -63,15 +64,16 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 // Task returns the task for the job with this name. fn gets the lock's context, which is canceled when the lock is
 // lost, and has the planned time for [holdfast.TickFrom]. If fn fails or panics, the tick stays due.
 //
-// Other tasks work too, but gocron does not pass on their results, so each of their runs counts as a success.
+// name must be that of [gocron.WithName]. Other tasks work too, but gocron does not pass on their results, so each of
+// their runs counts as a success.
 func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
+	l.tasks.Store(name, true)
 	return gocron.NewTask(func() error {
 		found, ok := l.runs.Load(name)
 		if !ok {
 			return fmt.Errorf("gocronlock: job %q runs without its lock: it needs this Locker, and WithName(%[1]q)", name)
 		}
 		r := found.(*run)
-		r.result = errPanicked
 		r.result = fn(r.ctx)
 		return r.result
 	})
@@ -101,6 +103,9 @@ func (r *run) hold(ctx context.Context, locked chan<- struct{}) error {
 		return fmt.Errorf("gocronlock: NewLocker needs OnSchedule or EachTick: %w", holdfast.ErrInvalid)
 	}
 	r.ctx = ctx
+	if _, reports := r.l.tasks.Load(r.name); reports {
+		r.result = errUnfinished
+	}
 	_, running := r.l.runs.LoadOrStore(r.name, r)
 	if running { // Task could not tell the two apart
 		return errors.New("gocronlock: the previous run is still running in this process")

@@ -371,3 +371,56 @@ func TestJobsOnSeveralServers(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, jobs, 20)
 }
+
+func TestSlowServerClockIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, logger := newLogLines()
+		s := &steppedStore{Store: memstore.NewTable(memstore.Config{}).NewStore()}
+		l, hourly := fakeLocker(t, s, logger), eachMultipleOf(time.Hour)
+		tickOfCall(t, l, "job", hourly)
+		s.offset = -40 * time.Second
+		time.Sleep(time.Hour)
+		require.ErrorIs(t, l.Do(t.Context(), "job", noWork, hourly), ErrTickSkipped)
+		requireLogged(t, log, "next planned time has come.*check the clocks")
+	})
+}
+
+type clocklessStore struct{ *steppedStore }
+
+func (clocklessStore) UsesCallerClock() {}
+
+func TestSlowCallerClockRepeatsNoTick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, logger := newLogLines()
+		s := clocklessStore{&steppedStore{Store: memstore.NewTable(memstore.Config{}).NewStore()}}
+		l := fakeLocker(t, s, logger)
+		tickOfCall(t, l, "job", EachTick(time.Minute))
+		s.offset = -3 * time.Minute
+		require.ErrorIs(t, l.Do(t.Context(), "job", noWork, EachTick(time.Minute)), ErrTickSkipped)
+		requireLogged(t, log, "skipped.*in the future")
+	})
+}
+
+func TestWrongRecordIsReplacedByTheRightOne(t *testing.T) {
+	scheduleBubble(t, func(t *testing.T, l *Locker, _ logLines) {
+		hourly := eachMultipleOf(time.Hour)
+		right := tickOfCall(t, l, "job", hourly)
+		tickOfCall(t, l, "job", ForTick(right.AddDate(0, 1, 0)))
+		time.Sleep(time.Hour)
+		require.ErrorIs(t, l.Do(t.Context(), "job", func(context.Context) error { return errCause }, hourly), errCause)
+		jobs, err := l.Jobs(t.Context(), "job")
+		require.NoError(t, err)
+		require.Equal(t, right, jobs[0].LastTick.UTC())
+	})
+}
+
+// An errgroup makes the skip of one job the cause of the context of the others.
+func TestSkipAsCauseIsNoSkip(t *testing.T) {
+	scheduleBubble(t, func(t *testing.T, l *Locker, _ logLines) {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		cancel(ErrTickSkipped)
+		err := l.Do(ctx, "job", noWork, eachMultipleOf(time.Hour))
+		require.ErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, ErrTickSkipped)
+	})
+}

@@ -74,6 +74,7 @@ var (
 	_ store.KindAware     = (*etcdStore)(nil)
 	_ store.Sharer        = (*etcdStore)(nil)
 	_ store.LeaderReader  = (*etcdStore)(nil)
+	_ store.Clockless     = (*etcdStore)(nil)
 	_ store.TickStore     = (*etcdStore)(nil)
 	_ store.TickLister    = (*etcdStore)(nil)
 	_ store.TickForgetter = (*etcdStore)(nil)

@@ -23,6 +23,9 @@ func (s *etcdStore) LastTick(ctx context.Context, key string) (last, now time.Ti
 	return tickOf(firstKey(resp, 0)), now, nil
 }
 
+// UsesCallerClock implements [store.Clockless].
+func (s *etcdStore) UsesCallerClock() {}
+
 // RecordTick records tick with a lease of keep, unless it or a later one is recorded.
 func (s *etcdStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	x, err := s.grant(ctx, seconds(keep))
