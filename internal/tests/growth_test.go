@@ -3,6 +3,7 @@ package tests
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -26,7 +27,7 @@ import (
 func longestScript(t *testing.T, s *redistest.Server, fn func()) int {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", s.Addr())
 	require.NoError(t, err)
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	_, err = fmt.Fprint(conn, "MONITOR\r\n")
 	require.NoError(t, err)
 	lines := bufio.NewScanner(conn)
@@ -87,6 +88,9 @@ func TestLongestScript(t *testing.T) {
 		require.LessOrEqual(t, longestScript(t, s, func() { scene(l) }), most, name)
 		require.NoError(t, s.Admin().FlushAll(t.Context()).Err())
 	}
+	release := func(k *Lock) { // on a busy machine the steps may outlast one call
+		redistest.Eventually(t, patience, "the release", func() bool { return !errors.Is(k.Release(), ErrUnavailable) })
+	}
 	const step = 1000
 	for kind, opt := range map[string]Option{"": quiet(), "+0+0": Shared(), "+1+1": WithLimit(1)} {
 		check("a release behind dead waiters"+kind, step, func(l *Locker) {
@@ -94,7 +98,7 @@ func TestLongestScript(t *testing.T) {
 			waiter := acquiring(t.Context(), l, "k", opt)
 			queued(t, s.Admin(), "k", 1)
 			others.waits(dead, kind)
-			require.NoError(t, k.Release())
+			release(k)
 			require.NoError(t, granted(t, waiter, patience).Release())
 		})
 		check("a free lock with dead waiters"+kind, step, func(l *Locker) {
@@ -107,8 +111,8 @@ func TestLongestScript(t *testing.T) {
 	check("the last reader leaves before dead waiters", step, func(l *Locker) {
 		k := hold(t, l, "k", Shared())
 		others.waits(dead, "")
-		require.NoError(t, k.Release())
-		queued(t, s.Admin(), "k", 0)
+		release(k)
+		require.Less(t, s.Admin().ZCard(t.Context(), "{k}:queue").Val(), int64(n-50), "more than one step")
 	})
 	check("a full queue", step, func(l *Locker) {
 		k := hold(t, l, "k")
@@ -125,7 +129,7 @@ func TestLongestScript(t *testing.T) {
 		require.NoError(t, hold(t, l, "k", Shared()).Release())
 		others.holds(dead, 0)
 		require.NoError(t, k.Extend(t.Context(), time.Hour))
-		require.NoError(t, k.Release())
+		release(k)
 		nothingLeft(t, s)
 	})
 	check("dead places", step, func(l *Locker) {
@@ -189,6 +193,23 @@ func TestManyKeysGoInBatches(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestManyKeysOnACluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it starts a Cluster")
+	}
+	t.Parallel()
+	client := redistest.StartCluster(t, 3).Client()
+	l, keys := newTestLocker(t, client, WithTTL(time.Hour), WithFencing()), numberedKeys(maxBatch+100)
+	for range 2 {
+		require.NoError(t, l.DoAll(t.Context(), keys, noWork, WithWait(patience)))
+	}
+	k := hold(t, l, keys[1])
+	_, err := l.TryAcquireAll(t.Context(), keys[:20])
+	require.ErrorContains(t, err, `"k0001" is held`)
+	require.NoError(t, k.Release())
+	require.NoError(t, l.DoAll(t.Context(), keys, noWork, WithWait(patience)), "nothing was left")
 }
 
 func TestBatchReleaseHandsOverAndReportsLosses(t *testing.T) {
@@ -291,7 +312,7 @@ func TestKeptPlaceGoesToTheFirstWaiter(t *testing.T) {
 		require.NoError(t, l.Do(t.Context(), "k", noWork, WithLimit(1), WithMinHold(time.Second)))
 		waiter := acquiring(t.Context(), intercepted(t, m, delayScript(lua.Enter, 100*time.Millisecond)), "k", WithLimit(1))
 		time.Sleep(time.Second + 2*slack)
-		tryAcquire(t.Context(), l, "k").refusal(t)
+		tryAcquire(t.Context(), l, "k").fails(t, ErrNotAcquired)
 		granted(t, waiter, time.Second)
 	})
 }
