@@ -298,8 +298,12 @@ func TestFullLimitCountsItsPlaces(t *testing.T) {
 
 func TestWaitersReachTheRate(t *testing.T) {
 	processesOnRedisAndInMemory(t, func(t *testing.T, locker func() *Locker) {
-		lockers, start := []*Locker{locker(), locker()}, time.Now()
+		lockers := []*Locker{locker(), locker()}
+		first := hold(t, locker(), "k", WithLimit(1))
+		start := time.Now().Add(time.Second)
+		time.AfterFunc(time.Second, func() { assert.NoError(t, first.Release()) })
 		together(10, func(i int) {
+			time.Sleep(time.Duration(i) * slack)
 			assert.NoError(t, lockers[i%2].Do(t.Context(), "k", noWork, WithLimit(1), WithMinHold(50*time.Millisecond)))
 		})
 		requireBetween(t, time.Since(start), 9*50*time.Millisecond, 9*(50*time.Millisecond+slack))

@@ -94,6 +94,9 @@ func (q *Queue) takeDue() (due []*keyQueue) {
 			break
 		}
 		kq.due, kq.exact = now.Add(time.Duration(jitter*float64(kq.window/3))), false
+		if now < kq.placeEnd && kq.placeEnd < kq.due { // the reply to this heartbeat will not tell it again
+			kq.due, kq.exact = kq.placeEnd, true
+		}
 		q.beats.Moved(kq)
 		if kq.flights < maxFlights {
 			kq.flights++
@@ -197,7 +200,11 @@ func (q *Queue) learn(kq *keyQueue, held *store.HeldError, first, foreign bool) 
 	seen := &store.HeldError{Holder: held.Holder, TTL: held.TTL, Taken: held.Taken, Limit: held.Limit}
 	kq.lastSeen, kq.failures = contract.LastSeen{Held: seen, Since: now}, 0
 	if q.contend(kq.key); first && held.TTL > 0 {
-		q.beatBy(kq, now.Add(max(held.TTL, minInterval)), true)
+		end := now.Add(max(held.TTL, minInterval))
+		if held.Limit > 0 {
+			kq.placeEnd = end
+		}
+		q.beatBy(kq, end, true)
 	}
 	if foreign {
 		q.beatBy(kq, now.Add(schedule.PollPause()), false) // not exact, so that the polls of many keys share calls

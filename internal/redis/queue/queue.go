@@ -109,6 +109,7 @@ type keyQueue struct {
 	lastSeen     contract.LastSeen
 
 	due      clock.Instant // of the next heartbeat
+	placeEnd clock.Instant // when the first place of a limit ends, as the first waiter has last heard it
 	index    schedule.Index
 	exact    bool // due is the end of the holder's lease, or of a pause, and not to be anticipated
 	recheck  bool // a heartbeat is to follow the next call
