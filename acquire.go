@@ -452,6 +452,9 @@ func (a *acquisition) report(verb string, err error) error {
 	}
 	held := *a.lastSeen.Held // the store may give its own to others, too
 	held.Key, held.Self = a.k.Key(), held.Holder == a.k.config.holder
+	if a.k.config.kind.Limit == 0 { // they may come from another waiter of this Locker
+		held.Taken, held.Limit = 0, 0
+	}
 	if age := clock.Early().Sub(a.lastSeen.Since); held.TTL > 0 && age >= time.Millisecond {
 		held.TTL = max(0, held.TTL-age)
 	}

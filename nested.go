@@ -218,10 +218,11 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 		if !root.kind().Shared {
 			return nil, invalid("Reentrant: %q is held by the same flow, without a token", root.Key())
 		}
-		token = a.readersToken(root)
-		if token == 0 {
-			return nil, nil
+		drawn, err := a.readersToken(root)
+		if drawn == 0 {
+			return nil, err
 		}
+		token = drawn
 		claim = readersClaim(token)
 	}
 	if cfg.withoutCancel && !root.config.withoutCancel && !root.config.leads {
@@ -252,19 +253,22 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 	return k, nil
 }
 
-// readersToken returns the readers' token for root, a shared lock that was acquired without one, or 0 if the store does not
-// give it. A second reader would have to queue behind a writer, which waits for root.
-func (a *acquisition) readersToken(root *Lock) fencing.Token {
+// readersToken returns the readers' token for root, a shared lock that was acquired without one, or 0 if the store cannot
+// give it or root is lost. A second reader would have to queue behind a writer, which waits for root.
+func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 	c := call{op: opShare}
 	if a.l.features.sharer == nil || !a.completeCall(&c, clock.Early()) {
-		return 0
+		return 0, nil
 	}
 	c.request.Owner = root.owner
 	g, err := a.l.run(&c)
-	if err != nil {
-		return 0
+	switch {
+	case errors.Is(err, ErrLost):
+		return 0, nil
+	case err != nil:
+		return 0, err
 	}
-	return g.Token
+	return g.Token, nil
 }
 
 // Deadlocks returns the cycles of waits that stand now among the locks with the Locker's prefix,

@@ -6,7 +6,7 @@
 
 -- admissions is how many more waiters the script may admit. Then it asks the first waiter to call, and that one admits a
 -- whole STEP. So the long steps run one after the other, however many holders come and go meanwhile.
-local admissions = 8
+local admissions, moreToAdmit = 8, false
 
 local function usage(limit) -- how many places are taken, and the smallest limit
   local taken, smallest = 0, tonumber(limit)
@@ -62,6 +62,7 @@ local function admit(me, mine)
       return owner, untold
     end
     if admissions == 0 then
+      moreToAdmit = true
       if not tell(rest, mine, '0 0 ' .. owner) then untold[#untold + 1] = '0 0 ' .. owner end
       return owner, untold
     end

@@ -13,7 +13,7 @@ if rejoined then
   return rejoined
 end
 local before = not unfinished and admit(owner)
-if unfinished then
+if unfinished or (moreToAdmit and ARGV[2] == '0') then -- one who does not wait may fit behind them
   save()
   return AGAIN
 end

@@ -29,6 +29,10 @@ elseif not (kept and (value == kept or holder(kept))) then
   if Q and g then g.changed = true end -- K may have been prolonged for this waiter, see awaitKept
 end
 local untold = Q and select(2, admit(nil, ARGV[2])) or {}
+if unfinished and out == 1 and not value then -- the caller keeps the key until the next step, so that nobody overtakes
+  redis.call('SET', K, owner, 'PX', '2000')
+  return AGAIN
+end
 save()
 if Q then awaitKept() end
 return {out, untold, unfinished and AGAIN or nil}

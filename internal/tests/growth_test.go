@@ -339,3 +339,36 @@ func TestHoldersAreReadOnce(t *testing.T) {
 	require.Equal(t, n, freed)
 	require.EqualValues(t, 1, s.CommandStats()["hgetall"])
 }
+
+// Between the steps in which the last holder's release drops dead waiters, the key must not be free.
+func TestNobodyOvertakesBetweenSteps(t *testing.T) {
+	s := parallelServer(t)
+	client, steps := s.Client(), 0
+	client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, cmd)
+		if err == nil && runs(cmd, lua.Leave) {
+			steps++
+			assert.False(t, s.Admin().SetNX(ctx, "k", "overtaker", time.Minute).Val())
+		}
+		return err
+	}))
+	k := hold(t, newTestLocker(t, client), "k", WithLimit(1), WithTTL(time.Hour))
+	live := fmt.Sprintf("1 %d 60000 0+1+1 PUBLISH nobody", time.Now().Add(55*time.Second).UnixMilli())
+	crowd{t, s.Admin(), 121}.write("queue", "waiters", func(i int) int64 { return int64(i + 1) }, func(i int) string {
+		if i == 120 {
+			return live
+		}
+		return "1 1 2000 0+1+1 PUBLISH nobody"
+	})
+	require.NoError(t, k.Release())
+	require.Equal(t, 3, steps)
+	require.Equal(t, "queue/120.group", s.Admin().Get(t.Context(), "k").Val())
+}
+
+func TestReaderThatDoesNotWaitFitsBehindManyReaders(t *testing.T) {
+	s := parallelServer(t)
+	crowd{t, s.Admin(), 100}.waits(time.Now().Add(55*time.Second), "+0+0")
+	k := tryAcquire(t.Context(), newTestLocker(t, s.Client()), "k", Shared()).lock(t)
+	queued(t, s.Admin(), "k", 0)
+	require.NoError(t, k.Release())
+}
