@@ -72,7 +72,7 @@ func (b *bench) growthTable(ctx context.Context, rounds int) (string, error) {
 		default:
 			verdict = fmt.Sprintf("≤ %v | missed", g.most)
 		}
-		fmt.Fprintf(&text, "| %s | %d | %.3g | %.3g | %.1f | %s |\n", g.name, g.size, medians[0], medians[1], ratio, verdict)
+		fmt.Fprintf(&text, "| %s | %d | %.3f | %.3f | %.1f | %s |\n", g.name, g.size, medians[0], medians[1], ratio, verdict)
 		fmt.Fprintf(b.progress, "growth: %s\n", g.name)
 	}
 	return text.String(), nil
