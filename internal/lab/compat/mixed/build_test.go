@@ -46,9 +46,6 @@ func extract(t *testing.T, release string) string {
 func useWorkspace(t *testing.T, source string, modules ...string) {
 	root, err := filepath.Abs(checkoutRoot)
 	must(t, err)
-	sums, err := os.ReadFile(filepath.Join(root, "go.work.sum"))
-	must(t, err)
-	must(t, os.WriteFile(filepath.Join(source, "go.work.sum"), sums, 0o600))
 	work, err := os.ReadFile(filepath.Join(root, "go.work"))
 	must(t, err)
 	work = moduleDir.ReplaceAllFunc(work, func(line []byte) []byte {
