@@ -11,7 +11,7 @@ import "context"
 // was not ours any more. ErrUnavailable: no answer came, and whether it can be attached to is not
 // known; Detach may be called again, or Release, after which a lock that was left all the same ends
 // with its TTL. ErrInvalid, and the lock is held on: other Locks stand on the same grant (Reentrant),
-// or the store is neither one Redis nor in memory. After success the handle holds nothing: ErrNotHeld.
+// or the store is not one Redis. After success the handle holds nothing: ErrNotHeld.
 func (k *Lock) Detach() error {
 	switch {
 	case k == nil || k.l == nil:

@@ -45,7 +45,6 @@ type lock struct {
 type holder struct {
 	store.Holder // without TTL
 	announcement string
-	claimant     string                     // the owner that drew the token, after a Detach
 	waits        map[string]deadlock.Record // of its flow, by ID
 	end          clock.Instant
 	index        schedule.Index

@@ -34,10 +34,7 @@ func TestKeysAreForgotten(t *testing.T) {
 		} {
 			require.NoError(t, l.Do(ctx, fmt.Sprint("released:", i), work, o))
 		}
-		detached, err := l.Acquire(ctx, "detached")
-		require.NoError(t, err)
-		require.NoError(t, detached.Detach())
-		_, err = l.Acquire(ctx, "abandoned", holdfast.WithoutRenewal())
+		_, err := l.Acquire(ctx, "abandoned", holdfast.WithoutRenewal())
 		require.NoError(t, err)
 		_, err = l.Acquire(ctx, "abandoned", holdfast.WithWait(time.Second))
 		require.ErrorIs(t, err, holdfast.ErrNotAcquired)

@@ -1,9 +1,7 @@
 package memstore
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -11,7 +9,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -35,7 +32,6 @@ var (
 	_ store.TickLister    = (*Store)(nil)
 	_ store.TickForgetter = (*Store)(nil)
 	_ store.Breaker       = (*Store)(nil)
-	_ store.Attacher      = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
 	_ deadlock.Store      = (*Store)(nil)
 )
@@ -141,59 +137,21 @@ func (s *Store) Release(ctx context.Context, lease store.Lease) error {
 			l.leave(w)
 			return nil
 		}
-		if lease.Keep > 0 {
-			_, err := l.giveUp(lease.Owner, identity.KeptSuffix, lease.Keep)
-			return err
+		kept := lease.Owner + identity.KeptSuffix
+		if lease.Keep > 0 && l.holders[kept] != nil { // a repetition
+			return nil
 		}
 		h, err := l.owned(lease.Owner)
-		if err == nil {
+		switch {
+		case err != nil:
+			return err
+		case lease.Keep > 0:
+			l.transfer(h, kept, lease.Keep)
+		default:
 			l.remove(h)
 		}
-		return err
-	})
-}
-
-// giveUp leaves the lock of owner for ttl, under its value with a suffix. It may be repeated.
-func (l *lock) giveUp(owner, suffix string, ttl time.Duration) (*holder, error) {
-	if h := l.holders[owner+suffix]; h != nil {
-		return h, nil
-	}
-	h, err := l.owned(owner)
-	if err == nil {
-		l.transfer(h, owner+suffix, ttl)
-	}
-	return h, err
-}
-
-// Detach implements [store.Attacher].
-func (s *Store) Detach(ctx context.Context, lease store.Lease, claimant string) error {
-	return s.table.request(ctx, lease.Key, func(l *lock) error {
-		h, err := l.giveUp(lease.Owner, identity.DetachedSuffix, lease.TTL)
-		if err == nil {
-			h.claimant = claimant
-		}
-		return err
-	})
-}
-
-// Attach implements [store.Attacher].
-func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g store.Grant, claimant string, err error) {
-	err = s.table.request(ctx, r.Key, func(l *lock) error {
-		h := cmp.Or(l.holders[r.Owner], l.holders[from+identity.DetachedSuffix])
-		switch {
-		case h == nil:
-			return l.refusal(r.Kind)
-		case r.Fencing && h.Token == 0:
-			return refusal.Final(errors.New("the lock has no token"))
-		case r.Fencing:
-			g.Token = h.Token
-		}
-		l.transfer(h, r.Owner, r.TTL)
-		h.describe(r.Description)
-		claimant = h.claimant
 		return nil
 	})
-	return g, cmp.Or(claimant, from), err
 }
 
 // Share implements [store.Sharer].

@@ -80,27 +80,6 @@ func TestMemoryInspectsAndBreaks(t *testing.T) {
 	})
 }
 
-func TestMemoryDetachesAndAttaches(t *testing.T) {
-	onRedisAndInMemory(t, func(t *testing.T, l *Locker) {
-		ctx, k := t.Context(), hold(t, l, "k")
-		claim, noReplicas := k.Claim(), WithReplicas(0, 0)
-		_, err := l.Attach(ctx, "k", k.Owner(), noReplicas)
-		require.ErrorIs(t, err, ErrNotAcquired, "it was not detached")
-		for range 2 {
-			from := k.Owner()
-			require.NoError(t, k.Detach())
-			tryAcquire(ctx, l, "k").fails(t, ErrNotAcquired)
-			k, err = l.Attach(ctx, "k", from, noReplicas)
-			require.NoError(t, err)
-			require.Equal(t, claim, k.Claim())
-			_, err = l.Attach(ctx, "k", from, noReplicas)
-			require.ErrorIs(t, err, ErrNotAcquired, "only one attaches")
-		}
-		require.NoError(t, k.Release())
-		require.True(t, infoOf(t, l, "k").Free())
-	})
-}
-
 func TestMemoryEndsDeadlocksWithoutQueue(t *testing.T) {
 	onRedisAndInMemory(t, func(t *testing.T, l *Locker) {
 		keys, errs := []string{"a", "b"}, make([]error, 2)
