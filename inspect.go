@@ -32,6 +32,10 @@ type LockInfo struct {
 	TTL    time.Duration // what is left of the lease; negative: no expiry, or the lock is free
 	Token  fencing.Token // the latest that the counter beside the key has given; 0: none. Not in List
 
+	// Requested is when the holder asked for the lock, by its own clock: the time since then is its wait and
+	// its hold. It is zero if the owner value does not carry it, as that of an older version does not.
+	Requested time.Time `json:",omitzero"`
+
 	// What a Locker with WithInspect or WithLabels tells; not in List.
 	Since  time.Time         // since when it is held, by the holder's clock; zero: not known
 	Host   string            // of the holder
@@ -42,7 +46,7 @@ type LockInfo struct {
 	// first comes first, and the fields above tell of it.
 	Holders []HolderInfo `json:",omitempty"`
 
-	// Waiters is the queue, the next waiter first. Not in List.
+	// Waiters is the queue, the next waiter first.
 	Waiters []WaiterInfo
 }
 
@@ -60,6 +64,8 @@ type HolderInfo struct {
 	Host   string
 	PID    int
 	Labels map[string]string
+
+	Requested time.Time `json:",omitzero"`
 }
 
 // WaiterInfo describes one waiter for a lock.
@@ -126,12 +132,12 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 		told := contract.ParseDescription(h.Description)
 		info.Holders = append(info.Holders, HolderInfo{
 			Owner: h.Owner, Holder: identity.Holder(h.Owner), Kind: h.Kind, Slots: h.Slots, TTL: h.TTL, Token: h.Token,
-			Since: h.Since, Host: told.Host, PID: told.PID, Labels: told.Labels,
+			Since: h.Since, Host: told.Host, PID: told.PID, Labels: told.Labels, Requested: identity.Created(h.Owner),
 		})
 	}
 	if len(info.Holders) > 0 {
 		h := info.Holders[0]
-		info.Owner, info.Holder, info.TTL = h.Owner, h.Holder, h.TTL
+		info.Owner, info.Holder, info.TTL, info.Requested = h.Owner, h.Holder, h.TTL, h.Requested
 		info.Since, info.Host, info.PID, info.Labels = h.Since, h.Host, h.PID, h.Labels
 	}
 	for _, w := range found.Waiters {

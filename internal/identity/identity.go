@@ -3,12 +3,14 @@ package identity
 
 import (
 	"crypto/rand"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"os"
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/google/uuid"
@@ -22,12 +24,14 @@ const (
 	MaxOwner = MaxHolder + 128
 )
 
-// NewOwner returns a value that no other acquisition has. Its 122 random bits come from the system:
+// NewOwner returns a value that no other acquisition has. Its UUID is of version 7, and so carries the
+// current time, see [Created]. Its 74 random bits come from the system:
 // a program may have given package uuid another source (uuid.SetRand), and two processes the same one.
 func NewOwner(holder string) string {
 	var id uuid.UUID
-	_, _ = rand.Read(id[:])                         // never fails
-	id[6], id[8] = id[6]&0x0f|0x40, id[8]&0x3f|0x80 // version 4, as in RFC 9562
+	binary.BigEndian.PutUint64(id[:], uint64(time.Now().UnixMilli())<<16)
+	_, _ = rand.Read(id[6:])                        // never fails
+	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80 // version and variant, as in RFC 9562
 	var room [MaxHolder + 1 + 36]byte
 	b := append(append(room[:0], holder...), '/')
 	for i, part := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10], id[10:]} {
@@ -37,6 +41,20 @@ func NewOwner(holder string) string {
 		b = hex.AppendEncode(b, part)
 	}
 	return string(b)
+}
+
+// Created returns when [NewOwner] made a value, by the clock of its process. It returns the zero time for
+// other values, such as those of versions that wrote random UUIDs.
+func Created(value string) time.Time {
+	if !IsOwner(value) {
+		return time.Time{}
+	}
+	_, rest, _ := strings.Cut(value, "/")
+	id, err := uuid.Parse(rest[:36])
+	if err != nil || id.Version() != 7 {
+		return time.Time{}
+	}
+	return time.UnixMilli(int64(binary.BigEndian.Uint64(id[:]) >> 16))
 }
 
 // Random returns n random bytes, as hex digits.

@@ -3,6 +3,8 @@ package identity
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -11,10 +13,23 @@ func TestOwnersAreUnique(t *testing.T) {
 	seen := map[string]bool{}
 	for range 1000 {
 		owner := NewOwner(strings.Repeat("h", MaxHolder))
-		require.Regexp(t, `^h{128}/[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`, owner)
+		require.Regexp(t, `^h{128}/[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`, owner)
 		require.False(t, seen[owner])
 		seen[owner] = true
 		require.Equal(t, strings.Repeat("h", MaxHolder), Holder(owner))
+	}
+}
+
+func TestOwnerCarriesItsTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(1234 * time.Millisecond)
+		owner := NewOwner("h")
+		for _, suffix := range []string{"", WithoutQueueSuffix, KeptSuffix, ".2:7"} {
+			require.True(t, Created(owner+suffix).Equal(time.Now()), suffix)
+		}
+	})
+	for _, other := range []string{"", "h/x", "host-1-ab/16fd2706-8baf-433b-82eb-8c7fada847da"} {
+		require.Zero(t, Created(other), other)
 	}
 }
 

@@ -178,6 +178,7 @@ func TestInspectOnClusterAndRing(t *testing.T) {
 				want = append(want, k.Key())
 			}
 			require.ElementsMatch(t, want, keysOf(t, l, "k*"))
+			requireListShowsWaiter(t, l)
 			k := hold(t, l, "broken", WithRenewEvery(100*time.Millisecond))
 			info := infoOf(t, l, "broken")
 			require.Equal(t, k.Owner(), info.Owner)
@@ -186,6 +187,26 @@ func TestInspectOnClusterAndRing(t *testing.T) {
 			require.ErrorIs(t, k.Err(), ErrLost)
 		})
 	}
+}
+
+// requireListShowsWaiter checks that List has a lock's queue and the time of its holder's call.
+func requireListShowsWaiter(t *testing.T, l *Locker) {
+	t.Helper()
+	before := time.Now().Truncate(time.Millisecond)
+	k := hold(t, l, "contended")
+	waiting := acquiring(t.Context(), l, "contended")
+	var listed LockInfo
+	redistest.Eventually(t, patience, "List shows the waiter", func() bool {
+		for info, err := range l.List(t.Context(), "contended") {
+			require.NoError(t, err)
+			listed = info
+		}
+		return len(listed.Waiters) == 1
+	})
+	require.WithinRange(t, listed.Requested, before, time.Now())
+	next := handOver(t, k, waiting, patience)
+	require.Equal(t, listed.Waiters[0].Owner, next.Owner())
+	releaseHeld(t, next)
 }
 
 // What WithInspect and WithLabels tell is there for as long as the lock, also after a hand-over and

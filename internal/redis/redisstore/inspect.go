@@ -104,13 +104,19 @@ func (s *Store) Inspect(ctx context.Context, key string) (store.LockState, error
 		}
 	}
 	us, _ := now.Int64()
-	for _, z := range order.Val() {
+	info.Waiters = liveWaiters(order.Val(), waiters.Val(), time.UnixMicro(us))
+	return info, nil
+}
+
+// liveWaiters returns the members of a queue whose entries have not expired.
+func liveWaiters(order []redis.Z, entries map[string]string, now time.Time) (waiters []store.Waiter) {
+	for _, z := range order {
 		owner, _ := z.Member.(string)
-		if w, alive := readWaiter(owner, z.Score, waiters.Val()[owner], time.UnixMicro(us)); alive {
-			info.Waiters = append(info.Waiters, w)
+		if w, alive := readWaiter(owner, z.Score, entries[owner], now); alive {
+			waiters = append(waiters, w)
 		}
 	}
-	return info, nil
+	return waiters
 }
 
 // Leader implements [store.LeaderReader].

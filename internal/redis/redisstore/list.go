@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -95,9 +96,13 @@ func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []str
 		return nil, nil, err
 	}
 	lefts := make([]*redis.DurationCmd, len(keys))
+	queues := map[string]*redis.ZSliceCmd{}
 	for i, key := range keys {
 		if identity.IsOwner(values[i].Val()) {
 			lefts[i] = pipe.PTTL(ctx, key)
+			if names, ok := s.companions(key); ok {
+				queues[key] = pipe.ZRangeWithScores(ctx, names.Queue, 0, -1)
+			}
 		}
 	}
 	if err := flush(ctx, pipe); err != nil {
@@ -125,7 +130,36 @@ func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []str
 			unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, nil
+	return held, unread, s.addWaiters(ctx, c, held, queues)
+}
+
+// addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
+// refuses to show counts as empty: listing locks does not require permission to read it.
+func (s *Store) addWaiters(ctx context.Context, c redis.UniversalClient, held []store.LockState, queues map[string]*redis.ZSliceCmd) error {
+	pipe := c.Pipeline()
+	entries := map[int]*redis.MapStringStringCmd{}
+	var now *redis.Cmd
+	for i, lock := range held {
+		if queue := queues[lock.Key]; queue != nil && len(queue.Val()) > 0 {
+			names, _ := s.companions(lock.Key)
+			entries[i] = pipe.HGetAll(ctx, names.Waiters)
+			if now == nil {
+				now = timeScript.ByText(ctx, pipe, []string{lock.Key})
+			}
+		}
+	}
+	if now == nil {
+		return nil
+	}
+	_, err := pipe.Exec(ctx)
+	if _, refused := refusal.Text(err); err != nil && !refused {
+		return err
+	}
+	us, _ := now.Int64()
+	for i, entry := range entries {
+		held[i].Waiters = liveWaiters(queues[held[i].Key].Val(), entry.Val(), time.UnixMicro(us))
+	}
+	return nil
 }
 
 // noLock are the answers for a key that is no string, or has gone to another server.
