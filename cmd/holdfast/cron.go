@@ -82,7 +82,6 @@ func (s wallClockSchedule) Next(t time.Time) time.Time {
 
 // firstReaches returns when the zone's clock first shows reading, or jumps past it.
 func (s wallClockSchedule) firstReaches(reading time.Time) time.Time {
-	const day = 24 * time.Hour
 	before, after := s.offset(reading.Add(-day)), s.offset(reading.Add(day))
 	for _, offset := range []time.Duration{before, after} {
 		if at := reading.Add(-offset); s.offset(at) == offset {

@@ -2,251 +2,203 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"strings"
 )
 
-const helpGeneral = `holdfast looks at locks of package holdfast on Redis, and runs commands under them.
-
-  holdfast ls [PATTERN]               locks that are held
-  holdfast inspect KEY                one lock, with its holder and waiters
-  holdfast break KEY --owner VALUE    takes a lock away from its holder
-  holdfast run KEY -- COMMAND ...     runs a command while it holds the lock
-  holdfast jobs [KEY...]              scheduled jobs: their latest success, and who runs them
-  holdfast forget KEY                 deletes the record of a job's latest success
-  holdfast lead KEY -- COMMAND ...    runs a command whenever this host is the leader
-  holdfast leader KEY                 who leads
-  holdfast deadlocks                  holders that wait for each other
-  holdfast doctor                     is this server fit for locks?
-  holdfast watch KEY|PATTERN          shows locks as they change
-  holdfast help [COMMAND]             more about each
-  holdfast version
-
-` + helpCommon + `
-` + helpExit
-
-const helpCommon = `Flags of all commands, before or after the operand:
-  --url URL        the server; default $REDIS_URL, else redis://localhost:6379/0.
-                   redis://user:password@host:port/db   rediss://...  with TLS   or host:port alone
-                   redis+sentinel://host:port,host:port/MASTER   rediss+sentinel://...
-                     ?sentinel_username= and ?sentinel_password= are for the Sentinels
-                   redis+cluster://host:port,host:port  rediss+cluster://...
-                   unix://user:password@/path?db=0
-                   Again for more servers: run and lead take the lock on a majority
-                   of them (package redlock), the others ask one after the other.
-                   In $REDIS_URL a password is not seen in the list of processes.
-  --prefix P       what the services give to WithPrefix; keys are shown without it
-  --json           one JSON object per line, with the fields named in the help of a command;
-                   times are in ms, a field that has no value is left out; where "key" or "owner"
-                   is not UTF-8, it is whole only in a field more, key_base64 or owner_base64
-  --timeout D      how long an answer may take; default 5s
-Operands that begin with - go behind -- (but for run and lead, where the command is behind it).
-Colours are used on a terminal only, and not if NO_COLOR is set.
+const helpIntro = `holdfast shows the locks that package holdfast keeps in Redis, and runs commands under them.
 `
 
-const helpExit = `Exit codes:
-  0   fine
-  1   it has failed, doctor has found something bad, nobody leads, or a job is overdue
-  2   wrong usage
-  69  the service is unavailable: nothing could be learned
-  70  run: the lock was lost
-  75  run: the lock was not acquired; --conflict-exit-code sets another
-  126, 127  run, lead: the command cannot be run, or was not found
-  else  run, lead: the exit status of its command, 128+n if signal n has ended it
-        (SIGINT then ends holdfast, too, for which shells show 130)
+const helpNotes = `Flags can come before or after a key. If a key starts with a dash, put "--" before it:
+holdfast inspect -- -mykey. With run and lead, "--" starts the command to run instead.
+A DURATION is a number with a unit, such as 500ms, 30s, 5min, 1.5h, "1h 30m", "2 days" or 1w.
+Output is colored only on a terminal, and not if NO_COLOR is set.
+
+Exit codes:
+  0    success
+  1    an error; or doctor found something bad, nobody leads, or a job is overdue
+  2    wrong usage
+  69   the server is unavailable
+  70   run: the lock was lost
+  75   run: the lock was not acquired (--conflict-exit-code changes this)
+  126  run, lead: the command cannot be run
+  127  run, lead: the command was not found
+Otherwise run and lead exit with the status of their command, or 128+n if signal n killed it.
+After SIGINT holdfast ends by that signal too, which shells report as 130.
 `
 
-const helpLs = `holdfast ls [PATTERN]
+const helpLs = `Lists the held locks whose keys match a Redis pattern, such as 'order:*' (quote it for the shell).
+Without a pattern it needs --prefix. It scans all keys of the server.
 
-Lists the locks that are held and whose keys match a pattern of Redis ("order:*", quoted for the
-shell). Without a pattern it needs --prefix. It goes through all keys of the server by SCAN.
-Of several holders it shows the one whose lease ends first, and counts the rest: web-1 +2 (shared).
-
---json: server, key, held, holder, owner, ttl_ms (none: no expiry). Unless the lock is exclusive also
-shared, or limit (the smallest) and places (those taken), and holders: a list of holder, owner, ttl_ms,
-limit, slots, token, since, host, pid, labels
+TTL is what is left of the lease. AGE is the time since the holder asked for the lock, so it includes
+any wait. It is "-" if the holder uses an older holdfast, and "?" if the holder's clock is ahead of
+the server's. For a lock with several holders, ls shows the one whose lease ends first and counts
+the others, as in "web-1 +2 (shared)". AGE is then that of the oldest.
 `
 
-const helpInspect = `holdfast inspect KEY
+const fieldsLs = `server, key, held, holder, owner, ttl_ms (omitted if there is no expiry), age_ms, waiters (a number).
+A lock that is not exclusive also has shared, or limit (the smallest) and places (those taken), and
+holders: a list of holder, owner, ttl_ms, limit, slots, token, since, host, pid, labels`
 
-Shows who holds a lock, for how long yet, the latest fencing token, and who waits, the next first,
-with the locks that those hold meanwhile. Holders with WithInspect or WithLabels, and those of
-"holdfast run" on one server, also tell since when, on which host and by which process.
-Readers and holders of places get a line each, and the waiters show which kind of lock they want.
+const helpInspect = `Shows who holds a lock, what is left of the lease, and the latest fencing token. It lists the waiters
+in the order in which they will be served, with the locks that they hold. If the holder uses WithInspect
+or WithLabels, or is "holdfast run" on one server, it also shows the start time, host and process.
+Readers and holders of places get one line each.
 
---json: as ls, with token, since (RFC 3339), host, pid, labels (an object), and waiters: a list of
-holder, owner, waits_ms, holds (a list of keys), shared, limit, places
+If nobody holds the key, inspect shows the full key that it checked, and held locks with a similar
+key: under another prefix, in another database, or matching KEY as a pattern.
 `
 
-const helpBreak = `holdfast break KEY --owner VALUE
+const fieldsInspect = `the fields of ls except age_ms, and full_key, token, since (RFC 3339), host, pid, labels (an object).
+waiters is a list of holder, owner, waits_ms, holds (a list of keys), shared, limit, places.
+A free lock can have similar (a list of full_key, db, holder) and search_incomplete (the reason)`
 
-Takes a lock away from its holder and gives it to the first waiter. VALUE is the OWNER that
-inspect shows, all of it, so that it cannot hit somebody else who has got the lock meanwhile (then:
-exit code 1). The holder hears of it at once; of a majority, or if it may not subscribe, with its next renewal.
-What it writes until then only a fencing token can stop. Other readers, or holders of other places, stay.
-
---json: server, key, owner, broken
+const helpWatch = `Shows who holds the locks, what is left of each lease, and how many callers wait, until Ctrl-C.
+On a terminal it draws a table, in which a bar compares the lease with the longest seen. Otherwise it
+prints a line whenever the holders or the number of waiters change. It misses a lock that is taken
+and released between two polls. Each poll queries each lock, so do not watch thousands.
 `
 
-const helpRun = `holdfast run KEY... [flags] -- COMMAND ...
+const fieldsWatch = `the fields of ls except age_ms, and time (RFC 3339); one line for each change`
 
-Waits for the lock, runs the command while it holds and renews it, and releases it when the command
-has ended (not what that has left running). stdin, stdout and stderr are the command's. Signals are
-passed on to it. Its exit status is returned. Several keys are taken all or none, in an order that
-cannot deadlock.
-
-  --ttl D          length of the lease, default 30s: how long the lock stays if this host dies
-  --wait D         how long to wait; 0: one try; default: for ever. No lock: exit code 75
-  --grace D        see below; default 5s, or a third of the TTL if that is shorter
-  --limit N        one of at most N places, 1 to 1000, in place of an exclusive lock
-  --shared         as a reader: beside other readers, while nobody has the exclusive lock
-  --cron EXPR      for a cron job on many hosts: runs once for each planned time of EXPR, which has the five
-                   fields of crontab or is a name such as @daily. A call is for the latest planned time by the
-                   server's clock, or one at most 30s ahead. Exit code 75 if that has ended with 0, or the job
-                   is running. It waits, for the lock or the server, only with --wait. Planned times that
-                   are missed, or skipped because the lock is held, are reported on stderr, also with --quiet
-  --tz ZONE        the time zone of --cron, such as Europe/Berlin; default: that of this host
-  --tick D         in place of --cron: runs once for the multiple of D (in UTC) that is nearest
-                   by the server's clock, under the lock KEY:tick:TIME. Exit code 75 at once if that tick
-                   is running or has ended with 0. Runs of different ticks may overlap. Do not start it
-                   halfway between two ticks, as at 12:00 UTC with 24h. --wait waits only for the server
-  --min-hold D     how long the lock stays at least, also when the command has ended:
-                   --limit 20 --min-hold 1m is 20 a minute
-  --conflict-exit-code N  in place of 75, for a command that may end with 75 itself (as flock has it)
-  --quiet          says nothing when somebody else has the lock, or cron would send that by mail
-  --holder NAME    what others see as the holder; default: host, process number, four hex digits
-  --label K=V      for inspect, with the host and the process; again for more. Not for a majority
-  --fence          a fencing token with the lock, which also grows when the server has lost its data.
-                   On one server its counter ends after a week without a grant: services with an older
-                   holdfast that take the lock need fencing.ClockFloor, or would then begin with 1
-  --durable        for a majority: its servers forget nothing in a restart
-                   (appendonly yes, appendfsync always)
-  --longest-ttl D  for a majority: the longest TTL that anybody uses on its servers
-
-The command finds in its environment HOLDFAST_KEY, HOLDFAST_OWNER, with --limit HOLDFAST_SLOT (0 to N-1),
-and with --fence HOLDFAST_TOKEN: for resources that refuse older tokens. They tell of the first key; with
-several there are also HOLDFAST_KEY_1, HOLDFAST_TOKEN_2 and so on, in the order given.
-With --cron and --tick, HOLDFAST_TICK is the planned time (RFC 3339, in UTC).
-
-If the lock is lost, the command and all that it has started get SIGTERM, and after the grace
-SIGKILL; the exit code is 70. Processes that this user may not end are named. (On other systems than
-Linux: all in its process group, and on a terminal the command alone.) A lock that cannot be renewed
-is given up that long before its lease ends, if the grace is at most half of the TTL: then the
-command has ended before somebody else can have the lock. (One that was broken or deleted is
-somebody else's at once.)
-
-On Linux a process called "hold-guard" does the same if holdfast itself is killed, as for lack of memory.
-Only root can end what has changed its user: with sudo, su or gosu in the command, start holdfast itself
-as root ("sudo holdfast run KEY -- sudo -u app job").
-Under systemd set KillMode=mixed: else the command gets each signal from systemd, and again from holdfast.
-
-On a terminal the command can ask for a password, Ctrl-C ends it and the script around it, Ctrl-Z
-suspends it, with all that it has started. But a suspended holder renews nothing: if it goes on after
-its lease has ended, the lock is lost. A signal to the whole job (kill %1, timeout, a closing terminal)
-reaches the command more than once there; SIGINT or SIGQUIT to holdfast alone, in the foreground, does
-not reach it.
---json changes nothing.
+const helpDeadlocks = `Shows the current deadlocks: each holder waits for the lock of the next, and the last for that of the
+first. Services resolve a deadlock themselves within seconds (see WithDeadlockAfter). If one persists,
+stop one of the processes, or break one of the locks with its OWNER. It scans all keys of the server.
 `
 
-const helpJobs = `holdfast jobs [KEY...]
+const fieldsDeadlocks = `one line for each deadlock, with server and cycle: a list of holder, owner, key, waits_for,
+since (with WithInspect) and waits_since, both RFC 3339`
 
-Lists scheduled jobs, those of "run --cron" and "run --tick" and those of services: the latest planned time
-that has succeeded, how long ago that is by the server's clock, and who runs the job now. Without a KEY it
-lists all below --prefix. It goes through all keys of the server by SCAN. The servers of a majority are
-reported one by one; to monitor a majority as a whole, use Locker.Jobs from Go.
+const helpBreak = `Takes a lock away from its holder and gives it to the first waiter. You name the owner so that a newer
+holder cannot lose the lock by accident: if the owner has changed, the exit code is 1.
 
-  --max-age D      for a monitor: exit code 1 if a job has no success within D of now, or if there is no job.
-                   Give the keys: a job that has never succeeded, or whose record has expired, is not
-                   listed otherwise. Records of --tick expire after a day, or its period
-
---json: server, key, last_tick (RFC 3339), age_ms (negative: in the future), holder, overdue
+The holder is notified at once. On a majority, or without permission to subscribe, it finds out at its
+next renewal. Until then only a fencing token can stop its writes. Other readers, and holders of other
+places, keep their locks.
 `
 
-const helpForget = `holdfast forget KEY
+const helpDoctor = `Checks a server's version, role, memory policy, persistence, replicas and clock, and whether this user
+has the permissions that locks need under --prefix. For that it takes and releases a lock of its own.
+It also detects an address that leads to several servers, a proxy that spreads keys over servers, and
+Active-Active replication. If the user may not make a check, doctor names the missing permission.
 
-Deletes the record of a job's latest success, such as one that a wrong clock has put into the future.
-The next call runs the job, even if its planned time has succeeded. For a majority give all its servers.
-
---json: server, key
+The exit code is 1 if a finding is bad. Warnings do not change it.
 `
 
-const helpLead = `holdfast lead KEY [flags] -- COMMAND ...
+const fieldsDoctor = `server, check, level ("ok", "warning" or "bad"), text`
 
-Stands for election, and runs the command whenever it has won. If the lead is lost, the command is
-ended as by run, and holdfast campaigns again. If the command fails, another host takes over, and this one
-campaigns again after a pause that grows to 30s. What the command leaves running is ended before that.
+const helpRun = `Waits for the lock, runs the command while renewing the lock, and releases it when the command exits,
+even if the command leaves other processes running. The command gets holdfast's stdin, stdout, stderr,
+environment and signals, and holdfast returns its exit status. Several keys are taken all or none, in
+an order that cannot deadlock. On a terminal, holdfast says for whom it waits.
 
-holdfast ends, with the command's exit status, when that ends with 0, by SIGHUP, or after holdfast has
-passed SIGTERM, SIGINT or SIGQUIT on to it. While it does not lead, all four signals end it.
+The command gets these variables:
+  HOLDFAST_KEY, HOLDFAST_OWNER
+  HOLDFAST_SLOT   with --limit N: its place, from 0 to N-1
+  HOLDFAST_TOKEN  with --fence: the token, for resources that reject older ones
+  HOLDFAST_TICK   with --cron or --tick: the planned time (RFC 3339, in UTC)
+They describe the first key. With several keys there are also HOLDFAST_KEY_1, HOLDFAST_TOKEN_2 and so
+on, in the order given.
 
-  --announce TEXT  what "holdfast leader" shows, such as this host's address
-  --ttl, --grace, --holder, --label, --durable, --longest-ttl: see "holdfast help run"
+If the lock is lost, the command and everything it started get SIGTERM, and SIGKILL after --grace.
+The exit code is then 70. holdfast names any process that it has no permission to stop. On systems other
+than Linux it signals the command's process group, or on a terminal only the command. If renewals fail,
+holdfast stops the command early enough that it is gone before the lease expires, provided that --grace
+is at most half the TTL. A lock that was broken or deleted can have a new holder at once.
 
-The command finds HOLDFAST_KEY, HOLDFAST_OWNER and its term, HOLDFAST_TOKEN, in its environment.
+On Linux a helper process, hold-guard, stops the command if holdfast itself is killed, for example by
+the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or gosu, run
+holdfast as root: sudo holdfast run KEY -- sudo -u app job. Under systemd set KillMode=mixed, or the
+command gets each signal twice.
+
+On a terminal the command can prompt for a password. Ctrl-C ends it and the calling script. Ctrl-Z
+suspends it and everything it started, and also the renewals: the lock is lost if the lease expires
+meanwhile. A signal to the whole job (kill %1, timeout, a closing terminal) reaches the command more than
+once there. SIGINT or SIGQUIT sent only to holdfast in the foreground does not reach it.
 `
 
-const helpLeader = `holdfast leader KEY
-
-Shows who leads, in which term, and what it has announced. Exit code 1 if nobody does. The rights of
-a service are enough.
-
---json: server, key, held, holder, owner, term, announcement
+const helpJobs = `Lists the scheduled jobs of "run --cron", "run --tick" and services: the latest planned time that
+succeeded, its age by the server's clock, and who runs the job now. Without a KEY it lists all jobs
+under --prefix. It scans all keys of the server. It reports the servers of a majority one by one; to
+monitor a majority as a whole, use Locker.Jobs from Go.
 `
 
-const helpDoctor = `holdfast doctor
+const fieldsJobs = `server, key, last_tick (RFC 3339), age_ms (negative if in the future), holder, overdue`
 
-Looks at what matters for locks on a server: version, role, memory policy, persistence, replicas,
-clock, and whether this user may do what locks do below --prefix. It takes a lock with a name of its
-own and gives it back. It also finds an address that leads to several servers, a proxy that spreads
-keys over servers, and Active-Active replication. Exit code 1 if something is bad; a warning is not.
-
-  --fence          what fencing tokens need is then bad where it is missing
-
---json: server, check, level ("ok", "warning", "bad"), text
+const helpForget = `Deletes the record of a job's latest success, such as one that a wrong clock has put in the future.
+The next call runs the job, even if its planned time has already succeeded. For a majority, pass all
+of its servers.
 `
 
-const helpDeadlocks = `holdfast deadlocks
+const helpLead = `Campaigns for leadership, and runs the command whenever it wins. If it loses the lead, it stops the
+command as run does, and campaigns again. If the command fails, holdfast stops what the command left
+running and lets another host take over. It campaigns again after a pause that grows to 30s.
 
-Shows the cycles of waits that stand now: each flow holds a lock and waits for that of the next, the
-last for that of the first. Services end them by themselves within seconds, see WithDeadlockAfter;
-one that stays needs you: end one of the processes, or break one of the locks with its OWNER.
-It goes through all keys of the server by SCAN.
+holdfast exits with the command's status if that is 0, if SIGHUP ended the command, or after it has
+forwarded SIGTERM, SIGINT or SIGQUIT. While it is not the leader, each of these four signals ends it.
 
---json: server, cycle: a list of holder, owner, key, waits_for, since (with WithInspect) and waits_since,
-both RFC 3339; one line for each cycle
+The command gets the variables HOLDFAST_KEY, HOLDFAST_OWNER and HOLDFAST_TOKEN, which is its term.
 `
 
-const helpWatch = `holdfast watch KEY|PATTERN
-
-Shows, until Ctrl-C, who holds the locks, what is left of their leases (the bar: of the most that
-was seen), and how many wait. On a terminal it draws a table; else it writes one line for each
-change: of the holders, or of the number of waiters. What begins and ends between two looks
-is not seen. It asks for each lock each time: do not watch thousands.
-
-  --every D        time between looks, default 1s
-
---json: as ls, with time (RFC 3339) and waiters (their number); one line for each change
+const helpLeader = `Shows the leader, its term, and what it has announced. The exit code is 1 if nobody leads. The
+permissions of a service are enough.
 `
 
-const helpVersion = `holdfast version
+const helpCompletion = `Prints a script that completes commands and flags. Add one line to your shell's startup file:
 
---json: version, revision, go, os, arch
+  source <(holdfast completion bash)   # ~/.bashrc
+  source <(holdfast completion zsh)    # ~/.zshrc, after compinit
+  holdfast completion fish | source    # ~/.config/fish/config.fish
 `
 
-// help writes the help of a command, or in general.
+// help prints the help of a command, or the general help if c is nil.
 func (i *invocation) help(c *command) error {
-	text := helpGeneral
-	if c != nil {
-		text = map[string]string{
-			"ls": helpLs, "inspect": helpInspect, "break": helpBreak, "run": helpRun, "doctor": helpDoctor,
-			"deadlocks": helpDeadlocks, "watch": helpWatch, "version": helpVersion, "lead": helpLead, "leader": helpLeader,
-			"jobs": helpJobs, "forget": helpForget,
-		}[c.name] + "\n" + helpCommon + "\n" + helpExit
+	var sections []string
+	if c == nil || c.help == "" {
+		var list strings.Builder
+		for _, c := range commands() {
+			fmt.Fprintf(&list, "  %-36s %s\n", c.usageLine(), c.summary)
+		}
+		sections = []string{helpIntro, list.String()}
+	} else {
+		sections = []string{c.usageLine() + "\n", c.help}
+		if len(c.flags) > 0 {
+			sections = append(sections, "Flags:\n"+flagHelp(c.flags))
+		}
+		if c.fields != "" {
+			sections = append(sections, "Fields of --json:\n"+indent(c.fields, "  "))
+		}
 	}
-	if c != nil && c.name == "help" {
-		text = helpGeneral
+	if c == nil || c.help == "" || !c.local {
+		sections = append(sections, "Flags of all commands:\n"+flagHelp(commonFlags()), helpNotes)
 	}
-	_, err := io.WriteString(i.stdout, text)
+	_, err := io.WriteString(i.stdout, strings.Join(sections, "\n"))
 	return err
+}
+
+func (c *command) usageLine() string {
+	return strings.TrimSpace("holdfast " + c.name + " " + c.synopsis)
+}
+
+// flagHelp describes flags in two columns.
+func flagHelp(flags []flagSpec) string {
+	const nameWidth = 22
+	var b strings.Builder
+	for _, f := range flags {
+		fmt.Fprintf(&b, "  %-*s  %s\n", nameWidth, "--"+f.name+" "+f.value, f.summary)
+		b.WriteString(indent(f.details, strings.Repeat(" ", 2+nameWidth+2)))
+	}
+	return b.String()
+}
+
+// indent puts margin before each line of text, and a newline after it.
+func indent(text, margin string) string {
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		b.WriteString(margin + strings.TrimSuffix(line, "\n") + "\n")
+	}
+	return b.String()
 }
 
 // helpFor is the command help.
@@ -256,7 +208,7 @@ func helpFor(_ context.Context, i *invocation) error {
 	}
 	c := commandOf(i.operands[0])
 	if c == nil {
-		return usage("help: there is no command %q", i.operands[0])
+		return unknownCommand(i.operands[0])
 	}
 	return i.help(c)
 }

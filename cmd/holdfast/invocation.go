@@ -1,16 +1,15 @@
 package main
 
 import (
-	"context"
+	"cmp"
 	"errors"
-	"flag"
 	"io"
-	"math"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -27,77 +26,6 @@ const (
 // errHelp says that help was asked for.
 var errHelp = errors.New("help")
 
-// command is one of the verbs.
-type command struct {
-	name                     string
-	minOperands, maxOperands int  // operands
-	runs                     bool // a command of the user follows "--"
-	leads                    bool // that runs again after a loss or a failure
-	local                    bool // it asks no server
-	flags                    func(*invocation, *flag.FlagSet)
-	do                       func(context.Context, *invocation) error
-}
-
-// commands returns all of them, in the order of the help.
-func commands() []*command {
-	return []*command{
-		{name: "ls", maxOperands: 1, do: list},
-		{name: "inspect", minOperands: 1, maxOperands: 1, do: inspect},
-		{name: "break", minOperands: 1, maxOperands: 1, do: breakLock, flags: func(i *invocation, f *flag.FlagSet) {
-			f.StringVar(&i.owner, "owner", "", "")
-		}},
-		{name: "run", minOperands: 1, maxOperands: math.MaxInt, runs: true, do: runCommand, flags: func(i *invocation, f *flag.FlagSet) {
-			i.holderFlags(f)
-			f.Func("wait", "", nonNegativeDurationFlag(&i.wait))
-			f.Func("min-hold", "", durationFlag(&i.minHold))
-			f.Func("conflict-exit-code", "", exitCodeFlag(&i.conflict))
-			f.BoolVar(&i.quiet, "quiet", false, "")
-			f.BoolVar(&i.fence, "fence", false, "")
-			f.Func("limit", "", optionalFlag(&i.limit, parseNumber))
-			f.BoolVar(&i.shared, "shared", false, "")
-			f.Func("tick", "", optionalFlag(&i.tick, parseDuration))
-			f.Func("cron", "", func(text string) error { i.cron = &text; return nil })
-			f.Func("tz", "", func(text string) (err error) { i.zone, err = parseZone(text); return err })
-		}},
-		{name: "jobs", maxOperands: math.MaxInt, do: jobs, flags: func(i *invocation, f *flag.FlagSet) {
-			f.Func("max-age", "", optionalFlag(&i.maxAge, parseDuration))
-		}},
-		{name: "forget", minOperands: 1, maxOperands: 1, do: forget},
-		{name: "lead", minOperands: 1, maxOperands: 1, runs: true, leads: true, do: lead, flags: func(i *invocation, f *flag.FlagSet) {
-			i.holderFlags(f)
-			f.StringVar(&i.announce, "announce", "", "")
-		}},
-		{name: "leader", minOperands: 1, maxOperands: 1, do: leader},
-		{name: "deadlocks", do: deadlocks},
-		{name: "doctor", do: doctor, flags: func(i *invocation, f *flag.FlagSet) {
-			f.BoolVar(&i.fence, "fence", false, "")
-		}},
-		{name: "watch", minOperands: 1, maxOperands: 1, do: watch, flags: func(i *invocation, f *flag.FlagSet) {
-			f.Func("every", "", durationFlag(&i.every))
-		}},
-		{name: "help", maxOperands: 1, local: true, do: helpFor},
-		{name: "version", local: true, do: version},
-	}
-}
-
-// holderFlags adds the flags that run and lead share.
-func (i *invocation) holderFlags(f *flag.FlagSet) {
-	f.Func("ttl", "", durationFlag(&i.ttl))
-	f.Func("grace", "", nonNegativeDurationFlag(&i.grace))
-	f.StringVar(&i.holder, "holder", "", "")
-	f.Func("label", "", i.setLabel)
-	f.BoolVar(&i.durable, "durable", false, "")
-	f.Func("longest-ttl", "", durationFlag(&i.longest))
-}
-
-func commandOf(name string) *command {
-	all := commands()
-	if n := slices.IndexFunc(all, func(c *command) bool { return c.name == name }); n >= 0 {
-		return all[n]
-	}
-	return nil
-}
-
 // invocation is one call of the program, as its arguments describe it.
 type invocation struct {
 	stdin          io.Reader
@@ -109,10 +37,14 @@ type invocation struct {
 
 	urls    []string
 	targets []target // what urls mean
-	secrets secrets  // the passwords in urls
+	secrets secrets  // the passwords of the targets
 	prefix  string
 	json    bool
 	timeout time.Duration
+
+	passwordFile              string
+	tls                       bool
+	caFile, certFile, keyFile string
 
 	owner        string
 	ttl, longest time.Duration
@@ -143,98 +75,93 @@ func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {
 	}
 }
 
-func (i *invocation) setLabel(text string) error {
-	name, value, found := strings.Cut(text, "=")
-	if !found || name == "" {
-		return errors.New("must be NAME=VALUE")
-	}
-	if i.labels == nil {
-		i.labels = map[string]string{}
-	}
-	i.labels[name] = value
-	return nil
-}
-
-// commonFlags adds the flags that all commands have. Values that are set stay.
-func (i *invocation) commonFlags(name string) *flag.FlagSet {
-	f := flag.NewFlagSet(name, flag.ContinueOnError)
-	f.SetOutput(io.Discard)
-	f.Func("url", "", func(text string) error { i.urls = append(i.urls, text); return nil })
-	f.StringVar(&i.prefix, "prefix", i.prefix, "")
-	f.BoolVar(&i.json, "json", i.json, "")
-	f.Func("timeout", "", durationFlag(&i.timeout))
-	return f
-}
-
-// parse reads the arguments. Flags may stand anywhere before "--".
+// parse reads the arguments. Flags may come anywhere before "--", but those of a command only after its name.
 func (i *invocation) parse(args []string) error {
-	var behind []string
-	n := slices.Index(args, "--")
-	if n >= 0 {
-		args, behind = args[:n], args[n+1:]
+	var afterDashes []string
+	dashes := slices.Index(args, "--")
+	if dashes >= 0 {
+		args, afterDashes = args[:dashes], args[dashes+1:]
 	}
-	f := i.commonFlags("holdfast")
-	asVersion := f.Bool("version", false, "")
-	if err := parseFlags(f, args); err != nil {
-		return err
-	}
-	if *asVersion {
-		i.command = commandOf("version")
-		return nil
-	}
-	if f.NArg() == 0 {
-		return usage("no command")
-	}
-	if i.command = commandOf(f.Arg(0)); i.command == nil {
-		return usage("unknown command %q", f.Arg(0))
-	}
-	rest := f.Args()[1:]
-	f = i.commonFlags(i.command.name)
-	if i.command.flags != nil {
-		i.command.flags(i, f)
-	}
+	flags := commonFlags()
+	var previous *flagSpec // the flag just before this argument
 	var stray error
-	for {
-		if err := parseFlags(f, rest); err != nil {
-			return err
+	for len(args) > 0 {
+		arg := args[0]
+		switch {
+		case i.command == nil && (arg == "--version" || arg == "-version"):
+			i.command = commandOf("version")
+			return nil
+		case len(arg) > 1 && arg[0] == '-':
+			var err error
+			previous, args, err = i.parseFlag(flags, args)
+			if err != nil {
+				return err
+			}
+			continue
+		case i.command == nil:
+			i.command = commandOf(arg)
+			if i.command == nil {
+				return unknownCommand(arg)
+			}
+			flags = append(flags, i.command.flags...)
+		default:
+			i.operands = append(i.operands, arg)
+			stray = cmp.Or(stray, strayValue(previous, arg))
 		}
-		if f.NArg() == 0 {
-			break
-		}
-		if at := len(rest) - f.NArg(); at > 0 && isBoolValue(f, rest[at-1], rest[at]) {
-			stray = usage("%[1]s %[2]s: write %[1]s=%[2]s, or %[2]q would be one more KEY", rest[at-1], rest[at])
-		}
-		i.operands, rest = append(i.operands, f.Arg(0)), f.Args()[1:]
+		previous, args = nil, args[1:]
 	}
-	if stray != nil && len(i.operands) > 1 {
-		return stray
-	}
-	if i.command.runs {
-		i.argv = behind
-	} else {
-		i.operands = append(i.operands, behind...)
-	}
-	return i.check(n >= 0)
-}
-
-// isBoolValue reports whether an operand looks like the value of the boolean flag before it. 0 and 1 do not:
-// keys are often numbers.
-func isBoolValue(f *flag.FlagSet, before, operand string) bool {
-	known := f.Lookup(strings.TrimLeft(before, "-"))
-	if known == nil || !strings.HasPrefix(before, "-") {
-		return false
-	}
-	_, isBool := known.Value.(interface{ IsBoolFlag() bool })
-	return isBool && slices.Contains([]string{"true", "false"}, strings.ToLower(operand))
-}
-
-func parseFlags(f *flag.FlagSet, args []string) error {
-	err := f.Parse(args)
 	switch {
-	case errors.Is(err, flag.ErrHelp):
-		return errHelp
-	case err != nil:
-		return usage("%v", err)
+	case i.command == nil:
+		return usage("no command")
+	case stray != nil && len(i.operands) > 1:
+		return stray
+	case i.command.runs:
+		i.argv = afterDashes
+	default:
+		i.operands = append(i.operands, afterDashes...)
+	}
+	return i.check(dashes >= 0)
+}
+
+// parseFlag sets the flag that args begins with, and returns the remaining arguments. It returns the flag too,
+// unless its value was attached with "=".
+func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []string, error) {
+	name, value, attached := strings.Cut(strings.TrimPrefix(args[0][1:], "-"), "=")
+	f, rest := findFlag(flags, name), args[1:]
+	switch {
+	case name == "h" || name == "help":
+		return nil, nil, errHelp
+	case f == nil:
+		return nil, nil, unknownFlag(name, flags)
+	case attached:
+	case f.value == "":
+		value = "true"
+	case len(rest) == 0:
+		return nil, nil, usage("--%s needs a value: --%[1]s %s", f.name, f.value)
+	default:
+		value, rest = rest[0], rest[1:]
+	}
+	err := f.set(i, value)
+	if err != nil {
+		return nil, nil, usage("invalid value %q for --%s: %v", value, f.name, err)
+	}
+	if attached {
+		return nil, rest, nil
+	}
+	return f, rest, nil
+}
+
+// strayValue returns an error if an operand looks like a part of the flag before it. Numbers never do:
+// keys are often numbers.
+func strayValue(previous *flagSpec, operand string) error {
+	switch {
+	case previous == nil:
+	case previous.value == "" && slices.Contains([]string{"true", "false"}, strings.ToLower(operand)):
+		return usage("--%[1]s %[2]s: write --%[1]s=%[2]s, or %[2]q would be one more KEY", previous.name, operand)
+	case previous.value == durationValue:
+		if d, err := parseDuration(operand); err == nil && d > 0 {
+			return usage("--%s: put a duration with spaces in quotes, or %q would be one more KEY", previous.name, operand)
+		}
 	}
 	return nil
 }
@@ -248,7 +175,7 @@ func (i *invocation) check(dashes bool) error {
 	case n > c.maxOperands:
 		return usage("%s: too many operands", c.name)
 	case n < c.minOperands:
-		return usage("%s: the %s is missing", c.name, operandOf(c))
+		return usage("%s: the %s is missing", c.name, c.operand)
 	case c.runs && (!dashes || len(i.argv) == 0):
 		return usage("%[1]s: the command is missing: %[1]s KEY -- command args...", c.name)
 	case i.limit != nil && i.shared:
@@ -268,10 +195,10 @@ func (i *invocation) check(dashes bool) error {
 	}
 	for _, operand := range i.operands {
 		if operand == "" {
-			return usage("%s: the %s is empty", c.name, operandOf(c))
+			return usage("%s: the %s is empty", c.name, c.operand)
 		}
 		if serverURL.MatchString(operand) {
-			return usage("%s: the %s is the URL of a server: --url is missing before it", c.name, operandOf(c))
+			return usage("%s: the %s is the URL of a server: --url is missing before it", c.name, c.operand)
 		}
 	}
 	if c.local {
@@ -280,8 +207,29 @@ func (i *invocation) check(dashes bool) error {
 	if err := i.resolveSchedule(); err != nil {
 		return err
 	}
-	return i.resolve()
+	if err := i.resolve(); err != nil {
+		return err
+	}
+	i.warnOfWhiteSpace()
+	return nil
 }
+
+// warnOfWhiteSpace reports a prefix or key with white space at an end, such as the CR of a file written on Windows.
+// It is valid, but names another lock than it seems to.
+func (i *invocation) warnOfWhiteSpace() {
+	warn := func(what, text string) {
+		if strings.TrimFunc(text, isBlank) != text {
+			i.warnf("warning: the %s %s starts or ends with an invisible character, which is part of the key", what, quoteCell(text))
+		}
+	}
+	warn("prefix", i.prefix)
+	for _, operand := range i.operands {
+		warn(i.command.operand, operand)
+	}
+}
+
+// isBlank reports whether r is white space or has no width, as a byte order mark.
+func isBlank(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
 
 // resolveSchedule checks --tick, --cron and --tz, and sets i.scheduled.
 func (i *invocation) resolveSchedule() error {
@@ -310,6 +258,10 @@ func (i *invocation) resolveSchedule() error {
 
 // resolve makes targets of the URLs.
 func (i *invocation) resolve() error {
+	a, err := i.loadAccess()
+	if err != nil {
+		return err
+	}
 	urls, place := i.urls, "URL %d"
 	if len(urls) == 0 {
 		urls, place = []string{os.Getenv("REDIS_URL")}, "$REDIS_URL"
@@ -318,26 +270,13 @@ func (i *invocation) resolve() error {
 		}
 	}
 	for n, raw := range urls {
-		t, err := parseTarget(raw)
+		t, err := parseTarget(raw, a)
 		if err != nil {
 			return usage("%s: %w", advice(strings.Replace(place, "%d", strconv.Itoa(n+1), 1)), err)
 		}
 		i.targets = append(i.targets, t)
-		for _, secret := range t.secrets {
-			i.secrets.add(secret)
-		}
+		i.secrets.add(t.password)
+		i.secrets.add(t.sentinelPassword)
 	}
 	return nil
-}
-
-func operandOf(c *command) string {
-	switch c.name {
-	case "ls":
-		return "PATTERN"
-	case "watch":
-		return "KEY or PATTERN"
-	case "help":
-		return "COMMAND"
-	}
-	return "KEY"
 }

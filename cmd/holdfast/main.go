@@ -1,8 +1,9 @@
 // Command holdfast is for those who operate locks of package holdfast: it lists, shows, watches
 // and breaks them, says whether a server is fit for them, and runs a command while it holds one.
-// "holdfast help" tells the rest.
+// "holdfast help" describes them.
 //
-// invocation.go parses the arguments, url.go the URLs, and server.go connects. Each subcommand
+// commands.go and flags.go are the tables from which invocation.go parses the arguments, and from which the help and
+// the completion scripts are made. url.go and access.go describe the servers, and server.go connects. Each subcommand
 // has a file of its name; forget is in jobs.go. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
 // watches it and the command, group_*.go signals its processes, and guard_*.go ends them if this
 // program is killed. Text from servers passes through secrets.go and text.go.

@@ -25,16 +25,56 @@ const (
 // target is where a URL leads to.
 type target struct {
 	name    string // its addresses, without user and password
-	secrets []string
-	open    func(limit time.Duration) redis.UniversalClient
+	kind    topology
+	network string   // "tcp" or "unix"
+	addrs   []string // of the server, the Sentinels, or members of the Cluster
+	db      int
+	tls     *tls.Config // nil: none
+	login
+
+	master                         string // the name that the Sentinels have for the primary
+	sentinelUser, sentinelPassword string
+
+	options *redis.Options // of a single server: what its URL sets after the "?"
+}
+
+// topology is the kind of deployment that a URL names.
+type topology int
+
+const (
+	singleServer topology = iota
+	sentinelSet
+	cluster
+)
+
+// open returns a new client, with limit for each timeout that the URL does not set.
+func (t target) open(limit time.Duration) redis.UniversalClient {
+	switch t.kind {
+	case sentinelSet:
+		return redis.NewFailoverClient(&redis.FailoverOptions{
+			SentinelAddrs: slices.Clone(t.addrs), MasterName: t.master, SentinelUsername: t.sentinelUser, SentinelPassword: t.sentinelPassword,
+			Username: t.user, Password: t.password, DB: t.db, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
+			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: 1,
+		})
+	case cluster:
+		return redis.NewClusterClient(&redis.ClusterOptions{
+			Addrs: slices.Clone(t.addrs), Username: t.user, Password: t.password, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
+			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1,
+		})
+	}
+	o := *t.options
+	o.Username, o.Password, o.DB, o.TLSConfig = t.user, t.password, t.db, t.tls
+	o.DialTimeout, o.ReadTimeout, o.WriteTimeout = cmp.Or(o.DialTimeout, limit), cmp.Or(o.ReadTimeout, limit), cmp.Or(o.WriteTimeout, limit)
+	o.ContextTimeoutEnabled, o.DialerRetries, o.MaxRetries = true, 1, cmp.Or(o.MaxRetries, 1)
+	return redis.NewClient(&o)
 }
 
 // None of the errors quotes a part of the URL: what was meant as a password may be anywhere in
 // one that cannot be read.
 var (
-	errScheme   = advice("it must begin with redis, rediss, redis+sentinel, redis+cluster or unix, and :// behind that")
-	errAt       = advice("it cannot be read: write % / ? # @ in a user or password as %25 %2F %3F %23 %40")
-	errSlashes  = advice("behind its scheme must be ://, as in redis://host:port")
+	errScheme   = advice("it must begin with redis, rediss, redis+sentinel, redis+cluster or unix, followed by ://")
+	errAt       = advice("it cannot be read: write % / ? # @ in a user or password as %25 %2F %3F %23 %40, or use --password-file")
+	errSlashes  = advice("its scheme must be followed by ://, as in redis://host:port")
 	errEmpty    = advice("it is empty: is the variable set that it comes from?")
 	errQuote    = advice("it has a quote at one end only")
 	errHosts    = advice("its host and port cannot be read: redis://host:port")
@@ -42,16 +82,17 @@ var (
 	errMaster   = advice("the name of the master is missing: redis+sentinel://host:port,host:port/MASTER")
 	errPath     = advice("its path cannot be read: redis://host:port/DATABASE, redis+sentinel://hosts/MASTER/DATABASE")
 	errDatabase = advice("the database must be a number")
-	errQuery    = advice("it has an option behind ? that is not known, or not for this scheme, or has a wrong value")
+	errUnixTLS  = advice("a Unix socket does not use TLS: leave out --tls, --cacert, --cert and --key")
+	errQuery    = advice("it has an option after ? that is unknown, or not for this scheme, or has a wrong value")
 )
 
 // parts are those of a URL.
 type parts struct {
-	user, password string
-	rest           string   // what is behind them
-	hosts          []string // with ports
-	path           []string
-	query          url.Values
+	login
+	rest  string   // what follows the user and password
+	hosts []string // with ports
+	path  []string
+	query url.Values
 }
 
 // schemes are those of other tools, and what they are here.
@@ -105,8 +146,8 @@ func unquote(text string) (string, error) {
 	return text, nil
 }
 
-// parseTarget reads a URL.
-func parseTarget(raw string) (t target, err error) {
+// parseTarget reads a URL, and completes it with a.
+func parseTarget(raw string, a access) (t target, err error) {
 	scheme, rest, err := splitScheme(raw)
 	if err != nil {
 		return t, err
@@ -117,7 +158,7 @@ func parseTarget(raw string) (t target, err error) {
 	}
 	switch {
 	case scheme == "unix":
-		return unixTarget(rest)
+		return unixTarget(rest, a)
 	case scheme == plain:
 		return t, errScheme
 	}
@@ -125,13 +166,11 @@ func parseTarget(raw string) (t target, err error) {
 	if err != nil {
 		return t, err
 	}
-	var secured *tls.Config
-	if secure {
-		secured = &tls.Config{MinVersion: tls.VersionTLS12}
-	}
+	p.login = a.complete(p.login)
+	secured := a.tlsConfig(secure)
 	switch plain {
 	case "":
-		return singleTarget(scheme, p)
+		return singleTarget(p, secured)
 	case "+sentinel":
 		return sentinelTarget(p, secured)
 	case "+cluster":
@@ -175,11 +214,12 @@ func split(rest string) (p parts, err error) {
 
 // credentials reads what is before the @. url.Parse would refuse much that passwords have.
 func (p *parts) credentials(text string) (err error) {
-	user, password, _ := strings.Cut(text, ":")
+	user, password, hasColon := strings.Cut(text, ":")
+	p.lone = !hasColon && text != ""
 	if p.user, err = url.PathUnescape(user); err == nil {
 		p.password, err = url.PathUnescape(password)
 	}
-	if err != nil || strings.Contains(text, "@") {
+	if err != nil {
 		return errAt
 	}
 	return nil
@@ -206,7 +246,7 @@ func (p *parts) addresses(port string) ([]string, error) {
 	return p.hosts, nil
 }
 
-func singleTarget(scheme string, p parts) (t target, err error) {
+func singleTarget(p parts, secured *tls.Config) (t target, err error) {
 	if len(p.hosts) > 1 {
 		return t, errOneHost
 	}
@@ -214,10 +254,13 @@ func singleTarget(scheme string, p parts) (t target, err error) {
 	if err != nil {
 		return t, err
 	}
-	o, err := redis.ParseURL(scheme + "://" + p.rest)
+	scheme := "redis://"
+	if secured != nil {
+		scheme = "rediss://"
+	}
+	o, err := redis.ParseURL(scheme + p.rest)
 	switch {
 	case err == nil:
-		o.Username, o.Password = p.user, p.password
 	case len(p.path) > 1:
 		return t, errPath
 	case len(p.path) == 1 && !isNumber(p.path[0]):
@@ -225,12 +268,18 @@ func singleTarget(scheme string, p parts) (t target, err error) {
 	default:
 		return t, errQuery
 	}
-	return single(addrs[0], o), nil
+	if secured != nil {
+		secured.ServerName, secured.InsecureSkipVerify = o.TLSConfig.ServerName, o.TLSConfig.InsecureSkipVerify
+	}
+	return target{name: addrs[0], network: "tcp", addrs: addrs, db: o.DB, tls: secured, login: p.login, options: o}, nil
 }
 
 func isNumber(text string) bool { _, err := strconv.Atoi(text); return err == nil }
 
-func unixTarget(rest string) (t target, err error) {
+func unixTarget(rest string, a access) (t target, err error) {
+	if a.tls != nil {
+		return t, errUnixTLS
+	}
 	var p parts
 	if before, path, found := strings.Cut(rest, "@/"); found && !strings.HasPrefix(rest, "/") {
 		if err = p.credentials(before); err != nil {
@@ -242,26 +291,7 @@ func unixTarget(rest string) (t target, err error) {
 	if err != nil {
 		return t, errPath
 	}
-	o.Username, o.Password = p.user, p.password
-	return single(o.Addr, o), nil
-}
-
-func single(name string, o *redis.Options) target {
-	return target{name, []string{o.Password}, func(limit time.Duration) redis.UniversalClient {
-		limits(limit, &o.DialTimeout, &o.ReadTimeout, &o.WriteTimeout)
-		o.ContextTimeoutEnabled, o.DialerRetries = true, 1
-		o.MaxRetries = cmp.Or(o.MaxRetries, 1)
-		return redis.NewClient(o)
-	}}
-}
-
-// limits sets those that the URL has not set.
-func limits(limit time.Duration, all ...*time.Duration) {
-	for _, d := range all {
-		if *d == 0 {
-			*d = limit
-		}
-	}
+	return target{name: o.Addr, network: "unix", addrs: []string{o.Addr}, db: o.DB, login: a.complete(p.login), options: o}, nil
 }
 
 // dialTLS returns what connects to servers by TLS; nil, which is the way without, if secured is.
@@ -293,10 +323,7 @@ func sentinelTarget(p parts, secured *tls.Config) (t target, err error) {
 	if err != nil {
 		return t, err
 	}
-	o := &redis.FailoverOptions{
-		SentinelAddrs: addrs, Username: p.user, Password: p.password, TLSConfig: secured,
-		Dialer: dialTLS(secured, addrs), ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: 1,
-	}
+	t = target{kind: sentinelSet, network: "tcp", addrs: addrs, tls: secured, login: p.login}
 	database := p.query.Get("db")
 	switch len(p.path) {
 	case 0:
@@ -308,22 +335,20 @@ func sentinelTarget(p parts, secured *tls.Config) (t target, err error) {
 		return t, errPath
 	}
 	if database != "" {
-		if o.DB, err = strconv.Atoi(database); err != nil || o.DB < 0 {
+		if t.db, err = strconv.Atoi(database); err != nil || t.db < 0 {
 			return t, errDatabase
 		}
 	}
-	o.MasterName = p.path[0]
-	o.SentinelUsername, o.SentinelPassword = p.query.Get("sentinel_username"), p.query.Get("sentinel_password")
+	t.master = p.path[0]
+	t.name = strings.Join(addrs, ",") + "/" + t.master
+	t.sentinelUser, t.sentinelPassword = p.query.Get("sentinel_username"), p.query.Get("sentinel_password")
 	for _, known := range []string{"db", "sentinel_username", "sentinel_password"} {
 		p.query.Del(known)
 	}
 	if len(p.query) > 0 {
 		return t, errQuery
 	}
-	return target{strings.Join(addrs, ",") + "/" + o.MasterName, []string{o.Password, o.SentinelPassword}, func(limit time.Duration) redis.UniversalClient {
-		limits(limit, &o.DialTimeout, &o.ReadTimeout, &o.WriteTimeout)
-		return redis.NewFailoverClient(o)
-	}}, nil
+	return t, nil
 }
 
 func clusterTarget(p parts, secured *tls.Config) (t target, err error) {
@@ -336,12 +361,5 @@ func clusterTarget(p parts, secured *tls.Config) (t target, err error) {
 	case len(p.query) > 0:
 		return t, errQuery
 	}
-	o := &redis.ClusterOptions{
-		Addrs: addrs, Username: p.user, Password: p.password, TLSConfig: secured,
-		Dialer: dialTLS(secured, addrs), ContextTimeoutEnabled: true, DialerRetries: 1,
-	}
-	return target{strings.Join(addrs, ","), []string{o.Password}, func(limit time.Duration) redis.UniversalClient {
-		limits(limit, &o.DialTimeout, &o.ReadTimeout, &o.WriteTimeout)
-		return redis.NewClusterClient(o)
-	}}, nil
+	return target{name: strings.Join(addrs, ","), kind: cluster, network: "tcp", addrs: addrs, tls: secured, login: p.login}, nil
 }

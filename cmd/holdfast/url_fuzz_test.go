@@ -22,21 +22,21 @@ func FuzzURL(f *testing.F) {
 		errScheme, errAt, errSlashes, errEmpty, errQuote, errHosts, errOneHost, errMaster, errPath, errDatabase, errQuery,
 	}
 	f.Fuzz(func(t *testing.T, typed string) {
-		parsed, err := parseTarget(typed)
+		parsed, err := parseTarget(typed, access{})
 		if err != nil {
 			if !slices.Contains(messages, err) {
 				t.Fatalf("%q: the error is no fixed message: %v", typed, err)
 			}
 			return
 		}
-		if parsed.name == "" || parsed.open == nil {
+		if parsed.name == "" || len(parsed.addrs) == 0 {
 			t.Fatalf("%q: no error and no target", typed)
 		}
 		if strings.ContainsAny(typed, `"'`) {
 			return
 		}
-		quoted, err := parseTarget(` "` + typed + `" `)
-		if err != nil || quoted.name != parsed.name || !slices.Equal(quoted.secrets, parsed.secrets) {
+		quoted, err := parseTarget(` "`+typed+`" `, access{})
+		if err != nil || quoted.name != parsed.name || quoted.login != parsed.login {
 			t.Fatalf("%q leads to %q, and in quotes to %q (%v)", typed, parsed.name, quoted.name, err)
 		}
 	})
@@ -57,13 +57,13 @@ func FuzzURLPassword(f *testing.F) {
 	f.Fuzz(func(t *testing.T, password string) {
 		for _, form := range forms {
 			escaped := form.scheme + "://" + url.UserPassword("user", password).String() + "@" + form.rest
-			parsed, err := parseTarget(escaped)
-			if err != nil || parsed.name != form.name || parsed.secrets[0] != password {
-				t.Fatalf("%q: name %q, secrets %q, error %v", escaped, parsed.name, parsed.secrets, err)
+			parsed, err := parseTarget(escaped, access{})
+			if err != nil || parsed.name != form.name || parsed.password != password {
+				t.Fatalf("%q: name %q, password %q, error %v", escaped, parsed.name, parsed.password, err)
 			}
 
 			raw := form.scheme + "://user:" + password + "@" + form.rest
-			parsed, err = parseTarget(raw)
+			parsed, err = parseTarget(raw, access{})
 			if err == nil && parsed.name != form.name {
 				t.Fatalf("%q leads to %q", raw, parsed.name)
 			}

@@ -23,7 +23,7 @@ func TestPasswords(t *testing.T) {
 		{`unix://u:^%2F@/run/redis@1/socket?db=2`, `^/`},
 		{`unix:///run/redis@/socket`, ``},
 	} {
-		parsed, err := parseTarget(test.url)
+		parsed, err := parseTarget(test.url, access{})
 		if err != nil {
 			t.Errorf("%s: %v", test.url, err)
 			continue
@@ -35,7 +35,7 @@ func TestPasswords(t *testing.T) {
 		_ = client.Close() // it has sent nothing
 	}
 	for _, url := range []string{"redis://u:100%@host", "redis+cluster://u:a/b@host", "unix://u:%@/socket"} {
-		if _, err := parseTarget(url); !errors.Is(err, errAt) {
+		if _, err := parseTarget(url, access{}); !errors.Is(err, errAt) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}

@@ -19,7 +19,7 @@ func TestURLsAsTyped(t *testing.T) {
 		"/run/redis.sock": "/run/redis.sock", "unix:/run/redis.sock": "/run/redis.sock", "UNIX:///run/Redis.sock": "/run/Redis.sock",
 		"redis+socket:///run/redis.sock": "/run/redis.sock",
 	} {
-		got, err := parseTarget(typed)
+		got, err := parseTarget(typed, access{})
 		if err != nil || got.name != want {
 			t.Errorf("%q: %q, %v; want %q", typed, got.name, err, want)
 		}
@@ -28,7 +28,7 @@ func TestURLsAsTyped(t *testing.T) {
 		"": errEmpty, " ": errEmpty, `""`: errEmpty, `"redis://host`: errQuote, `redis://host'`: errQuote, "http://host": errScheme, "redis:/host:1": errSlashes,
 		"redis:host:6379": errSlashes, "redis//host": errSlashes, "host:port": errHosts, "a:1,b:2": errOneHost, "host 6379": errHosts, "host:70000": errHosts,
 	} {
-		if got, err := parseTarget(typed); err != want { //nolint:errorlint // these are wrapped nowhere
+		if got, err := parseTarget(typed, access{}); err != want { //nolint:errorlint // these are wrapped nowhere
 			t.Errorf("%q: %+v, %v; want %v", typed, got.name, err, want)
 		}
 	}
@@ -63,7 +63,7 @@ func TestDurationsAsTyped(t *testing.T) {
 	for _, name := range []string{"--ttl", "--wait", "--grace", "--min-hold", "--longest-ttl", "--timeout"} {
 		for typed, want := range map[string]string{
 			"30": "the unit is missing: 30s or 30m?", "1.5": "the unit is missing: 1.5s or 1.5m?", "-5": "the unit is missing",
-			"1d": "must be a duration such as 10s, 5m or 1h30m", "soon": "must be a duration such as", "": "must be a duration such as", "30 s": "must be a duration",
+			"1y": "no fixed length", "soon": "must be a duration such as", "": "must be a duration such as", "30 x": `unknown unit "x"`,
 		} {
 			code, got := call(t, "run", "k", name, typed, "--", "true")
 			if code != exitUsage || !strings.Contains(got.stderr, want) || strings.Contains(got.stderr, "parse error") {

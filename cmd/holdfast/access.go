@@ -1,0 +1,134 @@
+package main
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+)
+
+// Where a password can come from, as messages name it.
+const (
+	fromURL      advice = "the URL"
+	fromFile     advice = "--password-file"
+	fromVariable advice = "$REDISCLI_AUTH"
+)
+
+// access is what flags and variables add to each URL.
+type access struct {
+	password  string
+	source    advice      // of the password
+	overrides bool        // the password replaces one in the URL
+	tls       *tls.Config // nil: the URL decides whether to use TLS
+}
+
+// login is the user and the password for one target.
+type login struct {
+	user, password string
+	source         advice // of the password; "": there is none
+	lone           bool   // the URL has one word before its @, which may be a user or a password
+}
+
+// complete decides which password a URL uses. A lone word before the @ is the password, as for redis-cli,
+// unless there is a password elsewhere: then it is the user.
+func (a access) complete(l login) login {
+	switch {
+	case a.password != "" && (l.password == "" || a.overrides):
+		l.password, l.source = a.password, a.source
+	case l.lone:
+		l.user, l.password, l.source = "", l.user, fromURL
+	case l.password != "":
+		l.source = fromURL
+	}
+	return l
+}
+
+// tlsConfig returns the TLS configuration of a target, or nil if it uses none.
+func (a access) tlsConfig(secureScheme bool) *tls.Config {
+	if a.tls == nil && secureScheme {
+		return &tls.Config{MinVersion: tls.VersionTLS12}
+	}
+	return a.tls.Clone()
+}
+
+// loadAccess reads the password and the certificates.
+func (i *invocation) loadAccess() (a access, err error) {
+	a.password, a.source = strings.TrimRight(os.Getenv("REDISCLI_AUTH"), "\r\n"), fromVariable
+	if i.passwordFile != "" {
+		a.source, a.overrides = fromFile, len(i.urls) == 0 // a flag beats $REDIS_URL
+		a.password, err = readPassword(i.passwordFile)
+		if err != nil {
+			return a, usage("--password-file: %v", err)
+		}
+	}
+	a.tls, err = i.loadTLS()
+	return a, err
+}
+
+// readPassword returns the only line of a file. Its errors omit the path, which may be a password typed in its place.
+func readPassword(path string) (string, error) {
+	data, err := readSmallFile(path)
+	if err != nil {
+		return "", err
+	}
+	const byteOrderMark = "\ufeff"
+	password := strings.TrimRight(strings.TrimPrefix(string(data), byteOrderMark), "\r\n")
+	switch {
+	case password == "":
+		return "", errors.New("the file is empty")
+	case strings.Contains(password, "\n"):
+		return "", errors.New("the file has more than one line")
+	}
+	return password, nil
+}
+
+// readSmallFile is [os.ReadFile] with a size limit, and without the path in its errors.
+func readSmallFile(path string) (data []byte, err error) {
+	const maxSize = 8 << 20
+	f, err := os.Open(path)
+	if err == nil {
+		defer func() { _ = f.Close() }() // it was only read
+		data, err = io.ReadAll(io.LimitReader(f, maxSize+1))
+	}
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		return nil, pathErr.Err
+	}
+	if len(data) > maxSize {
+		return nil, errors.New("the file is too large")
+	}
+	return data, err
+}
+
+// loadTLS returns the configuration that the TLS flags describe, or nil if none is given.
+func (i *invocation) loadTLS() (*tls.Config, error) {
+	if !i.tls && i.caFile == "" && i.certFile == "" && i.keyFile == "" {
+		return nil, nil
+	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if i.caFile != "" {
+		pem, err := readSmallFile(i.caFile)
+		if err != nil {
+			return nil, usage("--cacert %q: %v", i.caFile, err)
+		}
+		config.RootCAs = x509.NewCertPool()
+		found := config.RootCAs.AppendCertsFromPEM(pem)
+		if !found {
+			return nil, usage("--cacert %q: the file has no certificate in PEM format", i.caFile)
+		}
+	}
+	switch {
+	case i.certFile != "":
+		pair, err := tls.LoadX509KeyPair(i.certFile, cmp.Or(i.keyFile, i.certFile))
+		if err != nil {
+			return nil, usage("cannot load the client certificate from --cert and --key: %v", err)
+		}
+		config.Certificates = []tls.Certificate{pair}
+	case i.keyFile != "":
+		return nil, usage("--key is the private key of a client certificate, and needs --cert")
+	}
+	return config, nil
+}

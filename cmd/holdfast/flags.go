@@ -1,0 +1,202 @@
+package main
+
+import (
+	"errors"
+	"slices"
+	"strings"
+)
+
+// Placeholders that the parser or the completion treats specially.
+const (
+	durationValue = "DURATION"
+	fileValue     = "FILE"
+)
+
+// flagSpec describes a flag.
+type flagSpec struct {
+	name    string
+	value   string // the placeholder of its value; "": it is a switch
+	summary string // one line, for the help and the completion
+	details string // further lines of the help
+	set     func(i *invocation, text string) error
+}
+
+// findFlag returns the flag with that name, or nil.
+func findFlag(flags []flagSpec, name string) *flagSpec {
+	if n := slices.IndexFunc(flags, func(f flagSpec) bool { return f.name == name }); n >= 0 {
+		return &flags[n]
+	}
+	return nil
+}
+
+// commonFlags returns the flags that all commands accept.
+func commonFlags() []flagSpec {
+	return []flagSpec{{
+		name: "url", value: "URL", summary: "the Redis server",
+		details: `Default: $REDIS_URL, or else redis://localhost:6379/0. The forms are:
+  redis://user:password@host:port/db, or just host:port
+  redis+sentinel://host:port,host:port/MASTER
+    (add ?sentinel_username=U&sentinel_password=P to log in to the Sentinels)
+  redis+cluster://host:port,host:port
+  unix://user:password@/path?db=0
+For TLS write rediss in place of redis. Repeat the flag for a majority: run and lead
+take the lock on most of the servers, and other commands query each in turn.`,
+		set: func(i *invocation, text string) error { i.urls = append(i.urls, text); return nil },
+	}, {
+		name: "prefix", value: "PREFIX", summary: "the prefix that the services pass to WithPrefix",
+		details: "Keys are typed and shown without it.",
+		set:     func(i *invocation, text string) error { i.prefix = text; return nil },
+	}, {
+		name: "password-file", value: fileValue, summary: "read the password from a file",
+		details: `The first password found is used: in --url, in this file, in $REDIS_URL, in
+$REDISCLI_AUTH. Other users can see a password in --url in the process list.`,
+		set: func(i *invocation, text string) (err error) { i.passwordFile, err = parsePath(text); return err },
+	}, {
+		name: "tls", summary: "use TLS whatever the URL says, as the next three flags also do",
+		set: func(i *invocation, text string) (err error) { i.tls, err = parseBool(text); return err },
+	}, {
+		name: "cacert", value: fileValue, summary: "trust these CA certificates (PEM) in place of the system's",
+		set: func(i *invocation, text string) (err error) { i.caFile, err = parsePath(text); return err },
+	}, {
+		name: "cert", value: fileValue, summary: "the client certificate (PEM)",
+		set: func(i *invocation, text string) (err error) { i.certFile, err = parsePath(text); return err },
+	}, {
+		name: "key", value: fileValue, summary: "the private key of --cert, unless that file contains it",
+		set: func(i *invocation, text string) (err error) { i.keyFile, err = parsePath(text); return err },
+	}, {
+		name: "timeout", value: durationValue, summary: "how long to wait for a reply (default 5s)",
+		details: "If a command finds nothing, it searches for similar keys for at most half of this.",
+		set:     func(i *invocation, text string) (err error) { i.timeout, err = parseDuration(text); return err },
+	}, {
+		name: "json", summary: "print one JSON object per line",
+		details: `Durations are in milliseconds, and empty fields are omitted. A key or owner that is
+not UTF-8 is also given exactly, in key_base64 or owner_base64.`,
+		set: func(i *invocation, text string) (err error) { i.json, err = parseBool(text); return err },
+	}}
+}
+
+func watchFlags() []flagSpec {
+	return []flagSpec{{
+		name: "every", value: durationValue, summary: "the time between polls (default 1s)",
+		set: func(i *invocation, text string) (err error) { i.every, err = parseDuration(text); return err },
+	}}
+}
+
+func breakFlags() []flagSpec {
+	return []flagSpec{{
+		name: "owner", value: "VALUE", summary: "the full OWNER that inspect shows (required)",
+		set: func(i *invocation, text string) error { i.owner = text; return nil },
+	}}
+}
+
+func doctorFlags() []flagSpec {
+	return []flagSpec{{
+		name: "fence", summary: "report it as bad if fencing tokens would not work",
+		set: func(i *invocation, text string) (err error) { i.fence, err = parseBool(text); return err },
+	}}
+}
+
+func jobsFlags() []flagSpec {
+	return []flagSpec{{
+		name: "max-age", value: durationValue, summary: "exit with 1 if a job has not succeeded within this time",
+		details: `Also if there is no job. Name the keys: otherwise a job that has never succeeded, or
+whose record has expired, is not listed. A record of --tick expires after a day, or
+after its period if that is longer.`,
+		set: func(i *invocation, text string) (err error) {
+			i.maxAge, err = optional(parseDuration(text))
+			return err
+		},
+	}}
+}
+
+// holderFlags returns the flags that run and lead share.
+func holderFlags() []flagSpec {
+	return []flagSpec{{
+		name: "ttl", value: durationValue, summary: "the lease: how long the lock stays if this host dies (default 30s)",
+		set: func(i *invocation, text string) (err error) { i.ttl, err = parseDuration(text); return err },
+	}, {
+		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost",
+		details: "Default: 5s, or a third of the TTL if that is shorter.",
+		set:     func(i *invocation, text string) (err error) { i.grace, err = parseNonNegative(text); return err },
+	}, {
+		name: "holder", value: "NAME", summary: "the name that others see as the holder",
+		details: "Default: the host name, the process ID and four hex digits.",
+		set:     func(i *invocation, text string) error { i.holder = text; return nil },
+	}, {
+		name: "label", value: "NAME=VALUE", summary: "a label that inspect shows (repeatable, not for a majority)",
+		set: (*invocation).setLabel,
+	}, {
+		name: "durable", summary: "for a majority: its servers lose nothing in a restart",
+		details: "That takes appendonly yes and appendfsync always.",
+		set:     func(i *invocation, text string) (err error) { i.durable, err = parseBool(text); return err },
+	}, {
+		name: "longest-ttl", value: durationValue, summary: "for a majority: the longest TTL that anybody uses on its servers",
+		set: func(i *invocation, text string) (err error) { i.longest, err = parseDuration(text); return err },
+	}}
+}
+
+func (i *invocation) setLabel(text string) error {
+	name, value, found := strings.Cut(text, "=")
+	if !found || name == "" {
+		return errors.New("must be NAME=VALUE")
+	}
+	if i.labels == nil {
+		i.labels = map[string]string{}
+	}
+	i.labels[name] = value
+	return nil
+}
+
+func leadFlags() []flagSpec {
+	return append([]flagSpec{{
+		name: "announce", value: "TEXT", summary: "what the command leader shows, such as this host's address",
+		set: func(i *invocation, text string) error { i.announce = text; return nil },
+	}}, holderFlags()...)
+}
+
+func runFlags() []flagSpec {
+	return append([]flagSpec{{
+		name: "wait", value: durationValue, summary: "how long to wait for the lock; 0 tries once (default: forever)",
+		set: func(i *invocation, text string) (err error) { i.wait, err = parseNonNegative(text); return err },
+	}, {
+		name: "conflict-exit-code", value: "N", summary: "the exit code if the lock is not acquired (default 75)",
+		set: func(i *invocation, text string) (err error) { i.conflict, err = parseExitCode(text); return err },
+	}, {
+		name: "quiet", summary: "print nothing if somebody else holds the lock, so that cron sends no mail",
+		set: func(i *invocation, text string) (err error) { i.quiet, err = parseBool(text); return err },
+	}, {
+		name: "limit", value: "N", summary: "take one of N places (1 to 1000) instead of an exclusive lock",
+		set: func(i *invocation, text string) (err error) { i.limit, err = optional(parseNumber(text)); return err },
+	}, {
+		name: "shared", summary: "take a read lock, which other readers can hold at the same time",
+		set: func(i *invocation, text string) (err error) { i.shared, err = parseBool(text); return err },
+	}, {
+		name: "cron", value: "EXPR", summary: "run once per planned time, however many hosts start the job",
+		details: `EXPR has the five fields of crontab, or is a name such as @daily. A call belongs to
+the latest planned time by the server's clock, or to one at most 30s ahead. The exit
+code is 75 if that time has already succeeded or the job is running. holdfast waits,
+for the lock or the server, only with --wait. It reports planned times that were
+missed, or skipped because the lock was held, on stderr, even with --quiet.`,
+		set: func(i *invocation, text string) error { i.cron = &text; return nil },
+	}, {
+		name: "tz", value: "ZONE", summary: "the time zone of --cron, such as Europe/Berlin (default: this host's)",
+		set: func(i *invocation, text string) (err error) { i.zone, err = parseZone(text); return err },
+	}, {
+		name: "tick", value: durationValue, summary: "run once per period, instead of --cron",
+		details: `A call belongs to the nearest multiple of the period, in UTC and by the server's
+clock, and takes the lock KEY:tick:TIME. The exit code is 75 at once if that tick is
+running or has succeeded. Runs of different ticks may overlap. Do not start the job
+halfway between two ticks, such as at 12:00 UTC with 1d. --wait waits only for the server.`,
+		set: func(i *invocation, text string) (err error) { i.tick, err = optional(parseDuration(text)); return err },
+	}, {
+		name: "min-hold", value: durationValue, summary: "keep the lock at least this long, even if the command exits sooner",
+		details: "--limit 20 --min-hold 1m allows 20 runs a minute.",
+		set:     func(i *invocation, text string) (err error) { i.minHold, err = parseDuration(text); return err },
+	}, {
+		name: "fence", summary: "get a fencing token with the lock",
+		details: `Tokens keep growing even if the server loses its data. On one server the counter
+expires after a week without a grant. Services that take the same lock with an older
+holdfast need fencing.ClockFloor, or their tokens then restart at 1.`,
+		set: func(i *invocation, text string) (err error) { i.fence, err = parseBool(text); return err },
+	}}, holderFlags()...)
+}
