@@ -78,7 +78,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
 	}
-	k := a.k
+	k, observed := a.k, a.l.observeWait(a.ctx, cfg, key, a.start)
 	if err = a.enter(); err == nil {
 		defer a.l.group.Done()
 		if k, err = a.takeLock(wait && cfg.wait != 0); k != a.k {
@@ -86,16 +86,16 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 		}
 	}
 	if err != nil {
-		if err = a.report(verb, err); !errors.Is(err, ErrInvalid) {
-			cfg.refused(key, a.start, err)
-		}
+		err = a.report(verb, err)
+		observed.end(a.attempts, err)
 		return nil, err
 	}
+	observed.end(a.attempts, nil)
 	if k.root == nil {
-		if cfg.description != "" && !a.described {
+		observed.granted(k, a.attempts)
+		if cfg.description != "" && (!a.described || k.description() != cfg.description) {
 			a.l.writeLabels(k)
 		}
-		cfg.acquired(key, a.start, a.attempts)
 	}
 	return k, nil
 }

@@ -93,6 +93,7 @@ func (l *Locker) Close() error {
 		l.releaseAfter(0, names, start)
 	}
 	l.settler.Finish(end)
+	l.observeUnreleased()
 	l.group.Wait(end.Sub(clock.Now()))
 	l.drain(max(end.Sub(clock.Now()), time.Millisecond)) // it must hear of the end, also when all time is used up
 	l.closeErr = l.unreleasedError(locks)
@@ -159,11 +160,13 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	l.mu.Lock()
 	givenUp, lease := k.givenUp(), k.lease()
 	l.mu.Unlock()
+	if givenUp {
+		return
+	}
 	now, end := clock.Now(), start.Add(closeLimit)
+	k.endHold(now, ErrClosed)
 	var err error
 	switch {
-	case givenUp:
-		return
 	case now >= end:
 		err = unavailable("release", k.Key(), &contract.NoAnswerError{Limit: closeLimit})
 	case k.config.margin > maxGrace:
@@ -182,6 +185,15 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unreleased[k] = err
+}
+
+// observeUnreleased calls Observer.Released for the locks whose release nothing will retry any more.
+func (l *Locker) observeUnreleased() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for k := range l.unreleased {
+		k.releasedInBackground()
+	}
 }
 
 // unreleasedError names the keys that were not given back, also those of held whose Release still hangs.

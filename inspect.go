@@ -209,7 +209,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 	}
 	var all []contract.Described
 	for _, k := range locks {
-		all = append(all, contract.Described{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, Description: k.config.description, Since: k.since.Wall()})
+		all = append(all, contract.Described{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, Description: k.description(), Since: k.since.Wall()})
 	}
 	l.group.Start(func() { // ends with describeTime
 		ctx, cancel := context.WithTimeout(l.open, describeTime)

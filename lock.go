@@ -104,6 +104,8 @@ type extraState struct {
 	renewalErr error // of the last try
 	releaseErr error // of the last Release that got no answer
 
+	hold *observedHold // nil: there are no observers
+
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled
 

@@ -8,6 +8,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -28,7 +29,7 @@ type Locker struct {
 	config   *config // defaults; not changed
 
 	group      group.Group
-	notify     notifier
+	notify     notify.Queue
 	warnings   warnings
 	settler    *settle.Settler
 	turns      turns.Turns
@@ -135,7 +136,7 @@ func newLocker(resource any) *Locker {
 	if reflect.TypeOf(resource).Kind() != reflect.Pointer {
 		l.resource = l // only pointers are surely comparable, and surely the same thing
 	}
-	l.changed.L = &l.mu
+	l.changed.L, l.notify.Group = &l.mu, &l.group
 	l.serving, l.stopServing = context.WithCancelCause(context.Background())
 	l.open, l.stop = context.WithCancel(context.Background())
 	_, _ = l.serving.Done(), l.open.Done() // made now, and not in whichever bubble of testing/synctest first waits
@@ -189,7 +190,7 @@ func (l *Locker) configure() error {
 			return err
 		}
 	} else if len(cfg.forStore) > 0 {
-		return invalid("an option of another foundation")
+		return invalid("an option of another store")
 	}
 	fenced := cfg.callSettings(cfg.ttl)
 	fenced.Fencing = true

@@ -1,10 +1,14 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,41 +17,115 @@ import (
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
-	"github.com/holdfast-go/holdfast/store/group"
 )
 
-// Observer is a set of functions that are told what happens to locks, to hang
-// metrics on. Any may be nil. key is the one given to Acquire, without the prefix.
-// They may be called from many goroutines at once.
-// Acquired, Refused and Released are called in the goroutine of the call that
-// they tell of; Renewed, RenewalFailed and Lost come from one goroutine beside
-// the watchdog, in order, except that a loss found by Release or Detach is told by it; so
-// does Released when the background has made up for a Release that got no answer. A
-// slow function delays those, and the calls that it is called by, never the
-// watchdog; when too many wait, renewals go untold. A panic in one is caught and
-// logged. None may wait for Locker.Close, which waits for them: leave that to another goroutine.
+// Observer is a set of callbacks for metrics and traces, given by [WithObserver] or [AddObserver]. Any field may be
+// nil. For OpenTelemetry use the module contrib/otelholdfast.
+//
+// Callbacks run on many goroutines at once. Those about a call, such as Acquire or Release, run on the goroutine of
+// that call and delay it. Those about renewals and losses run in order on one background goroutine, and never delay
+// a renewal; if they fall behind, renewals are dropped. A panic is recovered and logged. A callback must not wait
+// for [Locker.Close], which waits for it.
 type Observer struct {
-	// Acquired: an Acquire, TryAcquire or Attach got the lock, after wait. attempts counts the
-	// calls that asked for it, those that kept a place in the queue included.
+	// WaitStarted is called when a call begins to acquire a lock, with the caller's context. It returns the context
+	// for WaitEnded, which follows exactly once.
+	WaitStarted func(ctx context.Context, e LockEvent) context.Context
+	WaitEnded   func(ctx context.Context, e WaitEnd)
+
+	// HoldStarted is called after WaitEnded if the lock was granted, with the values of the caller's context. It
+	// returns ctx, or ctx with more values, such as a span: the work under the lock, RenewalEnded and HoldEnded get
+	// those. A context with another cancellation is ignored. A [Reentrant] call has no hold of its own.
+	//
+	// HoldEnded follows exactly once: when Release or Detach returns, whatever the store has replied; when the lock
+	// is lost; or when the Locker is closed.
+	HoldStarted func(ctx context.Context, e LockEvent) context.Context
+	HoldEnded   func(ctx context.Context, e HoldEnd)
+
+	// Labels returns labels to add to those of [WithLabels], such as the ID of a trace. It is called after
+	// HoldStarted, with its context, for locks with [WithInspect]. They cost one more command, in the background,
+	// and are left out if all labels together would be too long.
+	Labels func(ctx context.Context) map[string]string
+
+	// RenewalEnded is called for each renewal that succeeds, or fails and will be retried. It may be called
+	// after HoldEnded.
+	RenewalEnded func(ctx context.Context, e Renewal)
+
+	// JobChecked is called when Do returns for a scheduled job, whether the job ran, failed or was skipped, unless
+	// its record could not be read.
+	JobChecked func(ctx context.Context, e JobStatus)
+
+	// The remaining callbacks are simpler, and have no context. Their key is the lock's, without the prefix; with
+	// [ForTick] and [EachTick] it contains the time of the tick.
+
+	// Acquired is called when a call has got the lock. attempts counts its requests to the store.
 	Acquired func(key string, wait time.Duration, attempts int)
 
-	// Refused: one of these ended without the lock, but not for ErrInvalid.
-	Refused func(key string, err error)
-
-	// RefusedAfter is Refused with the time that the call has taken, so that a histogram of waits
-	// also has those that ended badly. Both are called if both are set.
+	// Refused and RefusedAfter are called when a call has failed to get the lock, except with ErrInvalid.
+	Refused      func(key string, err error)
 	RefusedAfter func(key string, wait time.Duration, err error)
 
 	Renewed       func(key string)
-	RenewalFailed func(key string, err error) // not the end: it is tried again while validity lasts
-	Lost          func(key string, err error) // err has the reason, a *LostError
+	RenewalFailed func(key string, err error) // the renewal is retried while the lock is valid
+	Lost          func(key string, err error) // err is a *LostError
 
-	// Released, once for each lock: a Release or Detach got a definite answer, also that
-	// the lock had been lost. hold counts from the grant. Lost may come before or after.
+	// Released is called once after Release or Detach, also for a lost lock. If the store does not reply to Release,
+	// it is called when a retry gets a reply, the lease has expired, or the Locker is closed. Lost may come before or
+	// after it. To count the locks that are held, use HoldStarted and HoldEnded.
 	Released func(key string, hold time.Duration)
 }
 
-// guard runs an observer function, whose panic must not end the process.
+// LockEvent identifies the lock that an event of an [Observer] is about.
+type LockEvent struct {
+	Locker *Locker
+	Key    string    // as the caller gave it: without the prefix, and for a scheduled job without the tick
+	Kind   Kind      // that the caller asked for
+	Leader bool      // it is the lock of [Locker.Lead]
+	Job    bool      // it is the lock of a scheduled job
+	Start  time.Time // of the wait in the events of a wait, and else of the hold
+
+	// Inspectable reports whether the call has [WithInspect], and Locker.Inspect(ctx, Key) finds this lock.
+	Inspectable bool
+}
+
+// WaitEnd describes how a call to acquire a lock has ended.
+type WaitEnd struct {
+	LockEvent
+	Duration time.Duration
+	Attempts int   // requests to the store
+	Err      error // nil: the lock was acquired
+}
+
+// HoldEnd describes how the hold of a lock has ended.
+type HoldEnd struct {
+	LockEvent
+	Duration time.Duration
+
+	// Err is nil if the lock was released or detached. It is a [*LostError] if the lock was lost, [ErrClosed] if the
+	// holder had not released it when the Locker was closed, and matches [ErrUnavailable] if the release has failed.
+	Err error
+}
+
+// Renewal describes one attempt to renew a lock.
+type Renewal struct {
+	LockEvent
+	TTL  time.Duration
+	Left time.Duration // how much longer the lock would have been valid without this renewal; 0 would be a loss
+	Err  error         // nil: the renewal was confirmed
+}
+
+// JobStatus describes the record of a scheduled job.
+type JobStatus struct {
+	Key         string
+	LastSuccess time.Time // the planned time of the latest success, on any replica; zero: none is remembered
+}
+
+// observer is an Observer in a config.
+type observer struct {
+	Observer
+	permanent bool // it comes from AddObserver
+}
+
+// guard runs code of the user, whose panic must not end the process.
 func (c *config) guard(key string, fn func()) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -58,44 +136,228 @@ func (c *config) guard(key string, fn func()) {
 	fn()
 }
 
+func (c *config) lockEvent(l *Locker, key string, start clock.Instant) LockEvent {
+	e := LockEvent{Locker: l, Key: cmp.Or(c.job, key), Kind: c.kind, Leader: c.leads, Job: c.job != "", Start: start.Wall()}
+	e.Inspectable = c.description != "" && e.Key == key && c.prefix == l.config.prefix
+	return e
+}
+
+// observedWait is a wait whose start the observers have seen. The nil value is a wait without observers.
+type observedWait struct {
+	config   *config
+	key      string
+	start    clock.Instant
+	event    LockEvent
+	contexts []context.Context // by observer
+}
+
+// observeWait notifies the observers that a wait has begun at start.
+func (l *Locker) observeWait(ctx context.Context, cfg *config, key string, start clock.Instant) *observedWait {
+	if len(cfg.observers) == 0 {
+		return nil
+	}
+	w := &observedWait{config: cfg, key: key, start: start, event: cfg.lockEvent(l, key, start)}
+	for _, o := range cfg.observers {
+		var own context.Context
+		if o.WaitStarted != nil {
+			cfg.guard(key, func() { own = o.WaitStarted(ctx, w.event) })
+		}
+		if own == nil {
+			own = ctx
+		}
+		w.contexts = append(w.contexts, own)
+	}
+	return w
+}
+
+// end notifies the observers that the wait has ended with err.
+func (w *observedWait) end(attempts int, err error) {
+	if w == nil {
+		return
+	}
+	e := WaitEnd{LockEvent: w.event, Duration: clock.Now().Sub(w.start), Attempts: attempts, Err: err}
+	refused := err != nil && !errors.Is(err, ErrInvalid)
+	for i, o := range w.config.observers {
+		if o.WaitEnded != nil {
+			w.config.guard(w.key, func() { o.WaitEnded(w.contexts[i], e) })
+		}
+		if refused && o.RefusedAfter != nil {
+			w.config.guard(w.key, func() { o.RefusedAfter(w.key, e.Duration, err) })
+		}
+		if refused && o.Refused != nil {
+			w.config.guard(w.key, func() { o.Refused(w.key, err) })
+		}
+	}
+}
+
+// granted notifies the observers that the wait has ended with a new grant, and begins its hold.
+func (w *observedWait) granted(k *Lock, attempts int) {
+	if w == nil {
+		return
+	}
+	waited := clock.Now().Sub(w.start)
+	for _, o := range w.config.observers {
+		if o.Acquired != nil {
+			w.config.guard(w.key, func() { o.Acquired(w.key, waited, attempts) })
+		}
+	}
+	k.observeHold()
+}
+
+// observedHold is a hold whose start the observers have seen.
+type observedHold struct {
+	event       LockEvent
+	contexts    []context.Context // by observer
+	description string            // with the labels of the observers; "": they have added none
+	ended       bool              // guarded by Locker.mu
+}
+
+// observeHold notifies the observers that the hold has begun. The caller does not have the lock yet, but the
+// watchdog or Close may end it at any time.
+func (k *Lock) observeHold() {
+	cfg, key := k.config, k.Key()
+	h := &observedHold{event: cfg.lockEvent(k.l, key, k.since)}
+	ctx := k.ctx // not k.Context(), which will refer to the result
+	labels := map[string]string{}
+	for _, o := range cfg.observers {
+		if o.HoldStarted != nil {
+			cfg.guard(key, func() {
+				if own := o.HoldStarted(ctx, h.event); own != nil && own.Done() == ctx.Done() {
+					ctx = own
+				}
+			})
+		}
+		if o.Labels != nil && cfg.description != "" {
+			cfg.guard(key, func() { maps.Copy(labels, o.Labels(ctx)) })
+		}
+		h.contexts = append(h.contexts, ctx)
+	}
+	h.description = addLabels(cfg.description, labels)
+
+	k.l.mu.Lock()
+	k.ctx, k.extraForWrite().hold = ctx, h
+	ended := k.stage != live
+	k.l.mu.Unlock()
+	if ended { // whoever ended it may have found no hold to end
+		k.endHold(clock.Now(), ErrClosed)
+	}
+}
+
+// addLabels returns a description with more labels, or "" if there are none or no room for them. The labels that it
+// has take precedence.
+func addLabels(description string, labels map[string]string) string {
+	if len(labels) == 0 {
+		return ""
+	}
+	d := contract.ParseDescription(description)
+	maps.Copy(labels, d.Labels)
+	d.Labels = labels
+	text, err := json.Marshal(d)
+	if err != nil || len(text) > maxLabels+len(d.Announcement) {
+		return ""
+	}
+	return string(text)
+}
+
+// description returns what inspectors see of the lock.
+func (k *Lock) description() string {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	if h := k.extraForRead().hold; h != nil && h.description != "" {
+		return h.description
+	}
+	return k.config.description
+}
+
+// endHold notifies the observers that the hold has ended at a time, unless they know. A loss takes precedence over err.
+func (k *Lock) endHold(at clock.Instant, err error) {
+	if len(k.config.observers) == 0 {
+		return
+	}
+	k.l.mu.Lock()
+	h := k.extraForRead().hold
+	first := h != nil && !h.ended
+	if first {
+		h.ended = true
+	}
+	k.l.mu.Unlock()
+	if !first {
+		return
+	}
+	if lost := k.loss.Load(); lost != nil {
+		err = lost
+	}
+	e := HoldEnd{LockEvent: h.event, Duration: at.Sub(k.since), Err: err}
+	for i, o := range k.config.observers {
+		if o.HoldEnded != nil {
+			k.config.guard(k.Key(), func() { o.HoldEnded(h.contexts[i], e) })
+		}
+	}
+}
+
+// observeRenewal queues the notification of a renewal whose reply has come now. l.mu is held, and the validity
+// has not been moved yet.
+func (k *Lock) observeRenewal(now clock.Instant, err error) {
+	wanted := slices.ContainsFunc(k.config.observers, func(o observer) bool {
+		return o.RenewalEnded != nil || (err == nil && o.Renewed != nil) || (err != nil && o.RenewalFailed != nil)
+	})
+	if !wanted {
+		return
+	}
+	h, ttl, left := k.extraForRead().hold, k.ttl, max(0, k.validUntil().Sub(now))
+	k.l.notify.Offer(func() {
+		cfg, key := k.config, k.Key()
+		for i, o := range cfg.observers {
+			if h != nil && o.RenewalEnded != nil {
+				cfg.guard(key, func() { o.RenewalEnded(h.contexts[i], Renewal{LockEvent: h.event, TTL: ttl, Left: left, Err: err}) })
+			}
+			if err == nil && o.Renewed != nil {
+				cfg.guard(key, func() { o.Renewed(key) })
+			}
+			if err != nil && o.RenewalFailed != nil {
+				cfg.guard(key, func() { o.RenewalFailed(key, err) })
+			}
+		}
+	})
+}
+
+func (c *config) released(key string, since clock.Instant) {
+	for _, o := range c.observers {
+		if o.Released != nil {
+			c.guard(key, func() { o.Released(key, clock.Now().Sub(since)) })
+		}
+	}
+}
+
+// releasedInBackground queues the call of Observer.Released, unless that has been made; l.mu is held.
+func (k *Lock) releasedInBackground() {
+	if !k.release.told && len(k.config.observers) > 0 {
+		k.release.told = true
+		k.l.notify.Add(func() { k.config.released(k.Key(), k.since) })
+	}
+}
+
+func (c *config) lost(key string, err error) {
+	for _, o := range c.observers {
+		if o.Lost != nil {
+			c.guard(key, func() { o.Lost(key, err) })
+		}
+	}
+}
+
+func (c *config) jobChecked(ctx context.Context, status JobStatus) {
+	for _, o := range c.observers {
+		if o.JobChecked != nil {
+			c.guard(status.Key, func() { o.JobChecked(ctx, status) })
+		}
+	}
+}
+
 func (c *config) log() *slog.Logger {
 	if c.logger != nil {
 		return c.logger
 	}
 	return slog.Default()
-}
-
-func (c *config) acquired(key string, start clock.Instant, attempts int) {
-	if f := c.observer.Acquired; f != nil {
-		c.guard(key, func() { f(key, clock.Now().Sub(start), attempts) })
-	}
-}
-
-func (c *config) refused(key string, start clock.Instant, err error) {
-	if f := c.observer.RefusedAfter; f != nil {
-		c.guard(key, func() { f(key, clock.Now().Sub(start), err) })
-	}
-	if f := c.observer.Refused; f != nil {
-		c.guard(key, func() { f(key, err) })
-	}
-}
-
-func (c *config) renewed(key string) {
-	if f := c.observer.Renewed; f != nil {
-		c.guard(key, func() { f(key) })
-	}
-}
-
-func (c *config) renewalFailed(key string, err error) {
-	if f := c.observer.RenewalFailed; f != nil {
-		c.guard(key, func() { f(key, err) })
-	}
-}
-
-func (c *config) released(key string, since clock.Instant) {
-	if f := c.observer.Released; f != nil {
-		c.guard(key, func() { f(key, clock.Now().Sub(since)) })
-	}
 }
 
 // warn logs: a deferred Release throws its error away, and nobody may miss this.
@@ -104,65 +366,6 @@ func (c *config) warn(key, owner, msg string, err error) {
 		c.log().LogAttrs(context.Background(), slog.LevelWarn, "holdfast: "+msg,
 			slog.String("key", key), slog.String("owner", owner), slog.Any("error", plain.Error(err)))
 	})
-}
-
-func (c *config) lost(key string, err error) {
-	if f := c.observer.Lost; f != nil {
-		c.guard(key, func() { f(key, err) })
-	}
-}
-
-// maxPendingEvents is how many renewals may wait to be told; losses always may.
-const maxPendingEvents = 1024
-
-// notifier tells events of the watchdog on a goroutine of its own, which lives
-// while there is something to tell. So no observer and no log handler can delay
-// a renewal or a loss.
-type notifier struct {
-	mu      sync.Mutex
-	queue   []func()
-	running bool
-}
-
-// tell queues fn. One that may be dropped is dropped when too many wait.
-func (n *notifier) tell(g *group.Group, droppable bool, fn func()) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if droppable && len(n.queue) >= maxPendingEvents {
-		return
-	}
-	n.queue = append(n.queue, fn)
-	if !n.running {
-		n.running = true
-		g.Start(func() { n.run(g) }) // ends when the queue is empty
-	}
-}
-
-func (n *notifier) run(g *group.Group) {
-	for n.next(g) {
-	}
-}
-
-// next tells one event, and reports whether there was one. A function that ends
-// the goroutine (runtime.Goexit, by a test's FailNow) does not end the others.
-func (n *notifier) next(g *group.Group) (more bool) {
-	n.mu.Lock()
-	if len(n.queue) == 0 {
-		n.queue, n.running = nil, false
-		n.mu.Unlock()
-		return false
-	}
-	fn := n.queue[0]
-	n.queue[0] = nil
-	n.queue = n.queue[1:]
-	n.mu.Unlock()
-	defer func() {
-		if !more {
-			g.Start(func() { n.run(g) }) // ends when the queue is empty
-		}
-	}()
-	fn()
-	return true
 }
 
 // warnings keeps the log short when many locks meet the same fate.
@@ -243,7 +446,7 @@ func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err
 		msg = "holdfast: a slot migration blocks the lock; Acquire and Lead keep trying until the slot is closed: " +
 			"finish the resharding"
 	}
-	l.notify.tell(&l.group, false, func() {
+	l.notify.Add(func() {
 		defer func() { _ = recover() }() // of the log handler
 		cfg.log().Warn(msg,
 			"key", strings.TrimPrefix(key, cfg.prefix), "for", now.Sub(since).Round(time.Second), "error", plain.Error(err))
@@ -259,7 +462,7 @@ func (l *Locker) warnOfLongHold(k *Lock, now clock.Instant) {
 	k.warned = true
 	err := fmt.Errorf("held for %v, and its context ends in %v: WithMaxHold sets another cap than %v",
 		held.Round(time.Millisecond), left.Round(time.Millisecond), held+left)
-	l.notify.tell(&l.group, true, func() { l.warnings.warn(k, "lock held for long", err) })
+	l.notify.Offer(func() { l.warnings.warn(k, "lock held for long", err) })
 }
 
 // warnOfMistakes logs what is suspicious about the options of a call, once for each option.

@@ -213,10 +213,27 @@ func WithLogger(logger *slog.Logger) Option {
 	})
 }
 
-// WithObserver sets functions that are told what happens. See Observer.
+// WithObserver registers callbacks for metrics and traces. Several in one list of options are all called, in order.
+// Those of a call replace those of the Locker. The zero Observer removes the ones before it.
 func WithObserver(o Observer) Option {
+	zero := reflect.ValueOf(o).IsZero()
 	return optionFunc(func(c *config) error {
-		c.observer = o
+		if zero || !c.namedObserver {
+			c.observers = slices.DeleteFunc(slices.Clone(c.observers), func(o observer) bool { return !o.permanent })
+		}
+		if !zero {
+			c.observers = append(slices.Clip(c.observers), observer{Observer: o})
+		}
+		c.namedObserver = true
+		return nil
+	})
+}
+
+// AddObserver is [WithObserver] for instrumentation that must see every lock: it replaces no observer, and none
+// replaces it.
+func AddObserver(o Observer) Option {
+	return optionFunc(func(c *config) error {
+		c.observers = append(slices.Clip(c.observers), observer{Observer: o, permanent: true})
 		return nil
 	})
 }
@@ -512,17 +529,18 @@ type config struct {
 	tick           time.Time     // of ForTick
 	tickEvery      time.Duration // of EachTick
 	schedule       Schedule      // of OnSchedule
+	job            string        // the key of the job whose lock this is
 	internal       bool          // the Locker holds the lock for itself
 	replicas       int
 	replicaLimit   time.Duration
 	logger         *slog.Logger // nil: slog.Default()
-	observer       Observer
+	observers      []observer
 	forStore       []any // see StoreOption
 	least          Guarantees
 	mistakes       []mistake // for warnOfMistakes
 
-	// What the list being applied has named, to find contradictions in it.
-	namedRenewEvery, namedNoRenewal bool
+	// What the list being applied has named.
+	namedRenewEvery, namedNoRenewal, namedObserver bool
 }
 
 // defaults returns the settings of a Locker without options.
@@ -536,7 +554,7 @@ func (c *config) with(opts []Option) (*config, error) {
 		return c, nil
 	}
 	n := *c
-	n.namedRenewEvery, n.namedNoRenewal = false, false
+	n.namedRenewEvery, n.namedNoRenewal, n.namedObserver = false, false, false
 	for _, o := range opts {
 		if o == nil {
 			return nil, invalid("nil option")

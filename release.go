@@ -290,12 +290,16 @@ func (k *Lock) finishRelease(op operation, err error) error {
 		l.releaseLater(k, err)
 	}
 	l.mu.Unlock()
-	if l.group.Done(); !definite {
-		return err
+	l.group.Done()
+	if definite {
+		l.turns.Wake(k.key)
+		if unsure && l.features.handOver != nil {
+			l.features.handOver.Recheck(k.key)
+		}
 	}
-	l.turns.Wake(k.key)
-	if unsure && l.features.handOver != nil {
-		l.features.handOver.Recheck(k.key)
+	k.endHold(clock.Now(), err)
+	if !definite {
+		return err
 	}
 	if tell {
 		k.config.released(k.Key(), k.since)
@@ -318,6 +322,7 @@ func (l *Locker) releaseLater(k *Lock, err error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.unreleased, k)
+		k.releasedInBackground() // its lease has expired
 	})
 	l.settler.Add(settle.Entry{
 		Lease: lease, KeepUntil: k.keepUntil(), Delay: schedule.Pause(2),
@@ -337,16 +342,13 @@ func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.unreleased, k)
+	k.releasedInBackground()
 	k.release.unsure = k.release.unsure || unsure
 	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) {
 		k.release.taken = lost.Reason == LostTaken
 		return
 	}
 	k.release.deleted, k.stage = true, gone
-	if !k.release.told {
-		k.release.told = true
-		l.notify.tell(&l.group, false, func() { k.config.released(k.Key(), k.since) })
-	}
 	l.turns.Wake(k.key)
 }
 
@@ -533,14 +535,15 @@ func (l *Locker) loseIfTold(k *Lock, lease Lease, answer error) {
 
 // tellLoss ends the context of a lock after dropLost, and tells the log and the observer.
 func (l *Locker) tellLoss(k *Lock) {
-	err := k.loss.Load()
+	err, now := k.loss.Load(), clock.Now()
 	k.cancel(err)
-	l.notify.tell(&l.group, false, func() {
+	l.notify.Add(func() {
 		var logged error = err
 		if k.config.noRenewal && err.Reason == LostExpired {
 			logged = fmt.Errorf("%w: it has WithoutRenewal: call Release or Extend in time", err)
 		}
 		l.warnings.warn(k, "lock lost", logged)
+		k.endHold(now, err)
 		k.config.lost(k.Key(), err)
 	})
 }

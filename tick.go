@@ -53,7 +53,8 @@ type job struct {
 	key, full string
 	start     clock.Instant
 	tick      time.Time
-	locked    bool // other replicas now leave the tick to this one, so no read is cut short
+	locked    bool       // other replicas now leave the tick to this one, so no read is cut short
+	status    *JobStatus // nil: the record has not been read
 }
 
 // tickRecord is one read of a job's record.
@@ -79,13 +80,18 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 		return ErrClosed
 	}
 	j := job{l: l, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
+	defer func() {
+		if j.status != nil {
+			cfg.jobChecked(ctx, *j.status)
+		}
+	}()
 	r, err := j.findTick(ctx)
 	if err == nil {
 		j.warnOfSlowClock(r.now)
 		_, err = j.checkDue(ctx, r)
 	}
 	if err != nil {
-		return j.refuse(err)
+		return j.refuse(ctx, err)
 	}
 	ctx = context.WithValue(ctx, tickKey{}, j.tick)
 	if cfg.schedule != nil {
@@ -95,10 +101,8 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 }
 
 // refuse notifies the observer of a call that ends without the function's lock, and returns err.
-func (j *job) refuse(err error) error {
-	if !errors.Is(err, ErrInvalid) {
-		j.cfg.refused(j.key, j.start, err)
-	}
+func (j *job) refuse(ctx context.Context, err error) error {
+	j.l.observeWait(ctx, j.lockConfig(), j.key, j.start).end(0, err)
 	return err
 }
 
@@ -107,14 +111,14 @@ func (j *job) tickLockKey() string { return j.key + tickInfix + tickText(j.tick)
 // lockConfig returns the settings of the call, for an ordinary lock.
 func (j *job) lockConfig() *config {
 	cfg := *j.cfg
-	cfg.tick, cfg.tickEvery, cfg.schedule = time.Time{}, 0, nil
+	cfg.tick, cfg.tickEvery, cfg.schedule, cfg.job = time.Time{}, 0, nil, j.key
 	return &cfg
 }
 
 // auxiliaryConfig returns the settings for a lock that the function does not run under.
 func (j *job) auxiliaryConfig() *config {
 	cfg := j.lockConfig()
-	cfg.observer, cfg.description, cfg.reentrant = Observer{}, "", false
+	cfg.observers, cfg.description, cfg.reentrant = nil, "", false
 	cfg.minHold, cfg.maxHold, cfg.maxWaiters = 0, Unlimited, 0
 	if cfg.noRenewal { // it must outlast a wait
 		cfg.noRenewal, cfg.renewEvery, cfg.margin = false, 0, defaults().margin
@@ -148,13 +152,13 @@ func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error
 	cfg.fencing, cfg.counterExpires, cfg.source = false, false, nil
 	tickLock, err := j.acquire(ctx, j.tickLockKey(), cfg)
 	if err != nil {
-		return j.refuse(skipIfHeld(err))
+		return j.refuse(ctx, skipIfHeld(err))
 	}
 	defer tickLock.Release() // the result does not depend on it, and a failure is retried in the background
 	j.locked = true
 	_, err = j.readDue(ctx) // the previous holder may have succeeded
 	if err != nil {
-		return j.refuse(err)
+		return j.refuse(ctx, err)
 	}
 	k, err := j.acquire(ctx, j.key, j.lockConfig())
 	if held, ok := errors.AsType[*HeldError](err); ok {
@@ -306,6 +310,7 @@ func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
 		}
 		r.last, r.misdated = own.last, true
 	}
+	j.status = &JobStatus{Key: j.key, LastSuccess: r.last}
 	if r.last.Before(j.tick) {
 		return r, nil
 	}
@@ -386,6 +391,7 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 		}
 		time.Sleep(schedule.Pause(n))
 	}
+	j.status.LastSuccess = j.tick
 	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
 		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}

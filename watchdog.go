@@ -330,11 +330,9 @@ func (l *Locker) renewed(r renewing, sent, now clock.Instant, share float64, err
 	case err == nil && now >= k.validUntil():
 		l.settleLost(k) // too late; the watchdog is about to end it
 	case err == nil:
+		k.observeRenewal(now, nil)
 		l.confirm(k, sent, r.ttl)
 		l.warnOfLongHold(k, now)
-		if k.config.observer.Renewed != nil {
-			l.notify.tell(&l.group, true, func() { k.config.renewed(k.Key()) })
-		}
 	case k.tries > 0 && !errors.Is(err, ErrLost): // else another try has been confirmed meanwhile
 		l.retryRenewal(k, now, share, err)
 	}
@@ -346,9 +344,7 @@ func (l *Locker) retryRenewal(k *Lock, now clock.Instant, share float64, err err
 	k.extraForWrite().renewalErr = contract.MoreInformative(k.extraForRead().renewalErr, err)
 	pause := schedule.Jitter(int(k.tries), k.renewEvery()/8+1, k.renewEvery()/2+1, share)
 	l.renewBy(k, now.Add(max(min(pause, k.validUntil().Sub(now)/2), minRenewal)))
-	if k.config.observer.RenewalFailed != nil {
-		l.notify.tell(&l.group, true, func() { k.config.renewalFailed(k.Key(), opaqueContext{err}) })
-	}
+	k.observeRenewal(now, opaqueContext{err})
 }
 
 func (k *Lock) renewEvery() time.Duration { return k.config.renewalOf(k.ttl) }

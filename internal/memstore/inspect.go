@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -31,6 +32,13 @@ func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(sto
 		}
 	}
 	return nil
+}
+
+// Describe implements [contract.Describer]. Only labels that an observer adds after the grant need it.
+func (s *Store) Describe(ctx context.Context, all []contract.Described) {
+	for _, d := range all {
+		_ = s.withHolder(ctx, d.Lease, func(_ *lock, h *holder) { h.Description = d.Description })
+	}
 }
 
 // Break implements [store.Breaker].
