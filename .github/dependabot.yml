@@ -5,6 +5,7 @@ updates:
       - /
       - /cmd/holdfast
       - /contrib/gocronlock
+      - /contrib/otelholdfast
       - /examples/same-service
       - /examples/stale-writer
       - /fencing/s3fence

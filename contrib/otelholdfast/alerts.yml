@@ -1,0 +1,34 @@
+# Alert rules for Prometheus. Adjust the thresholds to your service.
+groups:
+  - name: holdfast
+    rules:
+      - alert: LockLost
+        expr: sum by (holdfast_name, holdfast_reason) (increase(holdfast_lock_losses_total[5m])) > 0
+        annotations:
+          summary: 'A lock "{{ $labels.holdfast_name }}" was lost ({{ $labels.holdfast_reason }}); its work may have overlapped with another holder''s.'
+
+      # With the default options a renewal is confirmed with 0.55 of the TTL left. At 0 the lock is lost.
+      - alert: LeaseNearlyExpired
+        expr: sum by (holdfast_name) (increase(holdfast_lease_left_share_bucket{le="0.3"}[5m])) > 0
+        annotations:
+          summary: 'Renewals of "{{ $labels.holdfast_name }}" are late; check the store, the network and pauses of the process.'
+
+      # It also fires in a standstill, when no wait ends and the histogram of waits shows nothing.
+      - alert: LockQueueDoesNotDrain
+        expr: sum by (holdfast_name) (holdfast_lock_waiting{holdfast_kind!="leader"}) >= 10
+        for: 2m
+        annotations:
+          summary: '{{ $value }} calls are waiting for locks "{{ $labels.holdfast_name }}".'
+
+      - alert: NoLeader
+        expr: sum by (holdfast_name) (holdfast_leader) == 0
+        for: 2m
+        annotations:
+          summary: 'No process leads "{{ $labels.holdfast_name }}".'
+
+      # For a daily job. Copy the rule with a selector for each other period.
+      - alert: JobOverdue
+        expr: time() - max by (holdfast_name) (holdfast_job_last_success_seconds) > 26 * 3600
+        for: 15m
+        annotations:
+          summary: 'The job "{{ $labels.holdfast_name }}" has not succeeded for over a day.'

@@ -1,0 +1,176 @@
+package otelholdfast
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/metric"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// metrics are the instruments.
+type metrics struct {
+	waiting, held, leader metric.Int64UpDownCounter
+	losses                metric.Int64Counter
+	waits, holds          metric.Float64Histogram
+	leaseLeft, shareLeft  metric.Float64Histogram
+	jobs                  jobs
+
+	series sync.Map // seriesID to *series
+}
+
+func newMetrics(meter metric.Meter) *metrics {
+	var errs []error
+	gauge := func(name, unit, description string) metric.Int64UpDownCounter {
+		instrument, err := meter.Int64UpDownCounter(name, metric.WithUnit(unit), metric.WithDescription(description))
+		errs = append(errs, err)
+		return instrument
+	}
+	histogram := func(name, unit, description string, bounds []float64) metric.Float64Histogram {
+		instrument, err := meter.Float64Histogram(name, metric.WithUnit(unit), metric.WithDescription(description),
+			metric.WithExplicitBucketBoundaries(bounds...))
+		errs = append(errs, err)
+		return instrument
+	}
+	durations := []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 600}
+	m := &metrics{
+		waiting: gauge("holdfast.lock.waiting", "{call}", "Calls that are waiting for a lock."),
+		held:    gauge("holdfast.lock.held", "{lock}", "Locks that this process holds."),
+		leader:  gauge("holdfast.leader", "{leader}", "1 while this process leads, 0 while it is a candidate."),
+		waits:   histogram("holdfast.lock.wait.duration", "s", "Duration of the calls that acquire a lock.", durations),
+		holds:   histogram("holdfast.lock.hold.duration", "s", "Time from the grant of a lock to its release or loss.", durations),
+		leaseLeft: histogram("holdfast.lease.left", "s", "Validity that was left when a renewal was confirmed.",
+			[]float64{0.1, 0.25, 0.5, 1, 2.5, 5, 10, 15, 30, 60}),
+		shareLeft: histogram("holdfast.lease.left_share", "{ttl}", "Validity that was left when a renewal was confirmed, as a share of the TTL.",
+			[]float64{0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.75}),
+	}
+	var lossesErr error
+	m.losses, lossesErr = meter.Int64Counter("holdfast.lock.losses", metric.WithUnit("{loss}"),
+		metric.WithDescription("Locks that ended without their holder's doing."))
+	_, jobsErr := meter.Float64ObservableGauge("holdfast.job.last_success", metric.WithUnit("s"),
+		metric.WithDescription("Planned time of a job's latest success, since the Unix epoch; 0 if there is none."),
+		metric.WithFloat64Callback(m.jobs.observe))
+	if err := errors.Join(append(errs, lossesErr, jobsErr)...); err != nil {
+		otel.Handle(err)
+	}
+	return m
+}
+
+type seriesID struct{ name, kind string }
+
+// series holds the attributes that all measurements of one name and kind share.
+type series struct {
+	seriesID
+	attributes metric.MeasurementOption
+}
+
+func (s *series) with(extra attribute.KeyValue) metric.MeasurementOption {
+	return metric.WithAttributeSet(attribute.NewSet(nameKey.String(s.name), kindKey.String(s.kind), extra))
+}
+
+// seriesOf returns a series. A new one begins with zeros: Prometheus does not see the first increase of a
+// counter that begins at 1, and a candidate that has never led must say so.
+func (m *metrics) seriesOf(ctx context.Context, name, kind string) *series {
+	id := seriesID{name, kind}
+	found, ok := m.series.Load(id)
+	if !ok {
+		s := &series{id, metric.WithAttributeSet(attribute.NewSet(nameKey.String(name), kindKey.String(kind)))}
+		for _, reason := range lossKinds {
+			m.losses.Add(ctx, 0, s.with(reasonKey.String(reason.String())))
+		}
+		m.addHeld(ctx, s, 0)
+		found, _ = m.series.LoadOrStore(id, s)
+	}
+	return found.(*series)
+}
+
+var lossKinds = []holdfast.LossKind{
+	holdfast.LossExpired, holdfast.LossGone, holdfast.LossTaken, holdfast.LossMaxHold, holdfast.LossBroken, holdfast.LossOther,
+}
+
+func (m *metrics) addHeld(ctx context.Context, s *series, n int64) {
+	m.held.Add(ctx, n, s.attributes)
+	if s.kind == kindLeader {
+		m.leader.Add(ctx, n, metric.WithAttributes(nameKey.String(s.name)))
+	}
+}
+
+func (m *metrics) waitStarted(ctx context.Context, s *series) { m.waiting.Add(ctx, 1, s.attributes) }
+
+func (m *metrics) waitEnded(ctx context.Context, s *series, e holdfast.WaitEnd, o outcome) {
+	m.waiting.Add(ctx, -1, s.attributes)
+	m.waits.Record(ctx, e.Duration.Seconds(), s.with(outcomeKey.String(string(o))))
+}
+
+func (m *metrics) holdStarted(ctx context.Context, s *series) { m.addHeld(ctx, s, 1) }
+
+func (m *metrics) holdEnded(ctx context.Context, s *series, e holdfast.HoldEnd, o outcome) {
+	m.addHeld(ctx, s, -1)
+	m.holds.Record(ctx, e.Duration.Seconds(), s.with(outcomeKey.String(string(o))))
+	if reason, ok := lossKind(e); ok {
+		m.losses.Add(ctx, 1, s.with(reasonKey.String(reason.String())))
+	}
+}
+
+func (m *metrics) renewed(ctx context.Context, s *series, e holdfast.Renewal) {
+	m.leaseLeft.Record(ctx, e.Left.Seconds(), s.attributes)
+	m.shareLeft.Record(ctx, e.Left.Seconds()/e.TTL.Seconds(), s.attributes)
+}
+
+// maxJobs bounds the memory of a process that makes up keys of jobs without end.
+const maxJobs = 10_000
+
+// jobs remembers the latest success of each job.
+type jobs struct {
+	mu    sync.Mutex
+	byKey map[string]job
+}
+
+type job struct {
+	name        string
+	lastSuccess time.Time
+}
+
+func (j *jobs) record(name string, status holdfast.JobStatus) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.byKey == nil {
+		j.byKey = make(map[string]job)
+	}
+	known, ok := j.byKey[status.Key]
+	switch {
+	case !ok && len(j.byKey) >= maxJobs:
+	case ok && status.LastSuccess.Before(known.lastSuccess): // a slow call read the record earlier, or it has expired
+	default:
+		j.byKey[status.Key] = job{name, status.LastSuccess}
+	}
+}
+
+// observe reports for each name the job that succeeded longest ago, so that a healthy job cannot hide a failing one.
+func (j *jobs) observe(_ context.Context, observer metric.Float64Observer) error {
+	for name, at := range j.oldestByName() {
+		seconds := 0.0
+		if !at.IsZero() {
+			seconds = float64(at.UnixMilli()) / 1000
+		}
+		observer.Observe(seconds, metric.WithAttributes(nameKey.String(name)))
+	}
+	return nil
+}
+
+func (j *jobs) oldestByName() map[string]time.Time {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	oldest := make(map[string]time.Time)
+	for _, job := range j.byKey {
+		if at, ok := oldest[job.name]; !ok || job.lastSuccess.Before(at) {
+			oldest[job.name] = job.lastSuccess
+		}
+	}
+	return oldest
+}
