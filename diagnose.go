@@ -9,6 +9,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/diagnosis"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 )
 
 // Level says how much a Finding matters. It prints as "ok", "warning" or "bad", also in
@@ -120,6 +121,23 @@ func Diagnose(ctx context.Context, client redis.UniversalClient, opts ...Option)
 	if err != nil {
 		return nil, err
 	}
+	return diagnose(ctx, client, cfg)
+}
+
+// Diagnose is the function [Diagnose] with the Locker's client and options. It returns ErrInvalid unless the
+// store is one Redis.
+func (l *Locker) Diagnose(ctx context.Context) (*Diagnosis, error) {
+	if err := l.check(ctx); err != nil {
+		return nil, err
+	}
+	s, ok := l.store.(*redisstore.Store)
+	if !ok {
+		return nil, unsupported("Diagnose")
+	}
+	return diagnose(ctx, s.Client.UniversalClient, l.config)
+}
+
+func diagnose(ctx context.Context, client redis.UniversalClient, cfg *config) (*Diagnosis, error) {
 	if _, err := cfg.fullKey(diagnosis.LongestName()); err != nil {
 		return nil, err
 	}

@@ -66,6 +66,16 @@ type HolderInfo struct {
 	Labels map[string]string
 
 	Requested time.Time `json:",omitzero"`
+
+	// Leads reports that the lock is held by [Locker.Lead]. Only Inspect on one Redis sets it, and for a
+	// leader of an older version only if that has an announcement.
+	Leads bool `json:",omitempty"`
+
+	// Kept reports that the holder has released the lock, and its key stays for [WithMinHold].
+	Kept bool `json:",omitempty"`
+
+	// Detached reports that the holder has left the lock for [Locker.Attach].
+	Detached bool `json:",omitempty"`
 }
 
 // WaiterInfo describes one waiter for a lock.
@@ -78,6 +88,14 @@ type WaiterInfo struct {
 
 	// Deprecated: use Waited, which is the same.
 	Waits time.Duration
+}
+
+// Prefix returns the Locker's [WithPrefix]. [Locker.Inspect] and [Locker.List] see only the keys that have it.
+func (l *Locker) Prefix() string {
+	if l == nil || l.config == nil {
+		return ""
+	}
+	return l.config.prefix
 }
 
 // Inspect tells who holds the lock of key and who waits for it. It changes
@@ -133,6 +151,9 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 		info.Holders = append(info.Holders, HolderInfo{
 			Owner: h.Owner, Holder: identity.Holder(h.Owner), Kind: h.Kind, Slots: h.Slots, TTL: h.TTL, Token: h.Token,
 			Since: h.Since, Host: told.Host, PID: told.PID, Labels: told.Labels, Requested: identity.Created(h.Owner),
+			Leads:    told.Leads || told.Announcement != "",
+			Kept:     strings.HasSuffix(h.Owner, identity.KeptSuffix),
+			Detached: strings.HasSuffix(h.Owner, identity.DetachedSuffix),
 		})
 	}
 	if len(info.Holders) > 0 {
@@ -186,11 +207,11 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 
 const describeTime = 2 * time.Second
 
-// describeLeader adds the announcement to what is told of the lock.
+// describeLeader marks the lock's description as a leader's, and adds the announcement.
 func (c *config) describeLeader() {
 	_ = WithInspect().apply(c) // only labels can be refused
 	a := contract.ParseDescription(c.description)
-	a.Announcement = c.announcement
+	a.Leads, a.Announcement = true, c.announcement
 	c.setDescription(a)
 }
 

@@ -8,6 +8,7 @@ type Description struct {
 	PID    int               `json:"pid"`
 	Labels map[string]string `json:"labels,omitempty"`
 
+	Leads        bool   `json:"leads,omitempty"` // the lock is that of a call of Lead
 	Announcement string `json:"announcement,omitempty"`
 	NoToken      bool   `json:"no_token,omitempty"` // the counter beside the lock is not this holder's token
 }
