@@ -1,0 +1,61 @@
+package dashboard
+
+import (
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"mime"
+	"net/http"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+const maxBreakRequest = 1 << 20 // bytes
+
+// breakRequest names a hold by the IDs of its key and its owner.
+type breakRequest struct {
+	Key   id `json:"key"`
+	Owner id `json:"owner"`
+}
+
+func (h *handler) serveBreak(w http.ResponseWriter, r *http.Request) {
+	// A form cannot send JSON. That also stops browsers too old to report a request's origin.
+	contentType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	switch {
+	case r.Method != http.MethodPost:
+		methodNotAllowed(w, "POST")
+	case !h.config.canBreak:
+		http.Error(w, "This page is read-only.", http.StatusForbidden)
+	case h.origins.Check(r) != nil:
+		http.Error(w, "The request comes from another origin.", http.StatusForbidden)
+	case contentType != "application/json":
+		http.Error(w, "The request must be JSON.", http.StatusUnsupportedMediaType)
+	default:
+		h.breakLock(w, r)
+	}
+}
+
+func (h *handler) breakLock(w http.ResponseWriter, r *http.Request) {
+	var request breakRequest
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBreakRequest)).Decode(&request)
+	if err != nil {
+		http.Error(w, "The request must name a key and an owner.", http.StatusBadRequest)
+		return
+	}
+	key, owner := string(request.Key), string(request.Owner)
+	err = h.locker.Break(r.Context(), key, owner)
+	if errors.Is(err, holdfast.ErrInvalid) {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	h.cache.invalidate()
+	switch {
+	case errors.Is(err, holdfast.ErrNotHeld):
+		http.Error(w, "This owner no longer holds the lock. Nothing was broken.", http.StatusConflict)
+	case err != nil:
+		http.Error(w, "The lock may or may not be broken: "+err.Error(), http.StatusBadGateway)
+	default:
+		slog.WarnContext(r.Context(), "holdfast: lock broken from the dashboard", "key", key, "owner", owner, "remote", r.RemoteAddr)
+		w.WriteHeader(http.StatusNoContent)
+	}
+}

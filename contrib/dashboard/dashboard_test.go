@@ -1,0 +1,66 @@
+package dashboard
+
+import (
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWorksWhereverItIsMounted(t *testing.T) {
+	inWorld(t, func(w world) {
+		w.hold(w.locker, "order:1")
+		page := New(w.locker)
+		mux := http.NewServeMux()
+		mux.Handle("/exact", page)
+		mux.Handle("/tree/", page)
+		mux.Handle("/stripped/", http.StripPrefix("/stripped", page))
+		mux.Handle("/bare", http.StripPrefix("/bare", page))
+
+		for _, path := range []string{"/exact", "/tree/", "/tree/index.html", "/stripped/", "/bare"} {
+			index := get(mux, path)
+			require.Equal(w, "text/html; charset=utf-8", index.Header().Get("Content-Type"), path)
+			require.Contains(w, index.Header().Get("Content-Security-Policy"), "default-src 'none'")
+			links := regexp.MustCompile(`(?:src|href)="([^"]*)"`).FindAllStringSubmatch(index.Body.String(), -1)
+			require.NotEmpty(w, links)
+			for _, link := range links {
+				require.Regexp(w, `^\?file=`, link[1])
+				file := get(mux, path+link[1])
+				require.Equal(w, http.StatusOK, file.Code, link[1])
+				require.NotEmpty(w, file.Header().Get("Content-Type"), link[1])
+			}
+			require.Contains(w, get(mux, path+"?state").Body.String(), "order:1")
+		}
+	})
+}
+
+func TestServesOnlyItsFiles(t *testing.T) {
+	inWorld(t, func(w world) {
+		page := New(w.locker)
+		for _, name := range []string{"", "missing.js", "../dashboard.go", "."} {
+			require.Equal(w, http.StatusNotFound, get(page, "/?file="+name).Code, name)
+		}
+		require.Equal(w, http.StatusMethodNotAllowed, send(page, httptest.NewRequest(http.MethodPost, "/", nil)).Code)
+	})
+}
+
+func TestFilesParseNoHTMLAndLoadNothingFromOutside(t *testing.T) {
+	paths, err := fs.Glob(files, "static/*")
+	require.NoError(t, err)
+	require.NotEmpty(t, paths)
+	namespace := regexp.MustCompile(`http://www\.w3\.org/2000/svg`)
+	for _, path := range paths {
+		content, err := files.ReadFile(path)
+		require.NoError(t, err)
+		require.NotRegexp(t, `innerHTML|outerHTML|insertAdjacentHTML|https?://`, namespace.ReplaceAllString(string(content), ""), path)
+	}
+}
+
+func TestImpossibleArgumentsPanic(t *testing.T) {
+	require.Panics(t, func() { New(nil) })
+	require.Panics(t, func() { WithLongHold(0) })
+	require.Panics(t, func() { WithLongQueue(0) })
+}

@@ -1,0 +1,71 @@
+package dashboard
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// listing is the locks that matter most among those that List has returned.
+type listing struct {
+	locks    map[string]holdfast.LockInfo // by key
+	total    int                          // how many List has returned
+	omitted  int                          // how many of them are not in locks
+	listErr  error                        // why List has not returned all
+	timedOut bool                         // listErr is due to scanTimeout
+}
+
+// complete reports whether each lock that was held throughout the scan is in the listing.
+func (l *listing) complete() bool { return l.listErr == nil && l.omitted == 0 }
+
+// listLocks goes through all locks and keeps maxLocks of them. Its memory does not grow with their number.
+func listLocks(ctx context.Context, locker *holdfast.Locker) listing {
+	l := listing{locks: make(map[string]holdfast.LockInfo)}
+	for info, err := range locker.List(ctx, "*") {
+		if err != nil {
+			deadline, _ := ctx.Deadline() // a socket's deadline may pass just before ctx is canceled
+			l.listErr, l.timedOut = err, !time.Now().Before(deadline)
+			break
+		}
+		l.locks[info.Key] = info
+		if len(l.locks) == 4*maxLocks {
+			l.trim()
+		}
+	}
+	l.trim()
+	l.total = len(l.locks) + l.omitted
+	return l
+}
+
+// trim drops all but maxLocks locks. It keeps those with the most waiters, and then the oldest.
+func (l *listing) trim() {
+	if len(l.locks) <= maxLocks {
+		return
+	}
+	ranked := slices.SortedFunc(maps.Values(l.locks), func(a, b holdfast.LockInfo) int {
+		return cmp.Or(
+			cmp.Compare(len(b.Waiters), len(a.Waiters)),
+			earliestRequest(a).Compare(earliestRequest(b)),
+			cmp.Compare(a.Key, b.Key),
+		)
+	})
+	for _, info := range ranked[maxLocks:] {
+		delete(l.locks, info.Key)
+		l.omitted++
+	}
+}
+
+// earliestRequest returns when the oldest holder asked for a lock. It is zero if that is not known.
+func earliestRequest(info holdfast.LockInfo) time.Time {
+	earliest := info.Requested
+	for _, h := range info.Holders {
+		if h.Requested.Before(earliest) {
+			earliest = h.Requested
+		}
+	}
+	return earliest
+}

@@ -1,0 +1,222 @@
+package dashboard
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/redlock"
+)
+
+// olderOwner is an owner value as versions wrote it that did not record the time.
+const olderOwner = "old/0b0e7a4e-6f3b-4c57-9d3e-0c5a4f1b2c3d"
+
+func newLocker(t *testing.T, client redis.UniversalClient, opts ...holdfast.Option) *holdfast.Locker {
+	locker, err := holdfast.New(client, opts...)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = locker.Close() })
+	return locker
+}
+
+// eventually views new pages until one passes a check: on a busy machine any part of a reading may time out.
+func eventually(t *testing.T, locker *holdfast.Locker, check func(c *assert.CollectT, s *state)) {
+	t.Helper()
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		h := New(locker)
+		s := view(c, h)
+		if strings.Contains(s.blindSpots(), "still running") {
+			time.Sleep(minRest)
+			s = view(c, h)
+		}
+		check(c, s)
+	}, 2*time.Minute, 20*time.Millisecond)
+}
+
+func TestNewAloneShowsEverything(t *testing.T) {
+	clients := map[string]func(t *testing.T) redis.UniversalClient{
+		"server": func(t *testing.T) redis.UniversalClient { return redistest.Start(t).Client() },
+		"sentinel": func(t *testing.T) redis.UniversalClient {
+			redistest.Long(t)
+			return redistest.StartSentinel(t).Client()
+		},
+		"cluster": func(t *testing.T) redis.UniversalClient {
+			redistest.Long(t)
+			return redistest.StartCluster(t, 3).Client()
+		},
+	}
+	for name, connect := range clients {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client := connect(t)
+			var wg sync.WaitGroup
+			t.Cleanup(wg.Wait)
+			ctx := t.Context()
+			process := func(holder string) *holdfast.Locker {
+				return newLocker(t, client, holdfast.WithPrefix("app:"), holdfast.WithHolder(holder), holdfast.WithDeadlockAfter(holdfast.Unlimited))
+			}
+			a, b := process("a"), process("b")
+			left, err := a.Acquire(ctx, "left", holdfast.WithLabels(map[string]string{"request": "7"}))
+			require.NoError(t, err)
+			defer left.Release()
+			right, err := b.Acquire(ctx, "right\xff")
+			require.NoError(t, err)
+			defer right.Release()
+			detached, err := b.Acquire(ctx, "detached", holdfast.WithTTL(time.Hour))
+			require.NoError(t, err)
+			err = detached.Detach()
+			require.NoError(t, err)
+			require.NoError(t, a.Do(ctx, "export", nothing, holdfast.EachTick(time.Hour)))
+			wg.Go(func() { _ = a.Do(left.Context(), "right\xff", nothing) })
+			wg.Go(func() { _ = b.Do(right.Context(), "left", nothing) })
+			wg.Go(func() { _ = b.Lead(ctx, "scheduler", forever) })
+
+			eventually(t, process("page"), func(c *assert.CollectT, s *state) {
+				require.Empty(c, s.Gaps)
+				require.Len(c, s.Deadlocks, 1)
+				require.Equal(c, []label{{"request", "7"}}, s.lock(c, "left").Holders[0].Labels)
+				require.Equal(c, inDeadlock, s.lock(c, "right\xff").Problem)
+				require.Equal(c, "detached", s.lock(c, "detached").Kind)
+				require.Equal(c, kindLeader, s.lock(c, "scheduler").Kind)
+				require.Len(c, s.Leaders, 1)
+				require.Equal(c, "b", s.Leaders[0].Holder)
+				require.Len(c, s.Jobs, 1)
+				require.NotEmpty(c, s.Findings)
+			})
+		})
+	}
+}
+
+func TestShowsWhatIsWrongWithAServer(t *testing.T) {
+	t.Parallel()
+	client := redistest.Start(t, redistest.WithConfig("maxmemory", "100mb", "maxmemory-policy", "allkeys-lru")).Client()
+	require.NoError(t, client.Set(t.Context(), "persisted", olderOwner, 0).Err())
+
+	eventually(t, newLocker(t, client), func(c *assert.CollectT, s *state) {
+		require.True(c, slices.ContainsFunc(s.Findings, func(f holdfast.Finding) bool {
+			return f.Check == "memory" && f.Level == holdfast.DiagnosisBad
+		}))
+		require.Equal(c, noExpiry, s.lock(c, "persisted").Problem)
+		require.Equal(c, atLeast, s.lock(c, "persisted").Holders[0].Age.Bound)
+	})
+}
+
+func TestMajoritySaysThatItHasNoQueues(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	var clients []redis.UniversalClient
+	for _, server := range redistest.StartN(t, 3) {
+		clients = append(clients, server.Client())
+	}
+	locker, err := redlock.New(clients, redlock.WithDurableInstances(), redlock.WithNodeTimeout(2*time.Second))
+	require.NoError(t, err)
+	defer locker.Close()
+	held, err := locker.Acquire(t.Context(), "order")
+	require.NoError(t, err)
+	defer held.Release()
+
+	eventually(t, locker, func(c *assert.CollectT, s *state) {
+		require.Equal(c, "exclusive", s.lock(c, "order").Kind)
+		require.Equal(c, "This store cannot show queues or deadlocks.", s.blindSpots())
+	})
+}
+
+func TestClusterWithoutOneMasterIsIncomplete(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	cluster := redistest.StartCluster(t, 3)
+	client := cluster.Client(func(o *redis.ClusterOptions) { o.DialerRetries, o.MaxRedirects = 1, 1 })
+	for i := range 20 {
+		require.NoError(t, client.Set(t.Context(), fmt.Sprint("order:", i), olderOwner, time.Hour).Err())
+	}
+	cluster.Nodes[0].Kill()
+
+	eventually(t, newLocker(t, client), func(c *assert.CollectT, s *state) {
+		require.NotEmpty(c, s.Locks, "those of the other masters")
+		require.False(c, s.Complete)
+		require.Contains(c, s.blindSpots(), "locks may be missing")
+	})
+}
+
+// inMiniredis runs a test in virtual time. Each command of the client passes through hook.
+func inMiniredis(t *testing.T, hook redistest.Hook, test func(t *testing.T, locker *holdfast.Locker)) {
+	synctest.Test(t, func(t *testing.T) {
+		const address = "127.0.0.1:6379" // in memory
+		network := faultproxy.NewMemory()
+		memredis.Miniredis(t, network, address)
+		client := memredis.Client(t, network, address)
+		client.AddHook(hook)
+		test(t, newLocker(t, client))
+	})
+}
+
+func TestCostToRedis(t *testing.T) {
+	var commands, scans, diagnoses atomic.Int64
+	count := redistest.EachCommand(func(cmd redis.Cmder) {
+		commands.Add(1)
+		switch text := cmd.String(); {
+		case strings.HasPrefix(text, "scan 0 match * "):
+			scans.Add(1)
+		case strings.HasPrefix(text, "config get maxmemory-policy"):
+			diagnoses.Add(1)
+		}
+	})
+	inMiniredis(t, count, func(t *testing.T, locker *holdfast.Locker) {
+		page := New(locker)
+		time.Sleep(time.Hour)
+		require.Zero(t, commands.Load(), "before the first viewer")
+
+		for range 3 {
+			var viewers sync.WaitGroup
+			for range 10 {
+				viewers.Go(func() { get(page, "/?state") })
+			}
+			viewers.Wait()
+			time.Sleep(time.Minute)
+		}
+		require.EqualValues(t, 3, scans.Load())
+		require.EqualValues(t, 1, diagnoses.Load())
+
+		commands.Store(0)
+		time.Sleep(time.Hour)
+		require.Zero(t, commands.Load(), "after the last viewer")
+		view(t, page)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 2, diagnoses.Load())
+	})
+}
+
+func TestScanThatTimesOutIsNoAllClear(t *testing.T) {
+	endlessKeys := func(cmds []redis.Cmder, send func() error) error {
+		err := send()
+		if scan, ok := cmds[0].(*redis.ScanCmd); ok && err == nil {
+			time.Sleep(time.Second)
+			scan.SetVal(nil, 1)
+		}
+		return err
+	}
+	inMiniredis(t, endlessKeys, func(t *testing.T, locker *holdfast.Locker) {
+		page := New(locker)
+		s := view(t, page)
+		require.Empty(t, s.Unavailable)
+		require.False(t, s.Complete)
+		require.Contains(t, s.blindSpots(), "The scan was stopped after 5s")
+
+		start := time.Now()
+		time.Sleep(20 * time.Second)
+		view(t, page)
+		require.Equal(t, 20*time.Second, time.Since(start), "a slow reading is followed by a long rest")
+	})
+}

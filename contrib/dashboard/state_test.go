@@ -1,0 +1,209 @@
+package dashboard
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+func TestLocksAreListedOldestFirst(t *testing.T) {
+	inWorld(t, func(w world) {
+		w.hold(w.process("a"), "z", holdfast.WithLabels(map[string]string{"request": "7"}))
+		time.Sleep(time.Second)
+		w.hold(w.process("b"), "printer", holdfast.WithLimit(3))
+		w.hold(w.process("c"), "printer", holdfast.WithLimit(3))
+		w.queue(w.Context(), w.process("d"), "z")
+		time.Sleep(time.Second)
+		w.hold(w.process("e"), "catalog", holdfast.Shared())
+
+		s := view(w, New(w.locker))
+		var rows []string
+		for _, l := range s.Locks {
+			rows = append(rows, fmt.Sprint(l.Key.Text, ", ", l.Kind, ", ", l.Holders[0].Age, ", ", l.WaiterCount, l.Problem))
+		}
+		require.Equal(w, []string{"z, exclusive, {2000 }, 1", "printer, 2 of 3 places, {1000 atMost}, 0", "catalog, shared, {0 atMost}, 0"}, rows)
+		require.Equal(w, []label{{"request", "7"}}, s.Locks[0].Holders[0].Labels)
+		require.Equal(w, []waiter{{Name: "d", Kind: "exclusive", Waited: 1000}}, s.Locks[0].Waiters)
+		require.Equal(w, "app:", s.Prefix)
+		require.True(w, s.Complete)
+		require.Empty(w, s.blindSpots())
+	})
+}
+
+func TestProblems(t *testing.T) {
+	inWorld(t, func(w world) {
+		worker := w.process("worker")
+		w.hold(worker, "slow")
+		require.NoError(w, w.hold(worker, "cooling", holdfast.WithMinHold(time.Hour)).Release())
+		go func() { _ = worker.Do(w.Context(), "export", forever, holdfast.EachTick(time.Hour)) }()
+		for i := range 4 {
+			go func() { _ = w.process(fmt.Sprint("candidate-", i)).Lead(w.Context(), "scheduler", forever) }()
+			synctest.Wait()
+		}
+		require.NoError(w, w.hold(worker, "blocked", holdfast.WithMinHold(time.Hour)).Release())
+		w.queue(w.Context(), w.process("patient"), "blocked")
+		time.Sleep(2 * time.Minute)
+		w.hold(worker, "popular")
+		for range 3 {
+			w.queue(w.Context(), w.process("fan"), "popular")
+		}
+
+		s := view(w, New(w.locker, WithLongQueue(3), WithLeaders("scheduler", "vacant")))
+		got := make(map[string]string)
+		for _, l := range s.Locks {
+			key, _, _ := strings.Cut(l.Key.Text, ":")
+			got[key] = l.Kind + " " + string(l.Problem)
+		}
+		require.Equal(w, map[string]string{
+			"slow": "exclusive longHold", "popular": "exclusive longQueue", "blocked": "kept longWait",
+			"cooling": "kept ", "export": "job ", "scheduler": "leader ",
+		}, got)
+		require.Len(w, s.Leaders, 2)
+		require.Equal(w, "candidate-0", s.Leaders[0].Holder)
+		require.Empty(w, s.Leaders[1].Holder)
+		require.Equal(w, []job{{Key: nameOf("export"), RunningOn: "worker"}}, s.Jobs)
+
+		require.Empty(w, view(w, New(w.locker, WithLongHold(time.Hour))).lock(w, "slow").Problem)
+	})
+}
+
+func TestJobsShowTheirLatestSuccess(t *testing.T) {
+	inWorld(t, func(w world) {
+		require.NoError(w, w.locker.Do(w.Context(), "export", nothing, holdfast.EachTick(time.Hour)))
+		time.Sleep(time.Minute)
+		require.Equal(w, []job{{Key: nameOf("export"), LastTick: "2000-01-01T00:00:00Z", Age: 60_000}}, view(w, New(w.locker)).Jobs)
+	})
+}
+
+func TestDeadlockBeginsWithItsOldestLock(t *testing.T) {
+	inWorld(t, func(w world) {
+		keys := []string{"b", "c", "a"}
+		var lockers []*holdfast.Locker
+		var held []*holdfast.Lock
+		for i, key := range keys {
+			lockers = append(lockers, w.process("holder-"+key))
+			held = append(held, w.hold(lockers[i], key))
+			time.Sleep(time.Second)
+		}
+		for i := range keys {
+			w.queue(held[i].Context(), lockers[i], keys[(i+1)%len(keys)])
+		}
+		bystander := w.process("bystander")
+		w.queue(w.hold(bystander, "d").Context(), bystander, "a")
+		w.queue(w.Context(), w.process("customer"), "d")
+		time.Sleep(5 * time.Second)
+
+		s := view(w, New(w.locker))
+		require.Len(w, s.Deadlocks, 1)
+		d := s.Deadlocks[0]
+		require.Equal(w, step{"holder-b", nameOf(held[0].Owner()), nameOf("b"), nameOf("c")}, d.Steps[0])
+		require.Equal(w, deadlock{Steps: d.Steps, StepCount: 3, Stuck: 5000, Behind: 1}, d)
+		require.Equal(w, inDeadlock, s.lock(w, "a").Problem)
+		require.Empty(w, s.lock(w, "d").Problem)
+		require.Equal(w, []wait{
+			{Wanted: nameOf("a"), Held: nameOf("d"), Name: "bystander", Count: 1, Waited: 5000},
+			{Wanted: nameOf("d"), Name: "customer", Count: 1, Waited: 5000},
+		}, s.Waits)
+	})
+}
+
+func TestPageIsBounded(t *testing.T) {
+	inWorld(t, func(w world) {
+		worker := w.process("worker")
+		w.hold(worker, "oldest")
+		time.Sleep(time.Second)
+		for i := range 5 * maxLocks {
+			w.hold(worker, fmt.Sprint("lock:", i))
+		}
+		time.Sleep(time.Second)
+		for range 3 * maxHolders {
+			w.hold(w.process("reader"), "youngest", holdfast.Shared())
+		}
+		for range 2 * maxWaiters {
+			w.queue(w.Context(), w.process("writer"), "youngest")
+		}
+
+		s := view(w, New(w.locker))
+		require.Len(w, s.Locks, maxLocks)
+		require.Equal(w, "oldest", s.Locks[0].Key.Text)
+		require.False(w, s.Complete)
+		require.Contains(w, s.blindSpots(), "802 of 1002 locks are left out")
+		contended := s.lock(w, "youngest")
+		require.Equal(w, []int{maxHolders, 3 * maxHolders, maxWaiters, 2 * maxWaiters},
+			[]int{len(contended.Holders), contended.HolderCount, len(contended.Waiters), contended.WaiterCount})
+	})
+}
+
+func TestNothingStaleIsShownWhileTheStoreIsAway(t *testing.T) {
+	faults := map[string]func(w world){
+		"refuses": func(w world) { w.server.Refuse(errors.New("out of order")) },
+		"hangs":   func(w world) { w.server.Hang() },
+	}
+	for name, fault := range faults {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w world) {
+				page := New(w.locker)
+				w.hold(w.process("worker"), "order", holdfast.WithTTL(time.Hour))
+				require.Len(w, view(w, page).Locks, 1)
+
+				fault(w)
+				time.Sleep(minRest)
+				s := view(w, page)
+				require.NotEmpty(w, s.Unavailable)
+				require.Empty(w, s.Locks)
+
+				w.server.Answer()
+				time.Sleep(minRest)
+				require.Len(w, view(w, page).Locks, 1)
+			})
+		})
+	}
+}
+
+// plainStore has only the methods that every store has, and so can list no more than etcd and ZooKeeper.
+type plainStore struct{ holdfast.Store }
+
+func TestSaysWhatAStoreCannotShow(t *testing.T) {
+	inWorld(t, func(w world) {
+		locker, err := holdfast.NewWithStore(plainStore{w.locker.Store()})
+		require.NoError(w, err)
+		defer locker.Close()
+
+		s := view(w, New(locker))
+		require.Empty(w, s.Unavailable)
+		require.False(w, s.CanList)
+		require.Equal(w, "This store cannot list its locks, their holders or their waiters.\nThis store cannot show queues or deadlocks.", s.blindSpots())
+		require.Contains(w, s.Gaps, gap{Text: "This store cannot list jobs."})
+	})
+}
+
+func TestAgesAreBoundedByWhatWasSeen(t *testing.T) {
+	start := time.Now()
+	tests := map[string]struct {
+		holder holdfast.HolderInfo
+		want   age
+	}{
+		"exact":            {holdfast.HolderInfo{Since: start.Add(time.Second)}, age{Value: 11_000}},
+		"only the request": {holdfast.HolderInfo{Requested: start.Add(time.Second)}, age{11_000, atMost}},
+		"a long wait":      {holdfast.HolderInfo{Requested: start.Add(-time.Hour)}, age{12_000, atMost}},
+		"a clock behind":   {holdfast.HolderInfo{Since: start.Add(-time.Hour)}, age{12_000, atMost}},
+		"a clock ahead":    {holdfast.HolderInfo{Since: start.Add(time.Hour)}, age{10_000, atLeast}},
+		"an older version": {holdfast.HolderInfo{}, age{10_000, atLeast}},
+	}
+	for name, test := range tests {
+		var h history
+		h.record(&reading{started: start}, start) // the lock is free
+		held := listing{locks: map[string]holdfast.LockInfo{"order": {Holders: []holdfast.HolderInfo{test.holder}}}}
+		for _, now := range []time.Time{start.Add(2 * time.Second), start.Add(12 * time.Second)} {
+			h.record(&reading{started: now, listing: held}, now)
+		}
+		require.Equal(t, test.want, h.age("order", test.holder), name)
+	}
+}

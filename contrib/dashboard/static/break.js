@@ -1,0 +1,48 @@
+// Breaking a lock: the button, the question, and the request.
+"use strict";
+
+function breakButton(key, owner, style) {
+  return html("button", { class: style, "data-break": JSON.stringify({ key, owner }) }, "Break…");
+}
+
+/** Makes the buttons work. It calls onSent after each request, whatever the outcome. */
+function enableBreaking(url, onSent) {
+  const dialog = byId("confirm");
+  const confirmButton = byId("confirm-break");
+  let hold; // the one that the dialog names; a refresh does not change it
+
+  document.addEventListener("click", (event) => {
+    const button = event.target.closest("[data-break]");
+    if (!button) return;
+    hold = JSON.parse(button.dataset.break);
+    update(byId("confirm-key"), hold.key.text);
+    update(byId("confirm-owner"), hold.owner.text);
+    update(byId("confirm-error"));
+    dialog.showModal();
+  });
+
+  confirmButton.addEventListener("click", async () => {
+    confirmButton.disabled = true;
+    const failure = await sendBreak(url, hold);
+    confirmButton.disabled = false;
+    update(byId("confirm-error"), failure);
+    if (!failure) dialog.close();
+    onSent();
+  });
+}
+
+/** Returns why the request has failed, or null. */
+async function sendBreak(url, { key, owner }) {
+  try {
+    const response = await fetch(url, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify({ key: key.id, owner: owner.id }),
+      signal: AbortSignal.timeout(15000),
+    });
+    if (response.status === 204) return null;
+    return response.ok ? "Something else has answered, perhaps a login page." : (await response.text()) || `Status ${response.status}.`;
+  } catch (error) {
+    return `The lock may or may not be broken: ${error.message}`;
+  }
+}

@@ -1,0 +1,61 @@
+// One lock: its holders, their labels, its queue and its timeline.
+"use strict";
+
+/** Returns the view of the lock with this ID. state is null while the page has nothing current to show. */
+function detailView(id, state, timeline) {
+  const lock = state?.locks.find((lock) => lock.key.id === id);
+  const key = lock?.key ?? timeline.key(id);
+  return [
+    html("header", {},
+      html("h2", {}, key ? html("code", {}, key.text) : "Lock"),
+      lock && html("p", { class: "muted" }, kindView(lock), " ", problemBadge(lock))),
+    lock ? [holdersView(lock, state.canBreak), queueView(lock)] : html("section", {}, note(whyAbsent(state))),
+    html("section", {}, html("h3", {}, "Since this page was opened"), timeline.view(id)),
+  ];
+}
+
+function whyAbsent(state) {
+  if (!state) return "There is no current reading of this lock.";
+  if (!state.complete) return "This lock is not among those that the page has read. It may still be held.";
+  return state.prefix ? `No lock with this key is held under the prefix “${state.prefix}”.` : "Nobody holds this lock.";
+}
+
+function holdersView(lock, canBreak) {
+  const omitted = lock.holderCount - lock.holders.length;
+  return html("section", { id: "holders" },
+    html("h3", {}, plural(lock.holderCount, "holder")),
+    lock.holders.map((holder) =>
+      html("article", { class: "holder" },
+        html("header", {}, html("b", {}, holder.name), canBreak && breakButton(lock.key, holder.owner)),
+        holderFacts(holder))),
+    omitted > 0 && note(`${plural(omitted, "younger holder")} not shown; holdfast inspect prints all.`));
+}
+
+function holderFacts({ owner, age, host, pid, token, labels, ...lease }) {
+  const facts = [
+    ["Owner", html("code", { class: "copyable" }, owner.text)],
+    ["Age", ageElement(age)],
+    ["Lease left", leaseBar(lease)],
+    ["Process", host && `${pid} on ${host}`],
+    ["Token", token && html("code", {}, token)],
+    ["Labels", labels?.map(({ name, value }) => html("code", { class: "label" }, `${name}=${value}`))],
+  ];
+  return html("dl", { class: "facts" },
+    facts.filter(([, value]) => value).map(([name, value]) => [html("dt", {}, name), html("dd", {}, value)]));
+}
+
+function queueView({ waiters = [], waiterCount }) {
+  const omitted = waiterCount - waiters.length;
+  return html("section", { id: "queue" },
+    html("h3", {}, waiterCount > 0 ? `${plural(waiterCount, "waiter")}, the next first` : "Queue"),
+    waiterCount > 0 ? html("ol", { class: "rows" }, waiters.map(waiterRow)) : note("Nobody is in the queue."),
+    omitted > 0 && note(`${plural(omitted, "later waiter")} not shown; holdfast inspect prints all.`));
+}
+
+function waiterRow({ name, kind, waited, holds = [], holdCount }) {
+  return html("li", {},
+    html("span", {}, name, kind !== "exclusive" && html("span", { class: "muted" }, ` · ${kind}`)),
+    html("span", {}, formatDuration(waited)),
+    holdCount > 0 && html("small", {},
+      "holds", holds.map((key) => [" ", lockLink(key)]), holdCount > holds.length && ` and ${holdCount - holds.length} more`));
+}

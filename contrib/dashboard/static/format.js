@@ -1,0 +1,77 @@
+// Words and small elements that several parts of the page share.
+"use strict";
+
+/** Formats milliseconds with at most two units, such as "3m 07s". */
+function formatDuration(ms) {
+  const seconds = Math.floor(ms / 1000);
+  const minutes = Math.floor(seconds / 60);
+  const hours = Math.floor(minutes / 60);
+  const pad = (n) => String(n).padStart(2, "0");
+  if (hours >= 24) return `${Math.floor(hours / 24)}d ${hours % 24}h`;
+  if (hours > 0) return `${hours}h ${pad(minutes % 60)}m`;
+  if (minutes > 0) return `${minutes}m ${pad(seconds % 60)}s`;
+  if (seconds > 0) return `${seconds}s`;
+  return `${(Math.floor(ms / 100) / 10).toFixed(1)}s`;
+}
+
+const ageBounds = {
+  atLeast: { sign: "≥ ", words: "at least ", why: "The holder records no usable time: this is for how long it has been seen." },
+  atMost: { sign: "≤ ", words: "up to ", why: "This may include the holder’s wait. WithInspect records the exact time." },
+};
+
+function formatAgo(ms) {
+  return ms < 3000 ? "just now" : `${formatDuration(ms)} ago`;
+}
+
+function ageInWords(age) {
+  return (ageBounds[age.bound]?.words ?? "") + formatDuration(age.value);
+}
+
+function ageElement(age) {
+  const bound = ageBounds[age.bound];
+  return html("span", { title: bound?.why }, bound && html("span", { class: "muted" }, bound.sign), formatDuration(age.value));
+}
+
+function plural(n, noun) {
+  return `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+}
+
+/** Shortens a text in the middle, because keys and holders mostly differ at their ends. */
+function elide(text, length) {
+  const characters = [...text];
+  if (characters.length <= length) return text;
+  const tail = Math.floor(length / 2);
+  return `${characters.slice(0, length - tail - 1).join("")}…${characters.slice(-tail).join("")}`;
+}
+
+function percent(part, whole) {
+  return `${whole > 0 ? (100 * Math.min(1, part / whole)).toFixed(1) : 0}%`;
+}
+
+function lockLink(key) {
+  return html("a", { class: "key", href: `#${key.id}`, title: key.text }, elide(key.text, 64));
+}
+
+function holdersInWords(lock) {
+  const others = lock.holderCount - 1;
+  return lock.holders[0].name + (others > 0 ? ` and ${others.toLocaleString("en")} more` : "");
+}
+
+function leaseBar(holder) {
+  if (holder.noExpiry) return html("span", { class: "muted" }, "no expiry");
+  const title = `${formatDuration(holder.ttl)} left; the most that was seen is ${formatDuration(holder.lease)}`;
+  return html("span", { class: "lease", title },
+    svg("svg", { class: "bar", "aria-hidden": "true" }, svg("rect", { width: percent(holder.ttl, holder.lease), height: "100%" })),
+    html("span", {}, formatDuration(holder.ttl)));
+}
+
+/** Returns a titled box. */
+function panel(id, title, aside, ...content) {
+  return html("section", { id, class: "panel" },
+    html("header", {}, html("h2", {}, title, " ", html("span", { class: "aside" }, aside))),
+    content);
+}
+
+function note(...content) {
+  return html("p", { class: "note" }, content);
+}

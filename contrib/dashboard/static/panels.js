@@ -1,0 +1,37 @@
+// The small panels below the locks: leaders, jobs and server checks.
+"use strict";
+
+function leadersView({ leaders }) {
+  return leaders.length > 0 && panel("leaders", "Leaders", "",
+    html("ul", { class: "rows" }, leaders.map(({ key, holder, term, announcement }) =>
+      html("li", {},
+        lockLink(key),
+        holder ? html("span", {}, holder) : html("span", { class: "badge warning" }, "nobody leads"),
+        html("small", {}, [term && `term ${term}`, announcement].filter(Boolean).join(" · "))))));
+}
+
+function jobsView({ jobs }) {
+  return jobs.length > 0 && panel("jobs", "Jobs", "latest success",
+    html("ul", { class: "rows" }, jobs.map((job) =>
+      html("li", {},
+        html("code", {}, job.key.text),
+        html("span", {}, latestSuccess(job)),
+        html("small", {}, [job.lastTick, job.runningOn && `running on ${job.runningOn}`].filter(Boolean).join(" · "))))));
+}
+
+function latestSuccess({ lastTick, age }) {
+  if (!lastTick) return "none yet";
+  return age < 0 ? `${formatDuration(-age)} in the future` : formatAgo(age);
+}
+
+function checksView({ findings, checkedAgo }) {
+  if (findings.length === 0) return null;
+  const byLevel = Map.groupBy(findings, (finding) => finding.level);
+  const groups = [["bad", "failed"], ["warning", "with a warning"], ["ok", "passed"]].filter(([level]) => byLevel.has(level));
+  return panel("checks", "Server checks", formatAgo(checkedAgo),
+    groups.map(([level, words]) =>
+      html("details", { class: level },
+        html("summary", {}, `${byLevel.get(level).length} ${words}`),
+        html("ul", { class: "rows" }, byLevel.get(level).map(({ check, server, text }) =>
+          html("li", {}, html("b", {}, check), html("span", { class: "muted" }, server), html("small", {}, text)))))));
+}

@@ -1,0 +1,61 @@
+// Command outage plays a lock outage in a shop, and serves the page on which to find it. The order,
+// inventory and payment services wait for each other in a circle until somebody breaks one of their locks.
+//
+//	go run ./examples/outage
+//
+// It runs on an embedded miniredis until it is interrupted.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/dashboard"
+)
+
+func main() {
+	address := flag.String("listen", "127.0.0.1:8080", "the address of the page")
+	flag.Parse()
+	if err := run(*address); err != nil {
+		fmt.Fprintln(os.Stderr, "outage:", err)
+		os.Exit(1)
+	}
+}
+
+func run(address string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	s, err := openShop(ctx, os.Stdout)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	server := &http.Server{Handler: routes(s.locker("admin")), ReadHeaderTimeout: 10 * time.Second}
+	context.AfterFunc(ctx, func() { _ = server.Close() })
+	fmt.Printf("The shop takes no orders. Find out why: http://%s/debug/locks\n", listener.Addr())
+	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+func routes(locker *holdfast.Locker) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/debug/locks", dashboard.New(locker, dashboard.WithBreaking()))
+	mux.Handle("/{$}", http.RedirectHandler("/debug/locks", http.StatusFound))
+	return mux
+}

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/leaktest"
+)
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
+
+// output is a buffer that is safe for concurrent use.
+type output struct {
+	mu     sync.Mutex
+	buffer bytes.Buffer
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.buffer.Write(p)
+}
+
+func (o *output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.buffer.String()
+}
+
+func TestBreakingTheLockThatThePageNamesEndsTheOutage(t *testing.T) {
+	var out output
+	s, err := openShop(t.Context(), &out)
+	require.NoError(t, err)
+	defer s.close()
+	admin := s.locker("admin")
+	require.Eventually(t, func() bool {
+		cycles, _ := admin.Deadlocks(t.Context())
+		return len(cycles) == 1
+	}, time.Minute, 10*time.Millisecond)
+
+	type name struct{ ID, Text string }
+	var state struct {
+		Deadlocks []struct{ Steps []struct{ Key, Owner name } }
+	}
+	page, reply := routes(admin), httptest.NewRecorder()
+	page.ServeHTTP(reply, httptest.NewRequest(http.MethodGet, "/debug/locks?state", nil))
+	require.NoError(t, json.Unmarshal(reply.Body.Bytes(), &state))
+	require.Len(t, state.Deadlocks, 1)
+	require.Len(t, state.Deadlocks[0].Steps, 3)
+	oldest := state.Deadlocks[0].Steps[0]
+	require.Equal(t, orderKey, oldest.Key.Text)
+	require.Empty(t, out.String(), "nothing moves until a lock is broken")
+
+	body := fmt.Sprintf(`{"key": %q, "owner": %q}`, oldest.Key.ID, oldest.Owner.ID)
+	request := httptest.NewRequest(http.MethodPost, "/debug/locks?break", strings.NewReader(body))
+	request.Header.Set("Content-Type", "application/json")
+	reply = httptest.NewRecorder()
+	page.ServeHTTP(reply, request)
+	require.Equal(t, http.StatusNoContent, reply.Code)
+	require.Eventually(t, func() bool {
+		return strings.Contains(out.String(), "payment-1 has finished") && strings.Contains(out.String(), "inventory-1 has finished")
+	}, time.Minute, 10*time.Millisecond)
+}

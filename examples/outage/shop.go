@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"io"
+	"log"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// shop is an embedded Redis and the services that use it. Each Locker stands for a process.
+type shop struct {
+	redis   *miniredis.Miniredis
+	client  *redis.Client
+	lockers []*holdfast.Locker
+	log     *log.Logger
+
+	stop     context.CancelFunc
+	services sync.WaitGroup
+}
+
+// openShop starts the services, which run until close.
+func openShop(ctx context.Context, out io.Writer) (*shop, error) {
+	s := &shop{redis: miniredis.NewMiniRedis(), log: log.New(out, "", log.Ltime)}
+	s.redis.ClockTTL(true) // its keys expire as those of a real server do
+	if err := s.redis.Start(); err != nil {
+		return nil, err
+	}
+	s.client = redis.NewClient(&redis.Options{Addr: s.redis.Addr()})
+
+	ctx, s.stop = context.WithCancel(ctx)
+	s.startHealthyWork(ctx)
+	if err := s.startOutage(ctx); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// locker returns the Locker of a new process.
+func (s *shop) locker(holder string) *holdfast.Locker {
+	locker, err := holdfast.New(s.client,
+		holdfast.WithPrefix("shop:"), holdfast.WithHolder(holder), holdfast.WithInspect(),
+		// By default one of the services would give up after a second, and so end the deadlock.
+		holdfast.WithDeadlockAfter(holdfast.Unlimited),
+		// By default a lock is no longer renewed after ten minutes, which would end it too.
+		holdfast.WithMaxHold(holdfast.Unlimited),
+		holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+	if err != nil {
+		panic(err) // the options are constant
+	}
+	s.lockers = append(s.lockers, locker)
+	return locker
+}
+
+func (s *shop) close() {
+	s.stop()
+	s.services.Wait()
+	for _, locker := range s.lockers {
+		_ = locker.Close() // the server ends too
+	}
+	_ = s.client.Close()
+	s.redis.Close()
+}
+
+// repeat calls step again and again, with a pause in between, until ctx is canceled.
+func (s *shop) repeat(ctx context.Context, pause time.Duration, step func() error) {
+	s.services.Go(func() {
+		for ctx.Err() == nil {
+			if err := step(); err != nil && ctx.Err() == nil {
+				s.log.Print(err)
+			}
+			_ = sleep(ctx, pause)
+		}
+	})
+}
+
+// work returns a function for Locker.Do that takes d.
+func work(d time.Duration) func(context.Context) error {
+	return func(ctx context.Context) error { return sleep(ctx, d) }
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
