@@ -10,7 +10,7 @@ FUZZTIME = 10s
 help:
 	@echo "make example              run examples/quickstart"
 	@echo "make test                 the tests of the library, on a real redis-server; under three minutes"
-	@echo "make test-all             what CI runs: also the long tests, the race detector, databases, etcd, ZooKeeper"
+	@echo "make test-all             what CI runs: also the long tests, the race detector, databases, etcd, ZooKeeper, a browser"
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
 	@echo "make cover                how much of the library the tests of make test run"
 	@echo "make fuzz                 each fuzz target for FUZZTIME=$(FUZZTIME); FUZZ= selects targets by name"
@@ -69,4 +69,4 @@ redis:
 	@.ci/install redis
 
 tools:
-	@.ci/install redis postgresql mariadb zookeeper cc
+	@.ci/install redis postgresql mariadb zookeeper chromium cc

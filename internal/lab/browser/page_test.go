@@ -1,0 +1,204 @@
+package browser
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/dashboard"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+)
+
+// service mounts the page for a store in memory.
+type service struct {
+	*testing.T
+	store     *holdfasttest.Server
+	processes map[string]*holdfast.Locker
+	server    *httptest.Server
+	url       string
+
+	stall sync.RWMutex // while it is locked, requests hang
+}
+
+func startService(t *testing.T, opts ...dashboard.Option) *service {
+	s := &service{T: t, processes: make(map[string]*holdfast.Locker)}
+	locker, store := holdfasttest.New(holdfast.WithPrefix("app:"), holdfast.WithTTL(time.Hour),
+		holdfast.WithDeadlockAfter(holdfast.Unlimited), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+	s.store = store
+	page := dashboard.New(locker, append([]dashboard.Option{dashboard.WithLongHold(time.Hour)}, opts...)...)
+	mux := http.NewServeMux()
+	mux.Handle("/admin/locks/", http.StripPrefix("/admin/locks", page))
+	s.server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.stall.RLock()
+		defer s.stall.RUnlock()
+		mux.ServeHTTP(w, r)
+	}))
+	s.url = s.server.URL + "/admin/locks"
+	t.Cleanup(func() {
+		s.server.Close()
+		_ = locker.Close()
+	})
+	return s
+}
+
+// process returns the Locker of the process with this name.
+func (s *service) process(holder string) *holdfast.Locker {
+	if s.processes[holder] == nil {
+		locker := s.store.Locker(holdfast.WithHolder(holder))
+		s.Cleanup(func() { _ = locker.Close() })
+		s.processes[holder] = locker
+	}
+	return s.processes[holder]
+}
+
+func (s *service) hold(holder, key string, opts ...holdfast.Option) *holdfast.Lock {
+	lock, err := s.process(holder).Acquire(s.Context(), key, opts...)
+	require.NoError(s, err)
+	s.Cleanup(func() { _ = lock.Release() })
+	return lock
+}
+
+// queue makes a caller wait for key until the test ends.
+func (s *service) queue(ctx context.Context, holder, key string) {
+	locker := s.process(holder)
+	go func() { _ = locker.Do(ctx, key, func(context.Context) error { return nil }) }() // ends with Close
+}
+
+func TestMarkupStaysTextAndBreakingAsksFirst(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t, dashboard.WithBreaking())
+	const markup = `<i onclick="x()">'&amp;`
+	target := s.hold(markup, markup+"\xff\n", holdfast.WithLabels(map[string]string{markup: markup}))
+	similar := s.hold("other", markup+"\xfe\n")
+	s.queue(t.Context(), markup+"2", markup+"\xff\n")
+	b.open(s.url)
+
+	b.await("#drawing", markup)
+	b.await("#locks", markup)
+	b.click(`#locks a[title$='\\xff\\n"']`)
+	b.await("#holders", markup+"="+markup)
+	b.await("#queue", markup)
+	b.click("#holders button")
+	b.await("#confirm", target.Owner())
+	b.awaitCount("i", 0)
+
+	b.click("#confirm [data-close]")
+	b.awaitCount("#confirm", 0)
+	require.Len(t, s.store.Locks(), 2)
+
+	b.click("#holders button")
+	b.click("#confirm-break")
+	b.await("#detail", "No lock with this key is held")
+	<-target.Context().Done()
+	require.ErrorIs(t, target.Err(), holdfast.ErrLost)
+	require.NoError(t, similar.Err())
+}
+
+func TestQuestionKeepsItsOwnerWhenTheLockChangesHands(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t, dashboard.WithBreaking())
+	earlier := s.hold("earlier", "order")
+	b.open(s.url)
+	b.click("#locks a")
+	b.click("#holders button")
+
+	require.NoError(t, earlier.Release())
+	later := s.hold("later", "order")
+	b.await("#holders", "later")
+	b.await(".timeline", "earlier\nlater")
+	b.click("#confirm-break")
+	b.await("#confirm-error", "no longer holds the lock")
+	require.NoError(t, later.Err())
+}
+
+func TestNoFalseAllClear(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t)
+	b.open(s.url)
+	b.await("h1", "No lock with the prefix “app:” is held")
+
+	s.hold("web-1", "order", holdfast.WithLabels(map[string]string{"tenant": "acme"}))
+	s.hold("web-2", "stock")
+	b.awaitCount("tbody tr", 2)
+	b.await("h1", "Nothing looks wrong")
+	b.fill("#filter", "ACME")
+	b.awaitCount("tbody tr", 1)
+	b.await("tbody", "web-1")
+
+	for i := range 300 {
+		s.hold("batch", fmt.Sprint("item:", i))
+	}
+	b.await(".gaps", "102 of 302 locks are left out")
+	b.await("h1", "this page does not see everything")
+	b.fill("#filter", "item:299")
+	b.await("#locks", "a lock that is not in it may still be held")
+	b.saveScreenshots("incomplete-")
+}
+
+func TestNothingStaleLooksCurrent(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t)
+	s.hold("web-1", "order")
+	b.open(s.url)
+	b.click("#locks a")
+	b.await("#holders", "web-1")
+	b.awaitCount("[data-break]", 0)
+
+	s.store.Refuse(errors.New("out of order"))
+	b.await("#verdict", "out of order")
+	b.await("#detail", "no current reading")
+	b.awaitCount("tbody tr, #holders", 0)
+	s.store.Answer()
+	b.await("#holders", "web-1")
+
+	s.stall.Lock()
+	resume := sync.OnceFunc(s.stall.Unlock)
+	defer resume()
+	b.await("#detail", "no current reading")
+	b.awaitCount("#reading:not(.overdue), .verdict.ok", 0)
+	resume()
+	b.await("h1", "Nothing looks wrong")
+
+	s.server.Close()
+	b.await("h1", "This page’s server does not answer")
+	b.awaitCount("tbody tr", 0)
+}
+
+// A read-only page with several problems at once, and callers who wait in a chain.
+func TestProblemsComeWorstFirst(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t)
+	left := s.hold("billing-7d9f8b6c5-x2x4q-1-9f3a", "invoice:2026:000417")
+	right := s.hold("ledger-5c6d7e8f9-k8j2m-1-07bc", "account:acme")
+	s.queue(left.Context(), "billing-7d9f8b6c5-x2x4q-1-9f3a", "account:acme")
+	s.queue(right.Context(), "ledger-5c6d7e8f9-k8j2m-1-07bc", "invoice:2026:000417")
+	s.queue(s.hold("reports-1", "report:daily").Context(), "reports-1", "account:acme")
+	s.queue(t.Context(), "mailer-1", "report:daily")
+	s.hold("import-1", "catalog")
+	for i := range 12 {
+		s.queue(t.Context(), fmt.Sprint("web-", i), "catalog")
+	}
+	b.open(s.url)
+
+	b.await("h1", "1 deadlock, 1 long queue")
+	b.await(".problem.warning", "catalog has 12 waiters")
+	b.await(".remedy", "This page is read-only")
+	b.awaitCount("[data-break]", 0)
+	b.awaitCount(".arrow.cycle", 2)
+	b.awaitCount(".arrow", 5)
+	b.saveScreenshots("problems-")
+}
