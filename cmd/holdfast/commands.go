@@ -40,6 +40,9 @@ func commands() []*command {
 		help: helpWatch, fields: fieldsWatch, synonyms: []string{"top", "monitor", "tail", "follow"}, flags: watchFlags(),
 		operand: "KEY or PATTERN", minOperands: 1, maxOperands: 1, do: watch,
 	}, {
+		name: "serve", summary: "show the locks on a web page",
+		help: helpServe, fields: "url", synonyms: []string{"dashboard", "web", "ui"}, flags: serveFlags(), do: serve,
+	}, {
 		name: "deadlocks", summary: "show holders that wait for each other",
 		help: helpDeadlocks, fields: fieldsDeadlocks, synonyms: []string{"cycles"}, do: deadlocks,
 	}, {

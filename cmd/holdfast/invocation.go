@@ -66,6 +66,8 @@ type invocation struct {
 	maxAge       *time.Duration  // nil: none
 	shared       bool
 	announce     string
+
+	serve serveOptions
 }
 
 func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {

@@ -1,0 +1,176 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/dashboard"
+	"github.com/holdfast-go/holdfast/redlock"
+)
+
+const (
+	defaultListen = "127.0.0.1:8379"
+
+	// shutdownTimeout is how long requests in flight may take after a signal. A break takes at most five seconds.
+	shutdownTimeout = 10 * time.Second
+)
+
+const helpServe = `Serves a web page with what is wrong, the locks under --prefix, their waiters, leaders and jobs, until
+Ctrl-C or SIGTERM. It reads the server only while somebody views the page. Several --url are shown as
+one majority.
+
+An address other than loopback needs a password, from --page-password-file or $HOLDFAST_PAGE_PASSWORD.
+The browser asks for it, and any user name will do. The page is plain HTTP: on a network that you do not
+trust, use an SSH tunnel or a proxy with TLS.
+`
+
+// serveOptions are the flags of serve.
+type serveOptions struct {
+	listen       string
+	hosts        []string
+	passwordFile string
+	page         []dashboard.Option
+	canBreak     bool
+}
+
+func serveFlags() []flagSpec {
+	return []flagSpec{{
+		name: "listen", value: "ADDR", summary: "the host and port of the page (default " + defaultListen + ")",
+		set: func(i *invocation, text string) error { i.serve.listen = text; return nil },
+	}, {
+		name: "allow-break", summary: "let viewers break locks",
+		set: func(i *invocation, text string) (err error) { i.serve.canBreak, err = parseBool(text); return err },
+	}, {
+		name: "allow-host", value: "NAME", summary: "a host name under which viewers reach the page (repeatable)",
+		details: "localhost, IP addresses and the host of --listen are always allowed.",
+		set:     func(i *invocation, text string) error { i.serve.hosts = append(i.serve.hosts, text); return nil },
+	}, {
+		name: "page-password-file", value: fileValue, summary: "read the password of the page from a file",
+		set: func(i *invocation, text string) (err error) { i.serve.passwordFile, err = parsePath(text); return err },
+	}, {
+		name: "long-hold", value: durationValue, summary: "from when a hold or a wait counts as a problem (default 1m)",
+		set: func(i *invocation, text string) error { return i.serve.setLongHold(text) },
+	}, {
+		name: "leader", value: "KEY", summary: "show this key as a leader's (repeatable)",
+		details: "The page finds leaders by itself, except on a majority and those of an older holdfast.",
+		set: func(i *invocation, text string) error {
+			i.serve.page = append(i.serve.page, dashboard.WithLeaders(text))
+			return nil
+		},
+	}}
+}
+
+func (o *serveOptions) setLongHold(text string) error {
+	d, err := parseDuration(text)
+	if err != nil {
+		return err
+	}
+	if d <= 0 {
+		return errors.New("must be positive")
+	}
+	o.page = append(o.page, dashboard.WithLongHold(d))
+	return nil
+}
+
+// serveJSON is what serve prints once it listens.
+type serveJSON struct {
+	URL string `json:"url"`
+}
+
+// serve is the command of that name.
+func serve(ctx context.Context, i *invocation) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second signal ends the program at once
+
+	listen := cmp.Or(i.serve.listen, defaultListen)
+	g, err := newGate(listen, i.serve)
+	if err != nil {
+		return err
+	}
+	address, err := g.resolve(listen)
+	if err != nil {
+		return err
+	}
+
+	var clients []redis.UniversalClient
+	for _, t := range i.targets {
+		clients = append(clients, t.open(i.timeout))
+	}
+	defer closeAll(clients)
+	locker, err := pageLocker(clients, i.prefix)
+	if err != nil {
+		return err
+	}
+	defer locker.Close()
+
+	opts := i.serve.page
+	if i.serve.canBreak {
+		opts = append(opts, dashboard.WithBreaking())
+	}
+	listener, err := net.ListenTCP("tcp", address)
+	if err != nil {
+		return err
+	}
+	i.announcePage(listener.Addr())
+	return serveUntil(ctx, listener, &http.Server{
+		Handler:           g.protect(dashboard.New(locker, opts...)),
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       30 * time.Second,
+		WriteTimeout:      time.Minute,
+		IdleTimeout:       2 * time.Minute,
+		ErrorLog:          log.New(i.stderr, "holdfast: ", 0),
+	})
+}
+
+// pageLocker returns a Locker on one server, or on a majority.
+func pageLocker(clients []redis.UniversalClient, prefix string) (*holdfast.Locker, error) {
+	if len(clients) == 1 {
+		return holdfast.New(clients[0], holdfast.WithPrefix(prefix))
+	}
+	// Nothing is taken, so it does not matter since when the servers are up.
+	return redlock.New(clients, holdfast.WithPrefix(prefix), redlock.WithDurableInstances())
+}
+
+// announcePage prints the URL. The page is served even if stdout fails.
+func (i *invocation) announcePage(address net.Addr) {
+	url := "http://" + address.String() + "/"
+	switch {
+	case i.json:
+		_ = i.printJSON(serveJSON{url})
+	case i.serve.canBreak:
+		fmt.Fprintln(i.stdout, "serving", url, "(viewers may break locks)")
+	default:
+		fmt.Fprintln(i.stdout, "serving", url, "(read-only)")
+	}
+}
+
+// serveUntil serves until ctx is canceled, and then lets the requests in flight finish.
+func serveUntil(ctx context.Context, listener net.Listener, server *http.Server) error {
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }() // ends with Shutdown
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+	}
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	defer cancel()
+	err := server.Shutdown(limited)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return server.Close()
+	}
+	return err
+}

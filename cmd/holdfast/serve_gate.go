@@ -1,0 +1,89 @@
+package main
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+)
+
+const pagePasswordVariable = "HOLDFAST_PAGE_PASSWORD"
+
+// gate decides who may see the page of serve.
+type gate struct {
+	hosts    []string // the allowed names, as hostName returns them
+	password string   // "": none is asked for
+}
+
+func newGate(listen string, o serveOptions) (*gate, error) {
+	g := &gate{password: strings.TrimRight(os.Getenv(pagePasswordVariable), "\r\n")}
+	for _, host := range append([]string{"localhost", listen}, o.hosts...) {
+		if name := hostName(host); name != "" {
+			g.hosts = append(g.hosts, name)
+		}
+	}
+	if o.passwordFile != "" {
+		password, err := readPassword(o.passwordFile)
+		if err != nil {
+			return nil, usage("--page-password-file: %v", err)
+		}
+		g.password = password
+	}
+	return g, nil
+}
+
+// resolve returns the address to listen on. Without a password it refuses any but loopback.
+func (g *gate) resolve(listen string) (*net.TCPAddr, error) {
+	address, err := net.ResolveTCPAddr("tcp", listen)
+	if err != nil {
+		return nil, usage("--listen takes HOST:PORT, such as "+defaultListen+": %v", err)
+	}
+	if !address.IP.IsLoopback() && g.password == "" {
+		return nil, usage("--listen %s is open to other machines: give --page-password-file or $"+pagePasswordVariable+
+			", or listen on 127.0.0.1", listen)
+	}
+	return address, nil
+}
+
+// protect returns a handler that passes only the allowed requests on to next.
+func (g *gate) protect(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case !g.allowsHost(r.Host):
+			http.Error(w, "This host name is not allowed. If it is yours, start holdfast serve with --allow-host.", http.StatusForbidden)
+		case !g.hasPassword(r):
+			w.Header().Set("WWW-Authenticate", `Basic realm="holdfast", charset="UTF-8"`)
+			http.Error(w, "The page needs its password. Any user name will do.", http.StatusUnauthorized)
+		default:
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+// allowsHost prevents DNS rebinding, in which a foreign site points its own name at this address and so
+// shares an origin with the page. That is not possible with an IP address.
+func (g *gate) allowsHost(host string) bool {
+	name := hostName(host)
+	_, err := netip.ParseAddr(name)
+	return err == nil || slices.Contains(g.hosts, name)
+}
+
+// hostName returns a host in lower case, without its port, brackets or final dot.
+func hostName(host string) string {
+	u := url.URL{Host: host}
+	return strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+}
+
+func (g *gate) hasPassword(r *http.Request) bool {
+	if g.password == "" {
+		return true
+	}
+	_, password, _ := r.BasicAuth()
+	got, want := sha256.Sum256([]byte(password)), sha256.Sum256([]byte(g.password)) // hides the length too
+	return subtle.ConstantTimeCompare(got[:], want[:]) == 1
+}

@@ -1,0 +1,177 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// page is a running holdfast serve.
+type page struct {
+	*testing.T
+	cmd *exec.Cmd
+	url string
+}
+
+func startServe(t *testing.T, env []string, args ...string) page {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "holdfast", append([]string{"serve", "--json", "--listen", "127.0.0.1:0"}, args...)...)
+	cmd.Env, cmd.Stderr = append(append(os.Environ(), pagePasswordVariable+"=", "REDISCLI_AUTH="), env...), os.Stderr
+	stdout, err := cmd.StdoutPipe()
+	must(t, err)
+	must(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed it
+	line, err := bufio.NewReader(stdout).ReadBytes('\n')
+	must(t, err)
+	var printed serveJSON
+	must(t, json.Unmarshal(line, &printed))
+	return page{t, cmd, printed.URL}
+}
+
+// get returns the status and the body of a request, which change may modify.
+func (p page) get(query string, change func(*http.Request)) (int, string) {
+	p.Helper()
+	r, err := http.NewRequestWithContext(p.Context(), http.MethodGet, p.url+query, nil)
+	must(p.T, err)
+	r.Close = true
+	if change != nil {
+		change(r)
+	}
+	reply, err := http.DefaultClient.Do(r)
+	must(p.T, err)
+	defer reply.Body.Close()
+	body, err := io.ReadAll(reply.Body)
+	must(p.T, err)
+	return reply.StatusCode, string(body)
+}
+
+// await waits until the state of the page contains all of these texts.
+func (p page) await(texts ...string) {
+	p.Helper()
+	redistest.Eventually(p, patience, "the page shows "+strings.Join(texts, ", "), func() bool {
+		_, state := p.get("?state", nil)
+		for _, text := range texts {
+			if !strings.Contains(state, text) {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+const servedOwner = "web-1/0b0e7a4e-6f3b-4c57-9d3e-0c5a4f1b2c3d"
+
+func TestServe(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	must(t, server.Admin().Set(t.Context(), "app:order:7", servedOwner, time.Hour).Err())
+	p := startServe(t, nil, "--url", server.Addr(), "--prefix", "app:", "--long-hold", "1ms")
+	p.await(`"order:7"`, `"canBreak":false`, `"longHold"`, `"findings"`)
+
+	status, body := p.get("?state", func(r *http.Request) { r.Host = "foreign.test" })
+	if status != http.StatusForbidden || strings.Contains(body, "order") {
+		t.Errorf("for a foreign host: %d %s", status, body)
+	}
+
+	if runtime.GOOS != "windows" {
+		must(t, p.cmd.Process.Signal(syscall.SIGTERM))
+		must(t, p.cmd.Wait())
+	}
+}
+
+func TestServeShowsAMajorityAsOne(t *testing.T) {
+	t.Parallel()
+	args := []string{"--allow-break", "--leader", "scheduler"}
+	for _, server := range redistest.StartN(t, 3) {
+		must(t, server.Admin().Set(t.Context(), "scheduler", servedOwner, time.Hour).Err())
+		args = append(args, "--url", server.Addr())
+	}
+	startServe(t, nil, args...).await(`"kind":"leader"`, `"canBreak":true`, "cannot show queues")
+}
+
+func TestServeAsksForThePassword(t *testing.T) {
+	t.Parallel()
+	url := redistest.Start(t).Addr()
+	file := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(file, []byte("from-file\n"), 0o600))
+	env := []string{pagePasswordVariable + "=from-variable"}
+
+	for right, args := range map[string][]string{"from-variable": nil, "from-file": {"--page-password-file", file}} {
+		p := startServe(t, env, append(args, "--url", url)...)
+		for _, password := range []string{"", "from", "from-variable", "from-file"} {
+			want := http.StatusUnauthorized
+			if password == right {
+				want = http.StatusOK
+			}
+			if status, _ := p.get("", func(r *http.Request) { r.SetBasicAuth("anybody", password) }); status != want {
+				t.Errorf("password %q where it is %q: status %d", password, right, status)
+			}
+		}
+	}
+}
+
+func TestServeRefusesAPublicAddressWithoutAPassword(t *testing.T) {
+	for listen, public := range map[string]bool{
+		defaultListen: false, "[::1]:80": false, ":80": true, "0.0.0.0:80": true, "[::]:80": true, "192.0.2.1:80": true,
+	} {
+		_, err := (&gate{}).resolve(listen)
+		if refused := exitCode(err) == exitUsage; refused != public {
+			t.Errorf("%s without a password: %v", listen, err)
+		}
+		_, err = (&gate{password: "secret"}).resolve(listen)
+		must(t, err)
+	}
+}
+
+func TestServeRefusesForeignHostNames(t *testing.T) {
+	g, err := newGate("Ops.test:80", serveOptions{hosts: []string{"locks.test:443"}})
+	must(t, err)
+	g.password = ""
+	for host, allowed := range map[string]bool{
+		"localhost:8379": true, "LOCALHOST.": true, "127.0.0.1:1": true, "[::1]:8379": true, "ops.test": true, "locks.test": true,
+		"": false, "foreign.test": false, "localhost.foreign.test": false, "127.0.0.1.foreign.test:8379": false,
+	} {
+		r, reply := httptest.NewRequest(http.MethodGet, "/", nil), httptest.NewRecorder()
+		r.Host = host
+		g.protect(http.NotFoundHandler()).ServeHTTP(reply, r)
+		if passed := reply.Code == http.StatusNotFound; passed != allowed {
+			t.Errorf("Host %q: status %d", host, reply.Code)
+		}
+	}
+}
+
+func TestServeFinishesRequestsInFlight(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	shuttingDown := make(chan struct{})
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		stop()
+		<-shuttingDown
+		w.WriteHeader(http.StatusNoContent)
+	})}
+	server.RegisterOnShutdown(func() { close(shuttingDown) })
+	served := make(chan error, 1)
+	go func() { served <- serveUntil(ctx, listener, server) }() // ends with ctx
+
+	if status, _ := (page{T: t, url: "http://" + listener.Addr().String()}).get("/", nil); status != http.StatusNoContent {
+		t.Errorf("status %d", status)
+	}
+	must(t, <-served)
+}
