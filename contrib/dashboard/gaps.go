@@ -65,7 +65,7 @@ func leaderGaps(found *reading) []gap {
 	}
 	// The only store that marks leaders, one Redis, is also the only one that has a diagnosis.
 	if unsupported(found.diagnosis.err) && len(found.leaders) == 0 {
-		return []gap{{Text: "This store does not mark leaders. Name their keys with dashboard.WithLeaders."}}
+		return []gap{{Text: "This store does not mark leaders. Name their keys with dashboard.WithLeaders, or holdfast serve --leader."}}
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ func jobGaps(found *reading) []gap {
 func diagnosisGaps(found *reading) []gap {
 	switch err := found.diagnosis.err; {
 	case unsupported(err):
-		return []gap{{Text: "This store has no server checks here. For the servers of a majority, run holdfast doctor."}}
+		return []gap{{Text: "The page runs server checks only on one Redis. For a majority, run holdfast doctor."}}
 	case errors.Is(err, errStillChecking):
 		return []gap{blind("The server checks are still running.")}
 	case err != nil:

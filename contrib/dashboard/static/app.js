@@ -45,13 +45,22 @@ async function fetchState(signal) {
 }
 
 function receive(state) {
-  update(byId("scope"), state.prefix ? ["prefix ", html("code", {}, state.prefix)] : "no prefix");
+  update(byId("scope"), scopeView(state));
   if (state.unavailable) {
     fail("The store cannot be read", state.unavailable);
     return;
   }
   Object.assign(page, { state, failure: null, receivedAt: Date.now() });
   page.timeline.record(state);
+}
+
+/** Names what the page looks at. Only the server checks know the address. */
+function scopeView({ prefix, findings }) {
+  const servers = [...new Set(findings.map((finding) => finding.server))];
+  return [
+    prefix ? ["prefix ", html("code", {}, prefix)] : "no prefix",
+    servers.length > 0 && [" on ", servers.length === 1 ? html("code", {}, servers[0]) : plural(servers.length, "server")],
+  ];
 }
 
 function fail(title, cause) {
@@ -87,8 +96,11 @@ function renderReading(state, problems) {
   // The drawing explains problems. Without any it goes last, where its changes do not move the table.
   const drawing = drawingView(state);
   const troubled = problems.length > 0;
-  update(byId("attention"), gapsView(state.gaps), troubled && html("div", { class: "trouble" }, problemsView(problems), drawing));
-  update(byId("panels"), html("div", { class: "columns" }, leadersView(state), jobsView(state), checksView(state)), !troubled && drawing);
+  update(byId("attention"), gapsView(state.gaps.filter((gap) => gap.blind)), troubled && html("div", { class: "trouble" }, problemsView(problems), drawing));
+  update(byId("panels"),
+    html("div", { class: "columns" }, leadersView(state), jobsView(state), checksView(state)),
+    !troubled && drawing,
+    html("footer", {}, state.gaps.filter((gap) => !gap.blind).map((gap) => note(gap.text))));
   byId("locks").hidden = !state.canList;
   update(byId("lock-count"), lockCountInWords(state));
   update(byId("lock-table"), lockTableView(state, byId("filter").value));

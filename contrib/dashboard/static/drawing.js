@@ -5,13 +5,13 @@
 const grid = { boxHeight: 52, columnGap: 40, rowGap: 14, cycleGap: 44, loopWidth: 40, margin: 10, padding: 12 };
 const characterWidth = 7.4; // roughly, in the fonts of a box
 const maxLine = 32; // characters
-const maxShrinkable = 620; // a wider drawing scrolls where there is no room, because it would shrink too much
+const maxCompactWidth = 620; // a wider drawing gets a row of its own, and scrolls where a compact one shrinks
 
 function drawingView(state) {
   const { boxes, arrows } = waitGraph(state);
   if (arrows.length === 0) return null;
   const { width, height } = arrange(boxes, arrows, state.deadlocks);
-  const size = { width, height, viewBox: `0 0 ${width} ${height}`, class: width <= maxShrinkable && "shrinks" };
+  const size = { width, height, viewBox: `0 0 ${width} ${height}`, class: width <= maxCompactWidth ? "compact" : "wide" };
   return panel("drawing", "Who waits for whom", "",
     html("div", { class: "canvas" },
       svg("svg", { ...size, role: "group", "aria-label": "Who waits for whom" },
@@ -120,7 +120,7 @@ function boxView({ key, title, text, x, y, width, inCycle, toBreak }) {
     svg("svg", size, // cuts off what is too wide
       svg("text", { class: "title", x: grid.padding, y: 22 }, elide(title, maxLine)),
       svg("text", { x: grid.padding, y: 40 }, secondLine)),
-    toBreak && svg("g", { class: "flag", transform: `translate(${width - 88} -9)` },
+    toBreak && svg("g", { class: "flag", transform: `translate(${width - 88} -10)` },
       svg("rect", { width: 78, height: 18, rx: 9 }),
       svg("text", { x: 39, y: 13 }, "break this")),
   ];
