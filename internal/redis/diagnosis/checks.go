@@ -47,7 +47,7 @@ func (s *server) checkRole(context.Context) {
 	case role == "master" || role == "primary":
 		s.add("role", OK, "It is a primary.")
 	case role == "slave" || role == "replica":
-		s.add("role", Bad, "It is a replica. Locks can be neither taken nor given back here, only on its primary.")
+		s.add("role", Bad, "It is a replica. Locks can be neither taken nor released here, only on its primary.")
 	default:
 		s.unknown("role", s.noInfo)
 	}
@@ -79,7 +79,7 @@ func (s *server) checkCluster(ctx context.Context) {
 			s.fail(err)
 			return
 		}
-		s.unknown("cluster", "CLUSTER INFO is refused ("+s.why(err)+")")
+		s.unknown("cluster", s.refused("CLUSTER INFO", err, "+cluster|info"))
 		return
 	}
 	state := parseFields(text)
@@ -182,7 +182,7 @@ func (s *server) checkClock(ctx context.Context) {
 		}
 		if err != nil {
 			if s.tried("TIME", level, means, err); !s.silent {
-				s.unknown("clock", "TIME is refused")
+				s.unknown("clock", s.refused("TIME", err, "+time"))
 			}
 			return
 		}
@@ -254,13 +254,13 @@ func (s *server) checkMinReplicas(ctx context.Context) {
 	case why+why2 != "":
 		s.unknown("min-replicas", cmp.Or(why, why2))
 	case least == "0" || lag == "0":
-		s.add("min-replicas", Warning, "min-replicas-to-write is off. A primary that is cut off goes on giving locks, "+
+		s.add("min-replicas", Warning, "min-replicas-to-write is off. A primary that is cut off keeps granting locks, "+
 			"beside the one that was promoted in its place.")
 	case major > 0 && major < 7: // github.com/redis/redis/pull/10160
 		s.add("min-replicas", Warning, "min-replicas-to-write is %s, but before 7.0 scripts ignore it. A primary that is cut off "+
 			"goes on renewing and granting locks: upgrade, or use WithReplicas.", least)
 	default:
 		s.add("min-replicas", OK, "min-replicas-to-write is %s, with a lag of at most %s s. "+
-			"A primary that is cut off gives no locks after that time.", least, lag)
+			"A primary that is cut off grants no locks after that time.", least, lag)
 	}
 }

@@ -2,7 +2,8 @@
 // locks. It implements holdfast.Diagnose.
 //
 // diagnosis.go finds the servers, server.go queries one, checks.go judges its settings,
-// rights.go tries what locks do with the calls in scripts.go, and topology.go finds several
+// rights.go tries what locks do with the calls in scripts.go, remedy.go names missing
+// permissions, and topology.go finds several
 // servers behind one address. text.go cleans what servers say.
 package diagnosis
 

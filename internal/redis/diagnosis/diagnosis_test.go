@@ -1,10 +1,12 @@
 package diagnosis_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -96,15 +98,18 @@ func TestDiagnoseDocumentedRights(t *testing.T) {
 	requireFinding(t, full, "rights", holdfast.DiagnosisOK, "may do all")
 	requireFinding(t, full, "version", soundVersion(t), "Version") // HELLO tells it to everybody
 	requireFinding(t, full, "role", holdfast.DiagnosisOK, "primary")
-	for _, check := range []string{"loading", "replicas", "uptime"} {
-		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: INFO is refused (NOPERM")
+	for _, check := range []string{"writers", "loading", "replicas", "uptime"} {
+		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: INFO is refused (NOPERM", "needs the permission +info.")
 	}
 	for check, name := range map[string]string{"memory": "maxmemory-policy", "persistence": "appendonly"} {
-		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: CONFIG GET "+name+" is refused (NOPERM")
+		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: CONFIG GET "+name+" is refused (NOPERM",
+			"needs the permission +info or +config|get.")
 	}
+	granted := diagnosed(t, aclUser(t, s, append(rights, "+info", "+config|get")...), holdfast.WithPrefix("locks:"))
+	require.NotContains(t, strings.ToLower(listed(granted)), "not known")
 	requireNothingLeft(t, s)
 	d := diagnosed(t, aclUser(t, s, rights...), holdfast.WithPrefix("others:"))
-	requireFinding(t, d, "rights", holdfast.DiagnosisBad, "SET is refused (NOPERM")
+	requireFinding(t, d, "rights", holdfast.DiagnosisBad, "SET is refused (NOPERM", "~others:* ~{others:*}:*")
 	d = diagnosed(t, s.Client(), holdfast.WithPrefix("x}"))
 	requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "no room for companion keys")
 	require.NoError(t, d.Err())
@@ -129,7 +134,7 @@ func TestDiagnoseRights(t *testing.T) {
 		{"-evalsha", holdfast.DiagnosisWarning, "EVALSHA is refused (NOPERM", nil},
 		{"-pttl", holdfast.DiagnosisBad, "The script that renews", nil},
 		{"-pexpire", holdfast.DiagnosisBad, "The script that renews", nil},
-		{"-del", holdfast.DiagnosisBad, "The script that gives locks back", nil},
+		{"-del", holdfast.DiagnosisBad, "The script that releases locks", nil},
 		{"-zadd", holdfast.DiagnosisWarning, "must wait fails", nil},
 		{"-hset", holdfast.DiagnosisWarning, "must wait fails", nil},
 		{"-zpopmin", holdfast.DiagnosisWarning, "handed to nobody", nil},
@@ -151,6 +156,8 @@ func TestDiagnoseRights(t *testing.T) {
 			d := diagnosed(t, client, append(c.opts, holdfast.WithPrefix("locks:"))...)
 			requireFinding(t, d, "rights", c.level, c.part)
 			requireNo(t, d, "rights", holdfast.DiagnosisOK)
+			missing := map[string]string{"resetchannels": "&holdfast:*", "resetkeys": "~locks:*"}[c.change]
+			require.Regexp(t, regexp.QuoteMeta(cmp.Or(missing, "+"+c.change[1:]))+"[ .,]", listed(d))
 			require.Equal(t, c.level == holdfast.DiagnosisBad, d.Err() != nil, listed(d))
 			require.NotContains(t, listed(d), "secret", "the password")
 			for _, key := range s.Admin().Keys(t.Context(), "*").Val() { // without DEL
@@ -237,7 +244,7 @@ func TestDiagnoseOtherServers(t *testing.T) {
 	requireFinding(t, d, "loading", holdfast.DiagnosisBad, "is loading")
 	requireFinding(t, d, "uptime", holdfast.DiagnosisOK, "1h0m0s")
 	requireFinding(t, d, "role", holdfast.DiagnosisBad, "replica")
-	requireFinding(t, d, "version", holdfast.DiagnosisWarning, "INFO does not say it")
+	requireFinding(t, d, "version", holdfast.DiagnosisWarning, "INFO does not report it")
 	for _, far := range []time.Duration{time.Hour, -time.Hour} {
 		now := time.Now().Add(far)
 		d = answering("TIME", faultproxy.Raw(faultproxy.ArrayReply(

@@ -20,7 +20,7 @@ const (
 	messageTime = time.Second // within which a published message must come
 
 	needsWaiting = "An Acquire that must wait fails. TryAcquire works."
-	needsWaking  = "Waiters are not woken. They find their grants by their calls, up to 2/3 s later."
+	needsWaking  = "Waiters are not woken. They learn of their grants by polling, up to 2/3 s later."
 	needsCycles  = "Deadlocks across processes are not found."
 )
 
@@ -38,7 +38,7 @@ func (s *server) tried(what string, level Level, means string, err error) bool {
 		return true
 	case s.silent:
 	case refused:
-		s.add(checkRights, level, "%s is refused (%s). %s", what, s.why(err), means)
+		s.add(checkRights, level, "%s is refused (%s). %s%s", what, s.why(err), means, s.remedy(what, err))
 	case errors.As(err, &odd):
 		s.add(checkRights, Warning, "%s: %s. %s", what, s.why(err), means)
 	default:
@@ -62,7 +62,7 @@ func (s *server) checkRights(ctx context.Context) {
 		return
 	}
 	if s.key == "" {
-		s.add(checkRights, OK, "No lock with this prefix lives here. What the user may do was not tried.")
+		s.add(checkRights, OK, "No lock with this prefix lives here. The user's permissions were not tried.")
 		return
 	}
 	id := "holdfast-diagnose/" + s.x.id
@@ -83,7 +83,7 @@ func (s *server) checkRights(ctx context.Context) {
 func (t *trial) run(ctx context.Context) {
 	err := t.c.SetNX(ctx, t.key, t.owner, trialTTL).Err()
 	if text, refused := refusal.Text(err); refused && !refusal.Forbidden(text) {
-		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; what the user may do was not tried.", t.why(err))
+		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; the user's permissions were not tried.", t.why(err))
 		return
 	}
 	set := t.tried("SET", Bad, "No lock can be taken.", err)
@@ -133,7 +133,7 @@ func deleteKeys(ctx context.Context, c redis.Cmdable, keys ...string) {
 func (t *trial) scripts(ctx context.Context) bool {
 	err := t.runNoop(ctx, (*script.Script).ByText)
 	if err != nil {
-		if t.tried("EVAL", Bad, "Locks cannot be given back or renewed, so none is taken.", err); !t.silent {
+		if t.tried("EVAL", Bad, "Locks cannot be released or renewed, so none is taken.", err); !t.silent {
 			t.add("scripts", Bad, "Scripts do not run. Locks consist of them.")
 		}
 		return false
@@ -175,24 +175,24 @@ func (t *trial) listen(ctx context.Context) {
 // hold asks for the lock and renews it, as its owner does.
 func (t *trial) hold(ctx context.Context) {
 	err := t.runAcquire(ctx)
-	if !t.tried("The script that takes locks", Bad, "Who has a lock cannot be learned.", err) && t.silent {
+	if !t.tried(stepAcquire, Bad, "The holder of a lock cannot be read.", err) && t.silent {
 		return
 	}
 	err = t.runRenew(ctx)
-	t.tried("The script that renews locks", Bad, "Locks are lost at the end of their first lease.", err)
+	t.tried(stepRenew, Bad, "Locks are lost at the end of their first lease.", err)
 }
 
 // handOver queues a waiter, hands the lock to it and releases it.
 func (t *trial) handOver(ctx context.Context) {
-	waits := t.queues && t.tried("The script that waits for locks", Warning, needsWaiting, t.runWait(ctx))
+	waits := t.queues && t.tried(stepWait, Warning, needsWaiting, t.runWait(ctx))
 	if t.silent {
 		return
 	}
-	const what, means = "The script that gives locks back", "A lock stays until its TTL ends."
+	const what, means = stepRelease, "A lock stays until its TTL ends."
 	if handed, err := t.runRelease(ctx, t.owner); !handed {
 		if t.tried(what, Bad, means, err) && waits {
-			t.add(checkRights, Warning, "A lock that is given back is handed to nobody: ZPOPMIN, HGET or HDEL may be refused. "+
-				"Waiters find it free by their calls, up to 2/3 s later.")
+			t.add(checkRights, Warning, "A released lock is handed to nobody: the user may lack the permission +zpopmin, +hget or +hdel. "+
+				"Waiters find it free by polling, up to 2/3 s later.")
 		}
 		return
 	}
@@ -217,7 +217,7 @@ func (t *trial) fence(ctx context.Context) {
 		level = Bad
 	}
 	err := t.runFence(ctx)
-	t.tried("INCR in a script", level, means, err)
+	t.tried(stepFence, level, means, err)
 }
 
 // cycles notes that a flow waits, and reads it, as the search for deadlocks does.
@@ -227,7 +227,7 @@ func (t *trial) cycles(ctx context.Context) {
 		what string
 		run  func() error
 	}{
-		{"The script that notes who waits", func() error { return t.runNote(ctx) }},
+		{stepNote, func() error { return t.runNote(ctx) }},
 		{"GET", func() error { return notNil(t.c.Get(ctx, t.key).Err()) }},
 		{"HGETALL", func() error { return t.c.HGetAll(ctx, waits).Err() }},
 		{"HDEL", func() error { return t.c.HDel(ctx, waits, "1").Err() }},

@@ -19,6 +19,9 @@ import (
 const (
 	channelPrefix = "holdfast:"
 	trialMillis   = int64(trialTTL / time.Millisecond)
+
+	// fenceSource draws a token from a counter that, unlike a real one, expires.
+	fenceSource = `redis.call('SET', KEYS[1], '1', 'PX', ARGV[1]) return redis.call('INCR', KEYS[1])`
 )
 
 var (
@@ -27,9 +30,7 @@ var (
 	waitScript    = script.New(lua.Wait)
 	releaseScript = script.New(lua.Release)
 	noteScript    = script.New(lua.Note)
-
-	// fenceScript draws a token from a counter that, unlike a real one, expires.
-	fenceScript = script.New(`redis.call('SET', KEYS[1], '1', 'PX', ARGV[1]) return redis.call('INCR', KEYS[1])`)
+	fenceScript   = script.New(fenceSource)
 )
 
 // keys returns the key and its companions, as scripts want them.

@@ -18,7 +18,7 @@ import (
 // What several places find.
 const (
 	checkReachable = "reachable"
-	checkRights    = "rights"
+	checkRights    = "rights" // released as a value of Finding.Check
 	checkWrites    = "writes"
 )
 
@@ -37,6 +37,7 @@ type server struct {
 	noTrial bool              // a refusal that is told already
 	silent  bool              // it has stopped answering
 
+	infoForbidden        bool // the user lacks the permission for INFO
 	writable, scriptable bool // SET and scripts have worked
 
 	// Guarded by x.mu.
@@ -53,9 +54,32 @@ func (s *server) add(check string, level Level, format string, args ...any) {
 	s.findings = append(s.findings, Finding{Check: check, Level: level, Text: fmt.Sprintf(format, args...)})
 }
 
-// unknown adds what the server did not tell.
+// unknown adds a check that could not be made.
 func (s *server) unknown(check, why string) {
-	s.add(check, Warning, "Not known: %s.", cmp.Or(why, "INFO does not say it"))
+	s.add(check, Warning, "Not known: %s.", cmp.Or(why, "INFO does not report it"))
+}
+
+// refused says that the server has refused a command, and names the permission if that is what the user lacks.
+func (s *server) refused(command string, err error, permission string) string {
+	text := command + " is refused (" + s.why(err) + ")"
+	if isForbidden(err) {
+		text += needs(permission)
+	}
+	return text
+}
+
+// needs returns a clause that names the permissions of which any one allows a check.
+func needs(permissions ...string) string {
+	if len(permissions) == 0 {
+		return ""
+	}
+	return "; this check needs the permission " + strings.Join(permissions, " or ")
+}
+
+// isForbidden reports whether err says that the user lacks a permission.
+func isForbidden(err error) bool {
+	said, _ := refusal.Text(err)
+	return refusal.Forbidden(said)
 }
 
 // fail notes that the server has given no answer.
@@ -75,7 +99,7 @@ func (s *server) failure() []Finding {
 		return nil
 	case !s.reached:
 		return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
-			"It does not answer (%s). Locks whose keys live here can be neither taken nor given back.", s.why(s.err))}}
+			"It does not answer (%s). Locks whose keys live here can be neither taken nor released.", s.why(s.err))}}
 	}
 	return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
 		"It stopped answering (%s). The rest is not known.", s.why(s.err))}}
@@ -125,7 +149,7 @@ func (s *server) readInfo(ctx context.Context) bool {
 	sent := time.Now()
 	text, err := s.c.Info(ctx).Result()
 	said, refused := refusal.Text(err)
-	if err != nil && !refused {
+	if err != nil && (!refused || (isFromSentinels(err) && letsIn(said))) {
 		s.fail(err)
 		return false
 	}
@@ -133,7 +157,7 @@ func (s *server) readInfo(ctx context.Context) bool {
 	s.reached = true
 	s.x.mu.Unlock()
 	if refused && !letsIn(said) {
-		s.add("login", Bad, "It refuses the connection (%s). Locks can be neither taken nor given back.", s.why(err))
+		s.add("login", Bad, "It refuses the connection (%s). Locks can be neither taken nor released.", s.why(err))
 		return false
 	}
 	if advice := setupAdvice(said); advice != "" {
@@ -143,11 +167,15 @@ func (s *server) readInfo(ctx context.Context) bool {
 	s.add(checkReachable, OK, "It answered within %v.", time.Since(sent).Round(10*time.Microsecond))
 	s.info = parseFields(text)
 	if refused {
-		s.noInfo = "INFO is refused (" + s.why(err) + ")"
+		s.noInfo, s.infoForbidden = s.refused("INFO", err, "+info"), isForbidden(err)
 		s.hello(ctx)
 	}
 	return !s.silent
 }
+
+// isFromSentinels reports whether the Sentinels have named no primary. The error wraps their replies, which must not
+// pass for those of the primary. go-redis has no type for it.
+func isFromSentinels(err error) bool { return strings.Contains(err.Error(), "all sentinels specified") }
 
 // letsIn reports whether a refusal is about a command, not about the connection.
 func letsIn(said string) bool {
@@ -170,11 +198,11 @@ func setupAdvice(said string) string {
 	switch {
 	case slices.Contains(words, "info"):
 	case slices.Contains(words, "select"), strings.Contains(said, "DB index"):
-		return "Its option DB needs the right +select, and a server that has that database."
+		return "Its option DB needs the permission +select, and a server that has that database."
 	case slices.Contains(words, "client|setname"), strings.Contains(said, "'client'"), strings.Contains(said, "Client names"):
-		return "Its option ClientName needs the right +client|setname, and a name without spaces."
+		return "Its option ClientName needs the permission +client|setname, and a name without spaces."
 	case strings.Contains(said, "'readonly'"):
-		return "Its options ReadOnly, RouteByLatency and RouteRandomly need the right +readonly."
+		return "Its options ReadOnly, RouteByLatency and RouteRandomly need the permission +readonly."
 	}
 	return ""
 }
@@ -243,5 +271,12 @@ func (s *server) setting(ctx context.Context, field, name string) (value, why st
 		s.fail(err)
 		return "", "CONFIG GET " + name + " was not answered"
 	}
-	return "", "CONFIG GET " + name + " is refused (" + s.why(err) + ")"
+	var permissions []string
+	if field != "" && s.infoForbidden {
+		permissions = append(permissions, "+info")
+	}
+	if isForbidden(err) {
+		permissions = append(permissions, "+config|get")
+	}
+	return "", "CONFIG GET " + name + " is refused (" + s.why(err) + ")" + needs(permissions...)
 }

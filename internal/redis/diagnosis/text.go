@@ -45,6 +45,9 @@ func describe(err error, password string) string {
 	if errors.Is(err, io.EOF) {
 		return "EOF: it closed the connection, as a server does that expects TLS, or a proxy that lacks a command (twemproxy: HELLO)"
 	}
+	if errors.Is(err, redis.Nil) && isFromSentinels(err) {
+		return "the Sentinels know no primary with this name"
+	}
 	// Redis repeats the arguments of a command that it does not know, AUTH included, and
 	// truncates them: no search for the password would find that.
 	text, _, _ := strings.Cut(err.Error(), ", with args beginning with")

@@ -56,7 +56,10 @@ func (s *server) checkClient(context.Context) {
 // checkWriters reports replication in which several servers accept writes: KeyDB's active
 // replicas, and Redis Software's Active-Active databases, whose INFO has a section crdt.
 func (s *server) checkWriters(ctx context.Context) {
-	if s.info["role"] == "active-replica" || s.noInfo == "" && strings.Contains(s.c.Info(ctx, "crdt").Val(), "crdt_") {
+	switch {
+	case s.info["role"] != "active-replica" && s.noInfo != "":
+		s.unknown("writers", s.noInfo)
+	case s.info["role"] == "active-replica" || strings.Contains(s.c.Info(ctx, "crdt").Val(), "crdt_"):
 		s.add("writers", Bad, "It is one of several servers that accept writes and merge them later (Active-Active). "+
 			"Each can grant the same lock: use a database with one primary, or package redlock.")
 	}

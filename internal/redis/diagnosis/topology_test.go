@@ -180,7 +180,7 @@ func TestDiagnoseACluster(t *testing.T) {
 	}
 	d := diagnosed(t, c, holdfast.WithPrefix("{locks}:"))
 	require.NoError(t, d.Err())
-	require.Equal(t, 2, strings.Count(listed(d), "was not tried"))
+	require.Equal(t, 2, strings.Count(listed(d), "were not tried"))
 	require.Equal(t, 1, strings.Count(listed(d), "may do all"))
 
 	d = diagnosed(t, set.Nodes[0].Client())
@@ -194,7 +194,7 @@ func TestDiagnoseACluster(t *testing.T) {
 	}
 	if !redistest.Before(t, 7, 0) { // whose users have all subcommands or none, and no sharded channels
 		d = diagnosed(t, limited("~*", "&*", "+@all", "-cluster|info", "-ssubscribe"))
-		requireFinding(t, d, "cluster", holdfast.DiagnosisWarning, "Not known: CLUSTER INFO is refused (NOPERM")
+		requireFinding(t, d, "cluster", holdfast.DiagnosisWarning, "Not known: CLUSTER INFO is refused (NOPERM", "+cluster|info")
 		requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "SSUBSCRIBE is refused (NOPERM")
 	}
 	limited("~*", "&*", "+@all", "-readonly")
