@@ -27,6 +27,9 @@ func breakLock(ctx context.Context, i *invocation) error {
 		if err != nil && !errors.Is(err, holdfast.ErrNotHeld) {
 			return err
 		}
+		if err != nil {
+			i.warnAll(i.searchLock(ctx, s, key).notes())
+		}
 		if i.json {
 			return errors.Join(err, i.printJSON(breakJSON{s.name, key, i.owner, err == nil, newExactJSON(key, i.owner)}))
 		}

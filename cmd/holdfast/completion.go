@@ -125,22 +125,28 @@ func bashCompletion() string {
 // zshScript works both when it is sourced and as the file _holdfast in $fpath.
 const zshScript = `#compdef holdfast
 _holdfast() {
-	local curcontext=$curcontext state line dashes=${words[(i)--]}
-	local -a common commands
-	if ((dashes < CURRENT)); then
-		shift $dashes words
-		((CURRENT -= dashes))
-		_normal
-		return
-	fi
-	common=(%s
+	local n command
+	local -a specs subcommands
+	for ((n = 2; n < CURRENT; n++)); do
+		case $words[n] in
+		--)
+			shift $n words
+			((CURRENT -= n))
+			_normal
+			return
+			;;
+		%s) ((n++)) ;;
+		-*) ;;
+		*) command=${command:-$words[n]} ;;
+		esac
+	done
+	subcommands=(%s
 	)
-	commands=(%s
+	specs=(%s
 	)
-	_arguments -C -A '-*' $common '1: :->command' '*:: :->arguments' && return
-	case $state:$words[1] in
-	command:*) _describe command commands ;;
+	case $command in
 %s	esac
+	_arguments $specs '1: :{_describe command subcommands}'
 }
 if [[ $funcstack[1] == _holdfast ]]; then
 	_holdfast "$@"
@@ -153,28 +159,29 @@ func zshCompletion() string {
 	var names, cases strings.Builder
 	for _, c := range commands() {
 		names.WriteString("\n\t\t" + shellQuote(c.name+":"+c.summary))
-		operands := "*: : "
+		operands := "*: :()" // with a message in place of the empty list, zsh would not insert flags
 		if choices := operandChoices(c); choices != nil {
-			operands = "1: :(" + strings.Join(choices, " ") + ")"
+			operands = "2: :(" + strings.Join(choices, " ") + ")"
 		}
-		fmt.Fprintf(&cases, "\targuments:%s) _arguments $common %s%s ;;\n", c.name, shellQuote(operands), zshFlags(c.flags, " \\\n\t\t"))
+		fmt.Fprintf(&cases, "\t%s) specs+=(%s%s) ;;\n", c.name, shellQuote(operands), zshFlags(c.flags))
 	}
-	return fmt.Sprintf(zshScript, zshFlags(commonFlags(), "\n\t\t"), names.String(), cases.String())
+	files, others := valueFlags()
+	return fmt.Sprintf(zshScript, strings.Join(slices.Concat(files, others), " | "), names.String(), zshFlags(commonFlags()), cases.String())
 }
 
-// zshFlags returns the specifications of flags for _arguments, each after a separator.
-func zshFlags(flags []flagSpec, separator string) string {
+// zshFlags returns the specifications of flags for _arguments, one on each line.
+func zshFlags(flags []flagSpec) string {
 	escape := strings.NewReplacer("[", `\[`, "]", `\]`, ":", `\:`)
 	var b strings.Builder
 	for _, f := range flags {
-		equals, value := "=", ":"+f.value+": "
+		equals, value := "=", ":"+f.value+":"
 		switch f.value {
 		case "":
 			equals, value = "", ""
 		case fileValue:
 			value = ":" + f.value + ":_files"
 		}
-		b.WriteString(separator + shellQuote("*--"+f.name+equals+"["+escape.Replace(f.summary)+"]"+value))
+		b.WriteString("\n\t\t" + shellQuote("*--"+f.name+equals+"["+escape.Replace(f.summary)+"]"+value))
 	}
 	return b.String()
 }

@@ -32,8 +32,9 @@ func deadlocks(ctx context.Context, i *invocation) error {
 		if err != nil {
 			return err
 		}
-		if len(cycles) == 0 && !i.json {
-			_, err = fmt.Fprintln(i.stdout, "no deadlocks")
+		i.warnAll(s.partialView(ctx))
+		if len(cycles) == 0 {
+			return i.printNoDeadlocks(ctx, s)
 		}
 		for n, cycle := range cycles {
 			if err = i.printCycle(s, n, cycle); err != nil {
@@ -42,6 +43,20 @@ func deadlocks(ctx context.Context, i *invocation) error {
 		}
 		return err
 	})
+}
+
+// printNoDeadlocks gives the all-clear, with a warning if no lock at all is held where it has looked.
+func (i *invocation) printNoDeadlocks(ctx context.Context, s *server) error {
+	i.warnAll(i.searchPattern(ctx, s, "*").notes())
+	if i.json {
+		return nil
+	}
+	text := "no deadlocks"
+	if i.prefix != "" {
+		text += " under the prefix " + quoteWord(i.prefix)
+	}
+	_, err := fmt.Fprintln(i.stdout, text)
+	return err
 }
 
 func (i *invocation) printCycle(s *server, n int, cycle []holdfast.DeadlockWait) error {

@@ -82,7 +82,7 @@ func parseTerm(number, unitName string) (time.Duration, error) {
 
 func parseUnit(name string) (time.Duration, error) {
 	if name == "M" {
-		return 0, errors.New("M could mean minutes or months: write min, or use days")
+		return 0, errors.New("the unit M could mean minutes or months: write min, or use days")
 	}
 	switch strings.ToLower(name) {
 	case "ns", "nsec", "nanosecond", "nanoseconds":

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -17,6 +18,10 @@ type inspectJSON struct {
 	lockJSON
 	detailsJSON
 	Waiters []waiterJSON `json:"waiters"`
+
+	FullKey    string       `json:"full_key"`
+	Similar    []similarKey `json:"similar,omitempty"`
+	Incomplete string       `json:"search_incomplete,omitempty"`
 }
 
 type waiterJSON struct {
@@ -37,16 +42,22 @@ func inspect(ctx context.Context, i *invocation) error {
 		if err != nil {
 			return err
 		}
-		if i.json {
-			return i.printJSON(newInspectJSON(s.name, info))
+		q := &search{}
+		if info.Free() {
+			q = i.searchLock(ctx, s, info.Key)
 		}
-		return i.printLock(info)
+		if i.json {
+			line := newInspectJSON(s.name, info)
+			line.FullKey, line.Similar, line.Incomplete = i.prefix+info.Key, q.similar, q.incomplete
+			return i.printJSON(line)
+		}
+		return i.printLock(info, q)
 	})
 }
 
 func newInspectJSON(server string, info holdfast.LockInfo) inspectJSON {
 	told := detailsJSON{int64(info.Token), info.Since, info.Host, info.PID, info.Labels}
-	all := inspectJSON{newLockJSON(server, info), told, []waiterJSON{}}
+	all := inspectJSON{lockJSON: newLockJSON(server, info), detailsJSON: told, Waiters: []waiterJSON{}}
 	for _, w := range info.Waiters {
 		holds := append([]string{}, w.Holds...)
 		all.Waiters = append(all.Waiters, waiterJSON{
@@ -56,13 +67,13 @@ func newInspectJSON(server string, info holdfast.LockInfo) inspectJSON {
 	return all
 }
 
-// printLock writes a lock and its waiters for readers.
-func (i *invocation) printLock(info holdfast.LockInfo) error {
+// printLock writes a lock and its waiters for readers. q is the search for a free lock.
+func (i *invocation) printLock(info holdfast.LockInfo, q *search) error {
 	rows := [][]string{{"KEY", quoteCell(info.Key)}}
 	var told [][]string
 	switch kind := kindOf(info); {
 	case info.Free():
-		rows = append(rows, []string{"HOLDER", i.paint(green, "nobody: the lock is free")})
+		rows = append(rows, i.freeRows(q)...)
 	case kind.Exclusive():
 		rows = append(rows, []string{"HOLDER", quoteCell(info.Holder)}, []string{"OWNER", quoteCell(info.Owner)},
 			[]string{"TTL", ttlText(info.TTL)})
@@ -82,6 +93,28 @@ func (i *invocation) printLock(info holdfast.LockInfo) error {
 		return err
 	}
 	return table(i.stdout, waiterRows(info))
+}
+
+// freeRows says where inspect has found no holder, and what may have been meant.
+func (i *invocation) freeRows(q *search) [][]string {
+	holder := i.paint(green, "nobody: the lock is free")
+	switch {
+	case q.count > 0:
+		holder = i.paint(yellow, "nobody, but a similar key is held")
+	case q.incomplete != "":
+		holder = i.paint(yellow, "nobody has this exact key")
+	}
+	rows := [][]string{{"CHECKED", quoteWord(q.prefix+q.text) + " " + q.server.place()}, {"HOLDER", holder}}
+	for _, text := range q.descriptions() {
+		rows = append(rows, []string{"SIMILAR", text})
+	}
+	if q.incomplete != "" {
+		rows = append(rows, []string{"NOTE", "the search for similar keys " + q.incomplete})
+	}
+	if strings.ContainsAny(q.text, "*?") {
+		rows = append(rows, []string{"NOTE", "inspect takes one key; for a pattern use ls"})
+	}
+	return rows
 }
 
 // waiterRows is the table of the waiters. It shows what they want unless all is exclusive.

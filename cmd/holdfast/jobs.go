@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,6 +30,14 @@ func jobs(ctx context.Context, i *invocation) error {
 			return err
 		}
 		err = i.printJobs(s, all)
+		i.warnAll(s.partialView(ctx))
+		unknown := slices.IndexFunc(all, func(job holdfast.JobInfo) bool { return job.LastTick.IsZero() && job.Holder == "" })
+		switch {
+		case len(all) == 0:
+			i.warnAll(i.searchJob(ctx, s, "").notes())
+		case unknown >= 0: // one search is enough to show a wrong prefix or database
+			i.warnAll(i.searchJob(ctx, s, all[unknown].Key).notes())
+		}
 		if err != nil || i.maxAge == nil {
 			return err
 		}
@@ -101,11 +110,13 @@ type forgetJSON struct {
 func forget(ctx context.Context, i *invocation) error {
 	key := i.operands[0]
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+		before := i.searchJob(ctx, s, key)
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
 		if err := s.locker.ForgetTick(limited, key); err != nil {
 			return err
 		}
+		i.warnAll(before.notes())
 		if i.json {
 			return i.printJSON(forgetJSON{s.name, key, newExactJSON(key, "")})
 		}

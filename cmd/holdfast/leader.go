@@ -29,6 +29,9 @@ func leader(ctx context.Context, i *invocation) error {
 		if err == nil && l.Announcement == "" && len(i.targets) > 1 {
 			l.Announcement = s.announcementOnMajority(limited, i.prefix+key, l.Owner)
 		}
+		if errors.Is(err, holdfast.ErrNotHeld) {
+			i.warnAll(i.searchLock(ctx, s, key).notes())
+		}
 		if i.json && (err == nil || errors.Is(err, holdfast.ErrNotHeld)) {
 			lock := newLockJSON(s.name, holdfast.LockInfo{Key: key, Holder: l.Holder, Owner: l.Owner, TTL: -1})
 			return errors.Join(err, i.printJSON(leaderJSON{lock, int64(l.Term), l.Announcement}))

@@ -5,9 +5,22 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
+
+// clockTolerance is how far a holder's clock may be ahead before its lock's age counts as unknown.
+const clockTolerance = time.Second
+
+// listJSON is a line of ls.
+type listJSON struct {
+	lockJSON
+	Age     *int64 `json:"age_ms,omitempty"`
+	Waiters int    `json:"waiters"`
+}
 
 // list is the command ls.
 func list(ctx context.Context, i *invocation) error {
@@ -17,27 +30,85 @@ func list(ctx context.Context, i *invocation) error {
 	}
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		infos, err := s.held(ctx, pattern)
-		if i.json {
-			for _, info := range infos {
-				if err := i.printJSON(newLockJSON(s.name, info)); err != nil {
-					return err
-				}
+		if err != nil {
+			if len(infos) == 0 {
+				return err
 			}
-			return err
+			return errors.Join(i.printList(s, infos, time.Now()), err)
 		}
-		if err != nil && len(infos) == 0 {
-			return err
+		err = i.printList(s, infos, s.now(ctx))
+		i.warnAll(s.partialView(ctx))
+		if len(infos) == 0 {
+			i.warnAll(i.searchPattern(ctx, s, pattern).notes())
 		}
-		rows := [][]string{{"KEY", "HOLDER", "TTL"}}
-		for _, info := range infos {
-			rows = append(rows, []string{quoteCell(info.Key), holdersText(info, quoteCell), ttlText(info.TTL)})
-		}
-		return errors.Join(table(i.stdout, rows), err)
+		return err
 	})
 }
 
-// held returns the locks that match a pattern, sorted. With an error it returns what came
-// before that.
+// printList prints locks. New columns go at the end, because scripts read the others by position.
+func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Time) error {
+	if !i.json {
+		rows := [][]string{{"KEY", "HOLDER", "TTL", "AGE", "WAITERS"}}
+		for _, info := range infos {
+			rows = append(rows, []string{
+				quoteCell(info.Key), holdersText(info, quoteCell), ttlText(info.TTL), ageText(info, now), strconv.Itoa(len(info.Waiters)),
+			})
+		}
+		return table(i.stdout, rows)
+	}
+	for _, info := range infos {
+		line := listJSON{lockJSON: newLockJSON(s.name, info), Waiters: len(info.Waiters)}
+		if age, known := ageOf(info, now); known {
+			line.Age = millis(age)
+		}
+		if err := i.printJSON(line); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// now returns the server's time, which is more likely to agree with the holders' clocks than that of an operator's
+// laptop. If the server does not give it, now returns the local time.
+func (s *server) now(ctx context.Context) time.Time {
+	now, err := s.client.Time(ctx).Result()
+	if err != nil {
+		return time.Now()
+	}
+	return now
+}
+
+// ageOf returns the time since the oldest holder asked for a lock. It is negative if that holder's clock is ahead.
+func ageOf(info holdfast.LockInfo, now time.Time) (age time.Duration, known bool) {
+	var oldest time.Time
+	for _, h := range info.Holders {
+		if !h.Requested.IsZero() && (oldest.IsZero() || h.Requested.Before(oldest)) {
+			oldest = h.Requested
+		}
+	}
+	if oldest.IsZero() {
+		return 0, false
+	}
+	age = now.Sub(oldest)
+	if age > -clockTolerance {
+		age = max(age, 0)
+	}
+	return age, true
+}
+
+func ageText(info holdfast.LockInfo, now time.Time) string {
+	switch age, known := ageOf(info, now); {
+	case !known:
+		return "-"
+	case age < 0:
+		return "?"
+	default:
+		return short(age)
+	}
+}
+
+// held returns the locks that match a pattern, sorted. A key such as "a[1]" does not match itself, and is included
+// all the same. With an error, held returns what came before it.
 func (s *server) held(ctx context.Context, pattern string) (infos []holdfast.LockInfo, err error) {
 	for info, err := range s.locker.List(ctx, pattern) {
 		if err != nil {
@@ -45,7 +116,14 @@ func (s *server) held(ctx context.Context, pattern string) (infos []holdfast.Loc
 		}
 		infos = append(infos, info)
 	}
-	return sorted(infos), nil
+	if !strings.ContainsAny(pattern, `[\`) {
+		return sorted(infos), nil
+	}
+	info, held, err := s.lookUp(ctx, pattern)
+	if held {
+		infos = append(infos, info)
+	}
+	return sorted(infos), err
 }
 
 // sorted sorts by key, and leaves the last of those that have come twice.

@@ -6,7 +6,8 @@
 // the completion scripts are made. url.go and access.go describe the servers, and server.go connects. Each subcommand
 // has a file of its name; forget is in jobs.go. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
 // watches it and the command, group_*.go signals its processes, and guard_*.go ends them if this
-// program is killed. Text from servers passes through secrets.go and text.go.
+// program is killed. similar.go searches for the key that was meant, and explain.go for the cause of a failed
+// connection. Text from servers passes through secrets.go and text.go.
 package main
 
 import (
@@ -52,16 +53,19 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return code
 }
 
-// finish tells of an error, and returns the exit code.
+// finish reports an error, and returns the exit code.
 func (i *invocation) finish(err error) int {
-	text := message(err)
-	var own *exitError
-	switch {
-	case text == "" || i.quiet && errors.Is(err, holdfast.ErrNotAcquired):
-	case errors.As(err, &own) && own.advised:
-		i.warnf("%s", advice(text))
-	default:
+	silenced := i.quiet && errors.Is(err, holdfast.ErrNotAcquired)
+	if text := i.errorText(err); text != "" && !silenced {
 		i.warnf("%s", text)
 	}
 	return exitCode(err)
+}
+
+// errorText returns the message of an error, without secrets.
+func (i *invocation) errorText(err error) advice {
+	if own, ok := errors.AsType[*exitError](err); ok && own.advised {
+		return advice(message(err))
+	}
+	return advice(i.hide(message(err)))
 }

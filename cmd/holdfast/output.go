@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"time"
 
@@ -24,8 +25,11 @@ func (i *invocation) heading(name string) {
 }
 
 // terminal returns stdout if that is a terminal, else nil.
-func (i *invocation) terminal() *os.File {
-	if f, ok := i.stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+func (i *invocation) terminal() *os.File { return asTerminal(i.stdout) }
+
+// asTerminal returns w if it is a terminal, else nil.
+func asTerminal(w io.Writer) *os.File {
+	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return f
 	}
 	return nil

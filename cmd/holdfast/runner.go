@@ -58,7 +58,7 @@ func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Co
 	catchSIGPIPE()
 	notifyUnlessIgnored(r.signals, terminatingSignals)
 	defer signal.Stop(r.signals)
-	return r.await(ctx, do)
+	return i.explain(ctx, r.await(ctx, do), i.targets...)
 }
 
 // await is the only reader of the signals: it runs do beside itself, and the command when do asks for that.
@@ -66,10 +66,13 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- do(r, ctx) }() // ends with ctx
+	go func() { // ends with ctx
+		r.reportWait(ctx)
+		done <- do(r, ctx)
+	}()
 	timer := time.NewTimer(silence)
 	defer timer.Stop()
-	told, notes := "", make(chan string, 1)
+	told, notes := advice(""), make(chan advice, 1)
 	for {
 		select {
 		case err := <-done:
@@ -87,7 +90,7 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 				return signalled(sig)
 			}
 		case <-timer.C:
-			go func() { notes <- r.unreachable(ctx) }() // ends with the clients' timeouts
+			go func(first bool) { notes <- r.unreachable(ctx, first) }(told == "") // ends with the clients' timeouts
 		case note := <-notes:
 			if (note == "") != (told == "") {
 				r.i.warnf("still waiting: %s", cmp.Or(note, "all servers answer again"))
@@ -110,15 +113,24 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supe
 	}
 }
 
-// unreachable tells which servers do not answer.
-func (r *runner) unreachable(ctx context.Context) string {
+// unreachable reports which servers do not reply, and with withCause also why.
+func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
 	var all []string
 	for n, c := range r.clients {
-		if err := c.Ping(ctx).Err(); err != nil && !redis.HasErrorPrefix(err, "NOPERM") { // locks need no PING
-			all = append(all, fmt.Sprintf("%s: %v", r.i.targets[n].name, err))
+		err := c.Ping(ctx).Err()
+		if err == nil || redis.HasErrorPrefix(err, "NOPERM") { // locks need no PING
+			continue
 		}
+		t := r.i.targets[n]
+		text := r.i.hide(fmt.Sprintf("%s: %v", t.name, err))
+		if withCause {
+			if cause := r.i.cause(ctx, t, err); cause != "" {
+				text = fmt.Sprintf("%s (%s)", cause, text)
+			}
+		}
+		all = append(all, text)
 	}
-	return strings.Join(all, "; ")
+	return advice(strings.Join(all, "; "))
 }
 
 // lockerForRun makes the Locker. The clients are to be closed, also with an error.
@@ -163,7 +175,7 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 		opts = append(opts, holdfast.WithLabels(i.labels)) // which is refused, with the reason
 	}
 	if len(clients)%2 == 0 {
-		i.warnf("%d servers outlive the loss of no more of them than %d would", len(clients), len(clients)-1)
+		i.warnf("%d servers tolerate no more failures than %d: use an odd number", len(clients), len(clients)-1)
 	}
 	if i.durable {
 		opts = append(opts, redlock.WithDurableInstances())

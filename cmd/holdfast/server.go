@@ -2,27 +2,47 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
 )
 
-// server is a target that can be asked.
+// server is a target that can be queried.
 type server struct {
-	name   string
+	target
 	client redis.UniversalClient
 	locker *holdfast.Locker
 }
 
-func (i *invocation) connect(t target) (*server, error) {
-	client := t.open(i.timeout)
-	locker, err := holdfast.New(client, holdfast.WithPrefix(i.prefix))
+func (i *invocation) connect(t target) (*server, error) { return openServer(t, i.prefix, i.timeout) }
+
+func openServer(t target, prefix string, timeout time.Duration) (*server, error) {
+	client := t.open(timeout)
+	locker, err := holdfast.New(client, holdfast.WithPrefix(prefix))
 	if err != nil {
 		_ = client.Close() // nothing was sent
 		return nil, err
 	}
-	return &server{t.name, client, locker}, nil
+	return &server{t, client, locker}, nil
+}
+
+// place says where a command has looked.
+func (t target) place() string { return fmt.Sprintf("on %s, database %d", quoteWord(t.name), t.db) }
+
+// partialView returns a warning if the server is one member of a Cluster: a scan of it misses the others' locks.
+func (s *server) partialView(ctx context.Context) []string {
+	if s.kind != singleServer {
+		return nil
+	}
+	hello := redis.NewMapStringInterfaceCmd(ctx, "hello") // needs no permission
+	_ = s.client.Process(ctx, hello)                      // Redis 5 and proxies may not have it
+	if hello.Val()["mode"] != "cluster" {
+		return nil
+	}
+	return []string{"warning: " + s.name + " is only one member of a Cluster; to see all locks use the scheme redis+cluster"}
 }
 
 func (s *server) close() {
@@ -41,7 +61,7 @@ func (i *invocation) eachServer(ctx context.Context, do func(context.Context, *s
 		if len(i.targets) == 1 {
 			return err
 		}
-		if text := message(err); text != "" {
+		if text := i.errorText(err); text != "" {
 			i.warnf("%s: %s", t.name, text)
 		}
 		worst = max(worst, exitCode(err))
@@ -59,5 +79,5 @@ func (i *invocation) withServer(ctx context.Context, t target, do func(context.C
 	}
 	defer s.close()
 	i.heading(t.name)
-	return do(ctx, s)
+	return i.explain(ctx, do(ctx, s), t)
 }

@@ -152,7 +152,7 @@ func (s *supervisor) awaitDescendants() {
 func (s *supervisor) end() {
 	if refused := s.group.kill(); len(refused) > 0 && !s.refused {
 		s.refused = true
-		s.i.warnf("this user may not end process %v: it works on without the lock", refused)
+		s.i.warnf("this user may not end process %v: it keeps running without the lock", refused)
 	}
 }
 

@@ -16,7 +16,7 @@ const (
 	// longer one.
 	maxCell = 60
 
-	minCell = 12 // columns that narrow leaves
+	minCell = 6 // columns that narrow leaves
 )
 
 // columns is how many columns of a terminal a text takes.

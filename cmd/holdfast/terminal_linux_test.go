@@ -305,12 +305,28 @@ func TestTerminalOutput(t *testing.T) {
 		}
 		s.enter(`holdfast watch 'w*' --every 50ms`)
 		s.match(`KEY +HOLDER +TTL +WAITERS`)
-		s.match(`w1 +keeper +\[#+\.*\] +\d.*s +2`)
+		s.match(`w1 +keeper +\d.*s +2 +\[#+\.*\]`)
 		must(t, first.Release())
-		s.match(`w1 +waiter +\[#+\.*\] +\d.*s +1`)
+		s.match(`w1 +waiter +\d.*s +1 +\[#+\.*\]`)
 		s.keys(ctrlC)
 		s.enter("echo status $?") // on a line of its own, which the interrupt leaves
 		s.see("status 0")
+	})
+
+	inSession(t, "Run says for whom it waits", func(t *testing.T, s *session) {
+		lock := holdLock(t, s.server.Admin(), "lock:k")
+		s.enter(`holdfast run free k --prefix lock: --timeout 1m -- echo ha''s run`)
+		s.see("holdfast: waiting for lock:k, held by keeper")
+		must(t, lock.Release())
+		if more := s.see("has run"); strings.TrimSpace(more) != "" {
+			t.Errorf("more than one line: %q", more)
+		}
+
+		holdLock(t, s.server.Admin(), "book", holdfast.Shared())
+		s.enter(`holdfast run book --shared -- true; holdfast run book --quiet --wait 10ms -- true; echo do''ne`)
+		if said := s.see("done"); strings.Contains(said, "waiting for") {
+			t.Errorf("beside a reader, or with --quiet: %q", said)
+		}
 	})
 
 	inSession(t, "A command that cannot be started leaves the terminal alone", func(t *testing.T, s *session) {

@@ -20,7 +20,9 @@ import (
 
 const (
 	barWidth   = 20
-	keepRows   = 3 // of a terminal: title, heading, and the line that says that more follows
+	minBar     = 5
+	wideScreen = 80 // columns from which long names are shortened to make room for the bar
+	keepRows   = 3  // of a terminal: title, heading, and the line that says that more follows
 	homeCursor = "\x1b[H"
 	restOfLine = "\x1b[K"
 	restOfAll  = "\x1b[J"
@@ -39,6 +41,9 @@ type watcher struct {
 	failed map[string]string            // why a server could not be asked at the last look
 	told   map[string]string            // what was told of that
 	most   map[lockID]longest
+
+	warnings []string // about the servers
+	notes    []string // about what may have been meant, until a lock is seen
 }
 
 // longest is the most that was seen of the lease of the same holders.
@@ -72,7 +77,12 @@ func watch(ctx context.Context, i *invocation) error {
 			return nil
 		}
 		if first && len(w.failed) == len(w.servers) {
-			return err
+			return i.explain(ctx, err, i.targets...)
+		}
+		if first {
+			w.checkOperand(ctx, now)
+		} else if anyHeld(now) {
+			w.notes = nil
 		}
 		if err := w.show(now, first); err != nil {
 			return err
@@ -83,6 +93,31 @@ func watch(ctx context.Context, i *invocation) error {
 			return nil
 		}
 	}
+}
+
+// checkOperand finds reasons to doubt the first look, of which now is the result.
+func (w *watcher) checkOperand(ctx context.Context, now map[lockID]holdfast.LockInfo) {
+	for _, s := range w.servers {
+		if w.failed[s.name] != "" {
+			continue
+		}
+		if !w.single {
+			w.warnings = append(w.warnings, s.partialView(ctx)...)
+		}
+		if !anyHeld(now) {
+			q := w.i.search(ctx, s, &search{text: w.i.operands[0], pattern: !w.single})
+			w.notes = append(w.notes, q.notes()...)
+		}
+	}
+}
+
+func anyHeld(locks map[lockID]holdfast.LockInfo) bool {
+	for _, info := range locks {
+		if !info.Free() {
+			return true
+		}
+	}
+	return false
 }
 
 // look asks all servers. Locks of one that does not answer stay as they were. The error is the
@@ -148,6 +183,9 @@ func (w *watcher) show(now map[lockID]holdfast.LockInfo, first bool) error {
 	w.seen = now
 	if f := w.i.terminal(); f != nil && !w.i.json {
 		return w.draw(f, first)
+	}
+	if first {
+		w.i.warnAll(slices.Concat(w.warnings, w.notes))
 	}
 	for _, s := range w.servers {
 		if text := w.failed[s.name]; text != w.told[s.name] {
@@ -225,6 +263,10 @@ func (w *watcher) draw(f *os.File, first bool) error {
 			lines = slices.Insert(lines, 1, s.name+": "+w.i.shown(text))
 		}
 	}
+	lines = slices.Insert(lines, 1, w.wrap(w.warnings, width)...)
+	if len(w.notes) > 0 {
+		lines = append(append(lines, "", "At the start:"), w.wrap(w.notes, width)...)
+	}
 	if more := len(lines) - (height - 1); more > 0 {
 		lines = append(lines[:height-2], fmt.Sprintf("and %d more", more+1))
 	}
@@ -241,34 +283,59 @@ func (w *watcher) draw(f *os.File, first bool) error {
 	return err
 }
 
-// rows is the table, in so many columns of a terminal.
+// wrap breaks messages into lines of at most width columns.
+func (w *watcher) wrap(messages []string, width int) (lines []string) {
+	for _, text := range messages {
+		for text = w.i.shown(text); text != ""; {
+			line := cmp.Or(cut(text, width), text)
+			lines, text = append(lines, line), text[len(line):]
+		}
+	}
+	return lines
+}
+
+// rows returns the table for a terminal of that width. The figures always fit; the bars get the room that is left.
 func (w *watcher) rows(width int) []string {
-	rows := [][]string{{"KEY", "HOLDER", "TTL", "", "WAITERS"}}
-	for _, id := range w.ids(w.seen) {
+	ids := w.ids(w.seen)
+	rows := [][]string{{"SERVER", "KEY", "HOLDER", "TTL", "WAITERS"}}
+	for _, id := range ids {
 		info := w.seen[id]
-		row := []string{quoteCell(id.key), "-", "", "", strconv.Itoa(len(info.Waiters))}
+		row := []string{id.server, quoteCell(id.key), "-", "-", strconv.Itoa(len(info.Waiters))}
 		if !info.Free() {
-			row[1], row[2], row[3] = holdersText(info, quoteCell), bar(info.TTL, w.most[id].ttl), ttlText(info.TTL)
+			row[2], row[3] = holdersText(info, quoteCell), ttlText(info.TTL)
 		}
 		rows = append(rows, row)
 	}
-	names := 2 // columns
-	if len(w.servers) > 1 {
-		names++
-		for n, id := range w.ids(w.seen) {
-			rows[n+1] = append([]string{id.server}, rows[n+1]...)
+	if len(w.servers) < 2 {
+		for n, row := range rows {
+			rows[n] = row[1:]
 		}
-		rows[0] = append([]string{"SERVER"}, rows[0]...)
 	}
-	narrow(rows, names, width)
-	return align(rows)
+	const figures, barFrame = 2, between + len("[]")
+	room := width
+	if width >= wideScreen {
+		room -= barWidth + barFrame
+	}
+	narrow(rows, len(rows[0])-figures, room)
+	lines := align(rows)
+	used := 0
+	for _, line := range lines {
+		used = max(used, columns(line))
+	}
+	size := min(barWidth, width-used-barFrame)
+	for n, id := range ids {
+		if info := w.seen[id]; size >= minBar && !info.Free() {
+			lines[n+1] += strings.Repeat(" ", used-columns(lines[n+1])+between) + bar(info.TTL, w.most[id].ttl, size)
+		}
+	}
+	return lines
 }
 
-// bar shows what is left of a lease.
-func bar(left, most time.Duration) string {
-	if left < 0 || most <= 0 {
-		return "[" + strings.Repeat("#", barWidth) + "]"
+// bar shows what is left of a lease, in size characters.
+func bar(left, most time.Duration, size int) string {
+	n := size
+	if left >= 0 && most > 0 {
+		n = min(size, int(float64(left)/float64(most)*float64(size)+0.5))
 	}
-	n := min(barWidth, int(float64(left)/float64(most)*barWidth+0.5))
-	return "[" + strings.Repeat("#", n) + strings.Repeat(".", barWidth-n) + "]"
+	return "[" + strings.Repeat("#", n) + strings.Repeat(".", size-n) + "]"
 }

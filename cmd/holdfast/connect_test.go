@@ -1,0 +1,253 @@
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"io"
+	"math/big"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+func writeFile(t *testing.T, content string) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "file")
+	must(t, os.WriteFile(path, []byte(content), 0o600))
+	return path
+}
+
+// expectCause waits until a call fails for the stated cause: a busy machine can make the probe for it time out.
+func expectCause(t *testing.T, line, cause string) {
+	t.Helper()
+	last := ""
+	redistest.Eventually(t, patience, line+": "+cause, func() bool {
+		code, got := call(t, words(line)...)
+		if got.stderr != last {
+			last = got.stderr
+			t.Log(last)
+		}
+		return code == exitUnavailable && strings.Contains(got.stderr, cause)
+	})
+}
+
+// runInChild calls "holdfast run", which must succeed, and returns its output. It needs a process of its own,
+// because a run that starts its command changes the signals of its process and reaps all its children.
+func runInChild(t *testing.T, line string) string {
+	t.Helper()
+	self, err := os.Executable()
+	must(t, err)
+	cmd := exec.CommandContext(t.Context(), self, words("run --timeout 1m --wait 1m "+line)...)
+	cmd.Env = append(cmd.Environ(), "HOLDFAST_CHILD=holdfast")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v: %s", line, err, out)
+	}
+	return string(out)
+}
+
+func TestPasswordSources(t *testing.T) {
+	file := writeFile(t, "filed\r\n")
+	forms := []string{"redis://%host", "redis+sentinel://%host/main", "rediss+cluster://%a,b", "unix://%/socket"}
+	for _, test := range []struct {
+		userInfo, variable string
+		file, inEnv        bool
+		user, password     string
+	}{
+		{userInfo: "sesame@", password: "sesame"},
+		{userInfo: "app:ses@me@", user: "app", password: "ses@me"},
+		{userInfo: "ses@me@", password: "ses@me"},
+		{variable: "sesame\n", password: "sesame"},
+		{userInfo: "app@", variable: "sesame", user: "app", password: "sesame"},
+		{userInfo: "app:@", file: true, user: "app", password: "filed"},
+		{variable: "other", file: true, password: "filed"},
+		{userInfo: ":sesame@", variable: "other", file: true, password: "sesame"},
+		{userInfo: ":sesame@", variable: "other", inEnv: true, password: "sesame"},
+		{userInfo: "app:other@", file: true, inEnv: true, user: "app", password: "filed"},
+	} {
+		for _, form := range forms {
+			url := strings.Replace(form, "%", test.userInfo, 1)
+			t.Setenv("REDISCLI_AUTH", test.variable)
+			t.Setenv("REDIS_URL", url)
+			args := []string{"inspect", "k"}
+			if !test.inEnv {
+				args = append(args, "--url", url, "--url", url)
+			}
+			if test.file {
+				args = append(args, "--password-file", file)
+			}
+			i := newInvocation(nil, nil, nil)
+			must(t, i.parse(args))
+			for _, got := range i.targets {
+				if got.user != test.user || got.password != test.password || i.hide(test.password) != hidden {
+					t.Errorf("%s, %+v: %+v", url, test, got.login)
+				}
+			}
+		}
+	}
+}
+
+func TestLogin(t *testing.T) {
+	redistest.NeedVersion(t, 6, 0)
+	addr := redistest.Start(t, redistest.WithConfig("requirepass", "ses@me", "user", "app on >ses@me2 ~lock:* ~{lock:*}:* +@all")).Addr()
+	t.Setenv("REDISCLI_AUTH", "")
+	expect(t, words("inspect k --url redis://ses@me@"+addr), 0)
+	expect(t, words("inspect k --url "+addr), 69, "requires a password", "redis://:password@host")
+	expect(t, words("inspect k --url app@"+addr), 69, "was sent as the password")
+	expect(t, words("inspect k --url app:ses@me2@"+addr), 69, "check --prefix")
+	file := writeFile(t, "ses@me\n")
+	if env := runInChild(t, "k --password-file "+file+" --url "+addr+" -- env"); strings.Contains(env, "ses@me") {
+		t.Errorf("the command sees the password of the file:\n%s", env)
+	}
+
+	t.Setenv("REDISCLI_AUTH", "ses@me2")
+	runInChild(t, "k --prefix lock: --url app@"+addr+" -- printenv REDISCLI_AUTH") // which fails if it is unset
+	expect(t, words("run k --wait 0 --url "+addr+" -- true"), 69, "rejected the password from $REDISCLI_AUTH", "!ses@me")
+
+	for path, want := range map[string]string{
+		"ses@me": "--password-file: ", "": "path is empty", writeFile(t, "\n"): "file is empty", writeFile(t, "app\nses@me\n"): "more than one line",
+	} {
+		expect(t, []string{"inspect", "k", "--url", addr, "--password-file", path}, 2, want, "!ses@me")
+	}
+}
+
+// testCertificate is its own authority, and valid for a server on 127.0.0.1 and for a client.
+type testCertificate struct{ certFile, keyFile string }
+
+func newTestCertificate(t *testing.T) testCertificate {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(t, err)
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, NotAfter: time.Now().Add(time.Hour),
+		IsCA: true, BasicConstraintsValid: true,
+	}
+	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	must(t, err)
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	must(t, err)
+	return testCertificate{
+		writeFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}))),
+		writeFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))),
+	}
+}
+
+func (c testCertificate) flags() string {
+	return " --cacert " + c.certFile + " --cert " + c.certFile + " --key " + c.keyFile
+}
+
+// secure returns the address of a proxy for backend that requires TLS with a client certificate. Not every
+// redis-server is built with TLS.
+func (c testCertificate) secure(t *testing.T, backend string) (addr, port string) {
+	t.Helper()
+	config, err := (&invocation{caFile: c.certFile, certFile: c.certFile, keyFile: c.keyFile}).loadTLS()
+	must(t, err)
+	config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, config.RootCAs
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	must(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	go func() { // ends with the listener
+		for {
+			front, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go relay(front, backend) // ends with either connection
+		}
+	}()
+	addr = listener.Addr().String()
+	_, port, _ = net.SplitHostPort(addr)
+	return addr, port
+}
+
+func relay(front net.Conn, backend string) {
+	defer func() { _ = front.Close() }()
+	back, err := net.Dial("tcp", backend)
+	if err != nil {
+		return
+	}
+	go func() { // ends when front is closed
+		_, _ = io.Copy(back, front)
+		_ = back.Close()
+	}()
+	_, _ = io.Copy(front, back)
+}
+
+func TestTLS(t *testing.T) {
+	t.Parallel()
+	c, other := newTestCertificate(t), newTestCertificate(t)
+	servers := redistest.StartN(t, 3)
+	var majority, addr string
+	for _, server := range servers {
+		addr, _ = c.secure(t, server.Addr())
+		majority += " --url rediss://" + addr
+	}
+	runInChild(t, "k --url rediss://"+addr+c.flags()+" -- true")
+	expect(t, words("ls * --url "+addr+c.flags()), 0) // the flags imply TLS
+	runInChild(t, "k --durable"+majority+c.flags()+" -- true")
+
+	for _, scheme := range []string{"", "+cluster", "+sentinel"} {
+		url := func(s, addr string) string {
+			if scheme == "+sentinel" {
+				addr += "/main"
+			}
+			return " --url redis" + s + scheme + "://" + addr
+		}
+		expectCause(t, "inspect k"+url("", addr), "requires TLS: write rediss://")
+		expectCause(t, "inspect k --timeout 100ms"+url("s", servers[0].Addr()), "does not use TLS: write redis://")
+		expectCause(t, "inspect k"+url("s", addr), "pass its CA with --cacert")
+		expectCause(t, "inspect k --cacert "+c.certFile+url("s", addr), "requires a TLS client certificate")
+		expectCause(t, "inspect k"+other.flags()+" --cacert "+c.certFile+url("s", addr), "rejected the TLS client certificate")
+	}
+	for _, command := range []string{"doctor", "watch k", "run k --wait 0 -- true", "run k --durable --wait 0 --url " + servers[0].Addr() + " -- true"} {
+		expectCause(t, "--url "+addr+" "+command, "requires TLS")
+	}
+
+	for flags, want := range map[string]string{
+		"--cacert " + c.keyFile: "no certificate in PEM format", "--cacert " + c.keyFile + "x": "--cacert", "--key " + c.keyFile: "needs --cert",
+		"--cert " + c.certFile + " --key " + other.keyFile: "cannot load the client certificate", "--tls --url unix://" + c.keyFile: "Unix socket",
+	} {
+		expect(t, words("inspect k --url "+addr+" "+flags), 2, want)
+	}
+}
+
+func TestTLSOnCluster(t *testing.T) {
+	t.Parallel()
+	redistest.Long(t)
+	c, node := newTestCertificate(t), redistest.StartCluster(t, 1).Nodes[0]
+	addr, port := c.secure(t, node.Addr())
+	must(t, node.Admin().ConfigSet(t.Context(), "cluster-announce-port", port).Err())
+	redistest.Eventually(t, patience, "the node announces the proxy", func() bool {
+		return strings.Contains(node.Admin().ClusterNodes(t.Context()).Val(), ":"+port+"@")
+	})
+	runInChild(t, "k --url rediss+cluster://"+addr+c.flags()+" -- true")
+}
+
+func TestSentinelMistakes(t *testing.T) {
+	t.Parallel()
+	redistest.Long(t)
+	set := redistest.StartSentinel(t)
+	sentinel := set.Sentinels[0]
+	url := " --url redis+sentinel://" + sentinel.Addr()
+	for _, command := range []string{"ls *", "doctor", "run k --wait 0 -- true"} {
+		expectCause(t, url[1:]+"/wrong "+command, `knows no primary named "wrong", only "`+set.MasterName+`"`)
+	}
+	expectCause(t, "ls * --url redis+sentinel://"+set.Primary.Addr()+"/main", "is not a Sentinel")
+
+	c := newTestCertificate(t)
+	primary, port := c.secure(t, set.Primary.Addr())
+	must(t, sentinel.Admin().Do(t.Context(), "sentinel", "monitor", "secured", "127.0.0.1", port, 2).Err())
+	expectCause(t, "ls *"+url+"/secured", primary+" requires TLS")
+	addr, _ := c.secure(t, sentinel.Addr())
+	runInChild(t, "k --url rediss+sentinel://"+addr+"/secured"+c.flags()+" -- true")
+}

@@ -1,0 +1,192 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// maxProbe bounds the time spent on finding out why a server is unavailable.
+const maxProbe = time.Second
+
+// explain adds the cause to the error of an unavailable server, if it can find one. go-redis reports a wrong scheme
+// as a timeout or EOF, and a wrong name of a Sentinel's primary as "redis: nil".
+func (i *invocation) explain(ctx context.Context, err error, targets ...target) error {
+	if exitCode(err) != exitUnavailable || !errors.Is(err, holdfast.ErrUnavailable) {
+		return err
+	}
+	var causes []string
+	for _, t := range targets {
+		cause := string(i.cause(ctx, t, err))
+		if cause != "" && !slices.Contains(causes, cause) {
+			causes = append(causes, cause)
+		}
+	}
+	if len(causes) == 0 {
+		return err
+	}
+	text := fmt.Sprintf("%s (%s)", strings.Join(causes, "; "), i.errorText(err))
+	return &exitError{code: exitUnavailable, err: advice(text), advised: true}
+}
+
+// cause returns why a target has failed with err and what to do about it, or "" if it does not know.
+func (i *invocation) cause(ctx context.Context, t target, err error) advice {
+	ctx, cancel := context.WithTimeout(ctx, min(i.timeout, maxProbe))
+	defer cancel()
+	if t.kind == sentinelSet {
+		return cmp.Or(i.probeSentinels(ctx, t), t.causeInReply(err))
+	}
+	if cause := t.causeInReply(err); cause != "" {
+		return cause
+	}
+	for _, addr := range t.addrs {
+		if cause := t.probeTLS(ctx, addr); cause != "" {
+			return cause
+		}
+	}
+	return ""
+}
+
+// causeInReply explains a server's error reply.
+func (t target) causeInReply(err error) advice {
+	switch text := err.Error(); {
+	case strings.Contains(text, "NOAUTH") && t.password == "":
+		return "the server requires a password: use $REDISCLI_AUTH, --password-file or redis://:password@host"
+	case !strings.Contains(text, "WRONGPASS") && !strings.Contains(text, "invalid password"):
+	case t.password == "":
+	case t.lone && t.user == "":
+		return "the word before the @ of the URL was sent as the password, and rejected; if it is the user, write redis://user:password@host"
+	case t.lone:
+		return "the server rejected the word before the @ of the URL as the user, with the password from " + t.source +
+			"; if that word is the password, write redis://:password@host"
+	case t.user == "":
+		return "the server rejected the password from " + t.source + " for the default user"
+	default:
+		return "the server rejected the user, or the password from " + t.source
+	}
+	switch text := err.Error(); {
+	case strings.Contains(text, "NOPERM") && strings.Contains(text, "to access"):
+		return "this user has no permission for the key: check --prefix"
+	case t.kind == singleServer && strings.Contains(text, "MOVED "):
+		return "the server is a member of a Cluster: use redis+cluster://host:port"
+	}
+	return ""
+}
+
+// probeTLS finds out whether the target and the server at addr disagree about TLS. It sends no password.
+func (t target) probeTLS(ctx context.Context, addr string) advice {
+	if t.network != "tcp" {
+		return ""
+	}
+	name := advice(quoteWord(addr))
+	conn, err := (&net.Dialer{}).DialContext(ctx, t.network, addr)
+	if err != nil {
+		return ""
+	}
+	err = ping(ctx, conn)
+	switch {
+	case err == nil && t.tls != nil:
+		return name + " does not use TLS: write redis:// in place of rediss://, without TLS flags, or use its TLS port"
+	case err == nil || errors.Is(err, os.ErrDeadlineExceeded):
+		return ""
+	}
+
+	config := cmp.Or(t.tls.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})
+	wantsCertificate, certificates := false, config.Certificates
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		wantsCertificate = true
+		if len(certificates) == 0 {
+			return &tls.Certificate{}, nil
+		}
+		return &certificates[0], nil
+	}
+	conn, err = dialTLS(config, t.addrs)(ctx, t.network, addr)
+	if err == nil {
+		err = ping(ctx, conn) // in TLS 1.3 the server rejects a certificate only after the handshake
+	}
+	unverified := errors.As(err, new(*tls.CertificateVerificationError))
+	switch {
+	case t.tls == nil && (err == nil || unverified || wantsCertificate):
+		return name + " requires TLS: write rediss:// in place of redis://"
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return "the TLS certificate of " + name + " is signed by an unknown authority: pass its CA with --cacert"
+	case errors.As(err, new(x509.HostnameError)):
+		return "the TLS certificate of " + name + " is for another host: use the name in the certificate"
+	case err == nil || !wantsCertificate || errors.Is(err, os.ErrDeadlineExceeded) || ctx.Err() != nil:
+		return ""
+	case len(certificates) == 0:
+		return name + " requires a TLS client certificate: pass it with --cert and --key"
+	}
+	return name + " rejected the TLS client certificate of --cert"
+}
+
+// ping returns nil if a Redis server replies on conn, even with an error. It closes conn.
+func ping(ctx context.Context, conn net.Conn) error {
+	defer func() { _ = conn.Close() }() // the result is known by then
+	deadline, _ := ctx.Deadline()
+	_ = conn.SetDeadline(deadline) // fails only if conn is closed, and then so does the write
+	_, err := io.WriteString(conn, "*1\r\n$4\r\nPING\r\n")
+	if err != nil {
+		return err
+	}
+	first, err := bufio.NewReader(conn).ReadByte()
+	if err == nil && first != '+' && first != '-' {
+		return errors.New("the reply is not from Redis")
+	}
+	return err
+}
+
+// probeSentinels asks the Sentinels for the primary, until one replies.
+func (i *invocation) probeSentinels(ctx context.Context, t target) advice {
+	for _, addr := range t.addrs {
+		if cause := t.probeTLS(ctx, addr); cause != "" {
+			return cause
+		}
+		sentinel := redis.NewSentinelClient(&redis.Options{
+			Addr: addr, Username: t.sentinelUser, Password: t.sentinelPassword, Dialer: dialTLS(t.tls, t.addrs),
+			ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: -1,
+		})
+		defer func() { _ = sentinel.Close() }() // it has only read
+		name := advice(quoteWord(addr))
+		primary, err := sentinel.GetMasterAddrByName(ctx, t.master).Result()
+		switch {
+		case err == nil && len(primary) == 2:
+			return t.probeTLS(ctx, net.JoinHostPort(primary[0], primary[1]))
+		case errors.Is(err, redis.Nil):
+			return advice(i.shown(fmt.Sprintf("the Sentinel %s knows no primary named %q%s", name, t.master, knownPrimaries(ctx, sentinel))))
+		case redis.HasErrorPrefix(err, "NOAUTH") || redis.HasErrorPrefix(err, "WRONGPASS"):
+			return "the Sentinel " + name + " requires its own password: check ?sentinel_password= and ?sentinel_username= in the URL"
+		case redis.HasErrorPrefix(err, "unknown command"):
+			return name + " is not a Sentinel: use the Sentinel's port, usually " + sentinelPort
+		}
+	}
+	return ""
+}
+
+// knownPrimaries returns a clause with the names that a Sentinel monitors, or "" if it does not list any.
+func knownPrimaries(ctx context.Context, sentinel *redis.SentinelClient) string {
+	cmd := redis.NewMapStringStringSliceCmd(ctx, "sentinel", "masters")
+	_ = sentinel.Process(ctx, cmd) // the names are optional
+	var names []string
+	for _, primary := range cmd.Val() {
+		names = append(names, fmt.Sprintf("%q", primary["name"]))
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return ", only " + strings.Join(names, ", ")
+}

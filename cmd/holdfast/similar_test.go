@@ -1,0 +1,202 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// holdLock holds a lock as "keeper" until the end of the test.
+func holdLock(t *testing.T, client redis.UniversalClient, key string, opts ...holdfast.Option) *holdfast.Lock {
+	t.Helper()
+	l, err := holdfast.New(client, holdfast.WithHolder("keeper"), holdfast.WithTTL(time.Hour), holdfast.WithWait(patience))
+	must(t, err)
+	lock, err := l.Acquire(context.Background(), key, opts...)
+	must(t, err)
+	t.Cleanup(func() {
+		_ = lock.Release() // the test may have done so
+		_ = l.Close()
+	})
+	return lock
+}
+
+// expect calls the program with a generous timeout. Its output must contain each of want, except those that start
+// with "!", which it must not contain.
+func expect(t *testing.T, args []string, code int, want ...string) said {
+	t.Helper()
+	gotCode, got := call(t, append([]string{"--timeout", "2m"}, args...)...)
+	if gotCode != code {
+		t.Errorf("%q: exit code %d, want %d: %+v", args, gotCode, code, got)
+	}
+	for _, text := range want {
+		text, absent := strings.CutPrefix(text, "!")
+		if strings.Contains(got.stdout+got.stderr, text) == absent {
+			t.Errorf("%q: contains %q: %v\n%s%s", args, text, absent, got.stdout, got.stderr)
+		}
+	}
+	return got
+}
+
+// words splits a command line at its spaces only, so that a word can contain other white space.
+func words(line string) []string { return strings.Split(line, " ") }
+
+func TestNoFalseAllClear(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	holdLock(t, server.Admin(), "lock:order:7")
+	holdLock(t, server.Admin(), "lock:order:70")
+	must(t, server.Admin().Set(t.Context(), "cache:order:7", "data", 0).Err())
+	must(t, server.Admin().Set(t.Context(), "invoice:1", "data", 0).Err())
+	must(t, server.Admin().HSet(t.Context(), "invoice:2", "a", "b").Err())
+	url := "--url " + server.Addr()
+
+	for _, mistake := range []struct{ typed, checked, advice string }{
+		{"order:7", "order:7", "(use --prefix lock:)"},
+		{"lock:order:7 --prefix lock:", "lock:lock:order:7", "(leave out --prefix)"},
+		{"order:7 --prefix lock:\r", `"lock:\rorder:7"`, "(use --prefix lock:)"},
+		{"order:7\r --prefix lock:", `"lock:order:7\r"`, "its KEY is order:7"},
+		{"\torder:7 --prefix lock:", `"lock:\torder:7"`, "invisible character"},
+		{"'order:7' --prefix lock:", "lock:'order:7'", "its KEY is order:7"},
+		{"order:7 --prefix lock", "lockorder:7", "(use --prefix lock:)"},
+		{"order:7 --prefix locks:", "locks:order:7", "(use --prefix lock:)"},
+		{"Order-7 --prefix lock:", "lock:Order-7", "its KEY is order:7"},
+	} {
+		want := []string{mistake.checked + " on " + server.Addr() + ", database 0", "lock:order:7, held by keeper", mistake.advice,
+			"!is free", "!order:70", "!cache:"}
+		for command, code := range map[string]int{"inspect": 0, "ls": 0, "ls --json": 0, "leader": 1, "break --owner o": 1} {
+			expect(t, words(url+" "+command+" "+mistake.typed), code, want...)
+		}
+		got := expect(t, words(url+" inspect --json "+mistake.typed), 0)
+		var line inspectJSON
+		must(t, json.Unmarshal([]byte(got.stdout), &line))
+		if line.Held || quoteWord(line.FullKey) != mistake.checked || !slices.Equal(line.Similar, []similarKey{{"lock:order:7", 0, "keeper"}}) {
+			t.Errorf("%q: %s", mistake.typed, got.stdout)
+		}
+	}
+
+	expect(t, words(url+" inspect order:* --prefix lock:"), 0, "lock:order:* on", "lock:order:7, held", "lock:order:70, held", "use ls", "!is free")
+	expect(t, words(url+" ls order:*"), 0, "did you mean lock:order:7,")
+	expect(t, words(url+" ls order --prefix lock:"), 0, "did you mean lock:order:7,")
+	expect(t, words(url+" ls --prefix locks:"), 0, "did you mean lock:order:7,")
+	expect(t, words(url+" deadlocks --prefix locks:"), 0, "no deadlocks under the prefix locks:", "did you mean lock:order:7,")
+	for _, command := range []string{"inspect order:7", "inspect lock:order:7", "ls *", "deadlocks"} {
+		expect(t, words(url+"/3 "+command), 0, ", database 3", "lock:order:7 in database 0, held by keeper")
+	}
+
+	// There is no warning without a sign of a mistake, and data is no lock.
+	for _, key := range []string{"order:8", "invoice:1", "invoice:2"} {
+		expect(t, words(url+" inspect --prefix lock: "+key), 0, "lock:"+key, "the lock is free", "!SIMILAR", "!NOTE")
+	}
+	for _, command := range []string{"deadlocks", "deadlocks --prefix lock:", "ls invoice:*", "ls --prefix lock:", "jobs"} {
+		expect(t, words(url+" "+command), 0, "!holdfast:")
+	}
+	expect(t, words(url+" break lock:order:7 --owner o"), 1, "!did you mean", "!no held lock")
+
+	// A user who may not scan learns that the search is incomplete.
+	redistest.NeedVersion(t, 6, 0)
+	must(t, server.Admin().Do(t.Context(), "acl", "setuser", "app", "on", ">sesame", "~*", "+@all", "-scan", "-info").Err())
+	expect(t, words("--url app:sesame@"+server.Addr()+" inspect order:7"), 0, "could not search all of database 0", "NOPERM", "!is free")
+}
+
+func TestNoFalseAllClearForJobs(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	l, err := holdfast.New(server.Admin(), holdfast.WithPrefix("lock:"))
+	must(t, err)
+	defer l.Close()
+	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(day), holdfast.WithWait(patience)))
+	url := "--url " + server.Addr()
+	for _, command := range []string{"jobs report", "jobs --prefix locks:", "jobs report\r --prefix lock:", "forget report"} {
+		expect(t, words(url+" "+command), 0, "no job ", "did you mean lock:report")
+	}
+	expect(t, words(url+"/1 jobs --max-age 2d"), 1, "did you mean lock:report in database 0")
+	expect(t, words(url+" jobs other --prefix lock:"), 0, "!holdfast:")
+	expect(t, words(url+" forget report --prefix lock:"), 0, "!holdfast:")
+}
+
+// The search stops at its time limit and says so. Its guesses need no scan.
+func TestSearchGivesUp(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	holdLock(t, server.Admin(), "lock:order:7")
+	expect(t, words("--url "+server.Addr()+" inspect lock:order:7 --prefix lock:"), 0, "SIMILAR")
+	if n := server.CommandStats()["scan"]; n != 0 {
+		t.Errorf("%d scans for a doubled prefix", n)
+	}
+
+	var stdout strings.Builder
+	i := newInvocation(nil, &stdout, nil)
+	must(t, i.parse(words("--url "+server.Addr()+" inspect order:7 --timeout 20ms")))
+	s, err := i.connect(i.targets[0])
+	must(t, err)
+	defer s.close()
+	server.Stop()
+	defer server.Cont()
+	must(t, i.printLock(holdfast.LockInfo{Key: "order:7"}, i.searchLock(t.Context(), s, "order:7")))
+	if got := stdout.String(); !strings.Contains(got, "gave up after 10ms") || strings.Contains(got, "is free") {
+		t.Error(got)
+	}
+}
+
+func TestKeyThatLooksLikePattern(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	for _, key := range []string{"a[1]", "a1", `dir\file`} {
+		holdLock(t, server.Admin(), key)
+	}
+	expect(t, words("--url "+server.Addr()+" ls a[1]"), 0, "\na[1] ", "\na1 ")
+	expect(t, words("--url "+server.Addr()+` ls dir\file`), 0, "\ndir\\file ")
+}
+
+func FuzzResembling(f *testing.F) {
+	for _, seed := range []string{"order:7", "a[1]", `a\b`, "[", "[]", "[^]", "鍵?", "a\xff", "{x}:*", "a\nb", strings.Repeat("é", 999)} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, key string) {
+		if !resembling(key).exact.MatchString("lock:" + key) {
+			t.Errorf("%q does not resemble itself after a prefix", key)
+		}
+	})
+}
+
+func TestAge(t *testing.T) {
+	now := time.Now()
+	for want, requested := range map[string][]time.Time{
+		"-":    {{}}, // an older release
+		"1m0s": {now.Add(-time.Second), {}, now.Add(-time.Minute)},
+		"0s":   {now.Add(clockTolerance / 2)},
+		"?":    {now.Add(time.Hour)},
+	} {
+		var info holdfast.LockInfo
+		for _, at := range requested {
+			info.Holders = append(info.Holders, holdfast.HolderInfo{Requested: at})
+		}
+		if got := ageText(info, now); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestWatchKeepsFiguresOnNarrowTerminal(t *testing.T) {
+	for _, servers := range [][]*server{{nil}, {nil, nil}} {
+		w := &watcher{servers: servers, seen: map[lockID]holdfast.LockInfo{
+			{"redis-1.example:6379", "lock:order:7:shipping"}: {
+				Holder: "billing-7d9f8c6b5-x2x9z", Owner: "o", TTL: 27400 * time.Millisecond, Waiters: make([]holdfast.WaiterInfo, 12),
+			},
+		}}
+		for width := 40; width < 130; width++ {
+			row := w.rows(width)[1]
+			if columns(row) > width || !strings.Contains(row, "  27.4s  12") || (width >= wideScreen && !strings.HasSuffix(row, "#]")) {
+				t.Errorf("%d columns: %q", width, row)
+			}
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+func TestParseDuration(t *testing.T) {
+	for typed, want := range map[string]time.Duration{
+		"5min": 5 * time.Minute, "1d": 24 * time.Hour, "30 s": 30 * time.Second, `"30 s"`: 30 * time.Second, "1.5h": 90 * time.Minute,
+		"2 hours": 2 * time.Hour, "1w": 168 * time.Hour, "1h 30m": 90 * time.Minute, "1d12h": 36 * time.Hour, "0": 0, "10s\r": 10 * time.Second,
+		"1 Hour, 1 minute and 1 SEC": 3661 * time.Second, "-1 min": -time.Minute, ".5d": 12 * time.Hour, "0.1 sec": 100 * time.Millisecond,
+	} {
+		if got, err := parseDuration(typed); got != want || err != nil {
+			t.Errorf("%q: %v, %v; want %v", typed, got, err, want)
+		}
+	}
+	for typed, want := range map[string]string{
+		"30": "unit is missing: 30s or 30m", "1h 30": "unit is missing", "1,5h": "no comma", "1M": "minutes or months", "2 months": "no fixed length",
+		"5 mni": `unknown unit "mni"`, "1:30": "such as", "-": "such as", "h": "such as", "1h -5m": "such as", "NaN": "such as",
+		"999999w": "too long", "15000w 15000w": "too long",
+	} {
+		if got, err := parseDuration(typed); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, %v; want %q", typed, got, err, want)
+		}
+	}
+}
+
+// withoutServer keeps a call that should be a usage error away from the default server.
+func withoutServer(t *testing.T) { t.Setenv("REDIS_URL", "unix://"+t.TempDir()+"/none") }
+
+func TestEveryDurationFlag(t *testing.T) {
+	withoutServer(t)
+	for _, c := range commands() {
+		for _, f := range append(commonFlags(), c.flags...) {
+			if f.value != durationValue {
+				continue
+			}
+			must(t, f.set(newInvocation(nil, nil, nil), "1 day 5min"))
+			expect(t, []string{c.name, "--" + f.name, "30"}, 2, "--"+f.name+": the unit is missing")
+		}
+	}
+	expect(t, words("run k --ttl 1h 30m -- true"), 2, `"30m" would be one more KEY`)
+}
+
+func TestSuggestions(t *testing.T) {
+	withoutServer(t)
+	for typed, want := range map[string]string{
+		"list": `did you mean "ls"?`, "unlock k": `"break"?`, "inpsect": `"inspect"?`, "LS": `"ls"?`, "deadlock": `"deadlocks"?`,
+		"job": `"jobs"?`, "doc": `"doctor"?`, "help relase": `"break"?`, "frob": "!did you mean", "x": "!did you mean",
+		"ls --prefx a": "did you mean --prefix?", "--ulr ls": "--url?", "run k --tttl=1s": "--ttl?", "run k --minhold": "--min-hold?",
+		"ls -u a": "--url?", "ls -a sesame": "--password-file?", "ls --password=sesame": "--password-file?", "ls --ca-cert a": "--cacert?",
+		"ls --ttl 1s": "only valid after the command run or lead", "inspect -mykey": `goes after "--"`, "ls --prefix": "needs a value",
+		"completion csh": "bash, zsh or fish",
+	} {
+		expect(t, words(typed), 2, want, "!sesame")
+	}
+}
+
+func TestHelpNamesEverything(t *testing.T) {
+	for _, c := range commands() {
+		expect(t, words("help"), 0, c.usageLine(), c.summary)
+		expect(t, words(c.name+" -h"), 0, append(flagNames(c.flags), c.usageLine())...)
+	}
+	expect(t, words("help"), 0, flagNames(commonFlags())...)
+}
+
+func TestMustWait(t *testing.T) {
+	exclusive, reader, place := holdfast.Kind{}, holdfast.Kind{Shared: true}, holdfast.Kind{Limit: 2, Places: 1}
+	for _, test := range []struct {
+		asks    invocation
+		held    holdfast.Kind
+		waiters int
+		want    bool
+	}{
+		{invocation{}, exclusive, 0, true},
+		{invocation{}, reader, 0, true},
+		{invocation{shared: true}, reader, 0, false},
+		{invocation{shared: true}, reader, 1, true},
+		{invocation{shared: true}, place, 0, true},
+		{invocation{limit: new(2)}, place, 0, false},
+		{invocation{limit: new(1)}, place, 0, true},
+		{invocation{limit: new(2)}, exclusive, 0, true},
+	} {
+		info := holdfast.LockInfo{Owner: "o", Holders: []holdfast.HolderInfo{{Kind: test.held}}, Waiters: make([]holdfast.WaiterInfo, test.waiters)}
+		if got := test.asks.mustWait(info); got != test.want {
+			t.Errorf("%+v: %v", test, got)
+		}
+	}
+}

@@ -1,0 +1,48 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// reportWait tells a user at a terminal for whom run or lead is about to wait.
+func (r *runner) reportWait(ctx context.Context) {
+	i := r.i
+	waits := i.wait != 0 && i.tick == nil && (i.cron == nil || i.wait > 0)
+	if !waits || i.quiet || asTerminal(i.stderr) == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, i.timeout/2)
+	defer cancel()
+	for _, key := range i.operands {
+		info, err := r.locker.Inspect(ctx, key)
+		if err == nil && i.mustWait(info) { // the acquisition reports errors
+			i.warnf("%s", waitText(i.prefix+key, info))
+			return
+		}
+	}
+}
+
+// mustWait reports whether the kind of lock that is asked for conflicts with the holders or waiters in info.
+func (i *invocation) mustWait(info holdfast.LockInfo) bool {
+	switch kind := kindOf(info); {
+	case info.Free():
+		return false
+	case len(info.Waiters) > 0:
+		return true
+	case i.limit != nil:
+		return kind.Places >= min(kind.Limit, *i.limit)
+	default:
+		return !i.shared || !kind.Shared
+	}
+}
+
+func waitText(fullKey string, info holdfast.LockInfo) string {
+	text := fmt.Sprintf("waiting for %s, held by %s", quoteWord(fullKey), holdersText(info, quoteWord))
+	if n := len(info.Waiters); n > 0 {
+		text += fmt.Sprintf(", with %d ahead in the queue", n)
+	}
+	return text
+}
