@@ -74,8 +74,7 @@ func New(locker *holdfast.Locker, opts ...Option) http.Handler {
 	for _, opt := range opts {
 		opt.apply(&cfg)
 	}
-	r := &reader{locker: locker, config: cfg, doctor: doctor{locker: locker}}
-	return &handler{locker: locker, config: cfg, cache: &cache{read: r.read}}
+	return &handler{locker: locker, config: cfg, cache: &cache{read: newReader(locker, cfg).read}}
 }
 
 type handler struct {

@@ -74,6 +74,8 @@ func jobGaps(found *reading) []gap {
 	switch j := found.jobs; {
 	case unsupported(j.err):
 		return []gap{{Text: "This store cannot list jobs."}}
+	case errors.Is(j.err, errPending):
+		return []gap{{Text: "The search for jobs is still running."}}
 	case j.err != nil:
 		return []gap{blind("The jobs could not be read: %v", j.err)}
 	case len(j.value) > maxJobs:
@@ -86,7 +88,7 @@ func diagnosisGaps(found *reading) []gap {
 	switch err := found.diagnosis.err; {
 	case unsupported(err):
 		return []gap{{Text: "The page runs server checks only on one Redis. For a majority, run holdfast doctor."}}
-	case errors.Is(err, errStillChecking):
+	case errors.Is(err, errPending):
 		return []gap{blind("The server checks are still running.")}
 	case err != nil:
 		return []gap{blind("The server checks have failed: %v", err)}

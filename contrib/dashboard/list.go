@@ -17,21 +17,27 @@ type listing struct {
 	omitted  int                          // how many of them are not in locks
 	listErr  error                        // why List has not returned all
 	timedOut bool                         // listErr is due to scanTimeout
+
+	holderWaits bool // some waiter holds a lock, as in each deadlock
 }
 
 // complete reports whether each lock that was held throughout the scan is in the listing.
 func (l *listing) complete() bool { return l.listErr == nil && l.omitted == 0 }
 
 // listLocks goes through all locks and keeps maxLocks of them. Its memory does not grow with their number.
-func listLocks(ctx context.Context, locker *holdfast.Locker) listing {
+func listLocks(locker *holdfast.Locker) listing {
+	deadline := time.Now().Add(scanTimeout)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
 	l := listing{locks: make(map[string]holdfast.LockInfo)}
 	for info, err := range locker.List(ctx, "*") {
 		if err != nil {
-			deadline, _ := ctx.Deadline() // a socket's deadline may pass just before ctx is canceled
+			// A socket's deadline may pass just before ctx is canceled.
 			l.listErr, l.timedOut = err, !time.Now().Before(deadline)
 			break
 		}
 		l.locks[info.Key] = info
+		l.holderWaits = l.holderWaits || slices.ContainsFunc(info.Waiters, holdsLocks)
 		if len(l.locks) == 4*maxLocks {
 			l.trim()
 		}
@@ -40,6 +46,8 @@ func listLocks(ctx context.Context, locker *holdfast.Locker) listing {
 	l.total = len(l.locks) + l.omitted
 	return l
 }
+
+func holdsLocks(w holdfast.WaiterInfo) bool { return len(w.Holds) > 0 }
 
 // trim drops all but maxLocks locks. It keeps those with the most waiters, and then the oldest.
 func (l *listing) trim() {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -140,12 +141,16 @@ func kindName(k holdfast.Kind) string {
 	return "exclusive"
 }
 
-// isJob reports whether key is that of a job, or of one of its ticks.
+// isJob reports whether key is that of a job, or the lock of one of its ticks: "KEY:tick:TIME".
 func isJob(found *reading, key string) bool {
-	return slices.ContainsFunc(found.jobs.value, func(j holdfast.JobInfo) bool {
-		rest, ok := strings.CutPrefix(key, j.Key)
-		return ok && (rest == "" || strings.HasPrefix(rest, ":tick:"))
-	})
+	const infix = ":tick:"
+	if at := strings.LastIndex(key, infix); at > 0 {
+		if _, err := time.Parse(time.RFC3339, key[at+len(infix):]); err == nil {
+			return true
+		}
+		key = key[:at] // an auxiliary lock of a job
+	}
+	return slices.ContainsFunc(found.jobs.value, func(j holdfast.JobInfo) bool { return j.Key == key })
 }
 
 func holdersOf(info holdfast.LockInfo, past *history) (holders []holder) {

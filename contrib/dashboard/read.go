@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	scanTimeout   = 5 * time.Second // for the calls that go through all keys
+	scanTimeout   = 5 * time.Second // for each call that goes through all keys
 	detailTimeout = 3 * time.Second // for the calls about single keys, all together
 	parallelCalls = 4
 
@@ -21,6 +21,9 @@ const (
 	restFactor = 5
 	minRest    = 2 * time.Second
 	maxRest    = 30 * time.Second
+
+	// diagnoseEvery is long because Diagnose opens connections and writes probe keys.
+	diagnoseEvery = 5 * time.Minute
 )
 
 // reader reads the store. The cache never calls it concurrently.
@@ -28,8 +31,17 @@ type reader struct {
 	locker *holdfast.Locker
 	config config
 
-	history history
-	doctor  doctor
+	history        history
+	findsDeadlocks bool // the store is known to support Deadlocks
+	jobs           background[[]holdfast.JobInfo]
+	diagnosis      background[*holdfast.Diagnosis]
+}
+
+func newReader(locker *holdfast.Locker, cfg config) *reader {
+	r := &reader{locker: locker, config: cfg}
+	r.jobs.call = func(ctx context.Context) ([]holdfast.JobInfo, error) { return locker.Jobs(ctx) }
+	r.diagnosis.call, r.diagnosis.every = locker.Diagnose, diagnoseEvery
+	return r
 }
 
 // result is what a call of the Locker has returned.
@@ -47,9 +59,9 @@ type reading struct {
 
 	listing
 	deadlocks result[[][]holdfast.DeadlockWait]
-	jobs      result[[]holdfast.JobInfo]
 	leaders   map[string]result[holdfast.Leader]
-	diagnosis diagnosis
+	jobs      outcome[[]holdfast.JobInfo]
+	diagnosis outcome[*holdfast.Diagnosis]
 
 	inspectErr error // the first; such a lock has only what List returns
 }
@@ -57,51 +69,52 @@ type reading struct {
 // read returns the current state of the store.
 func (r *reader) read() *state {
 	found := &reading{started: time.Now()}
-	r.scan(found)
-	if err := r.outage(found); err != nil {
-		r.doctor.forget() // another server may come back
+	found.listing = listLocks(r.locker)
+	if err := r.outage(found.listing); err != nil {
+		r.jobs.forget() // another server may come back
+		r.diagnosis.forget()
 		return unavailableState(r.locker.Prefix(), err)
 	}
+	found.deadlocks = r.findDeadlocks(found.listing)
 	r.readDetails(found)
 	r.history.record(found, time.Now())
 	took := time.Since(found.started)
-	found.diagnosis = r.doctor.diagnosis() // after the scan, which would list its probe lock
 
+	found.jobs, found.diagnosis = r.jobs.get(), r.diagnosis.get()
+	if unsupported(found.listErr) && errors.Is(found.jobs.err, holdfast.ErrUnavailable) {
+		return unavailableState(r.locker.Prefix(), found.jobs.err)
+	}
 	s := newState(found, &r.history, r.config)
-	s.Prefix = printable(r.locker.Prefix())
+	s.Prefix, s.Took = printable(r.locker.Prefix()), toMillis(took)
 	s.expires = time.Now().Add(min(max(restFactor*took, minRest), maxRest))
 	return s
 }
 
-// scan makes the calls that go through all keys.
-func (r *reader) scan(found *reading) {
-	ctx, cancel := context.WithTimeout(context.Background(), scanTimeout)
-	defer cancel()
-	var wg sync.WaitGroup
-	wg.Go(func() { found.listing = listLocks(ctx, r.locker) })
-	wg.Go(func() { found.deadlocks.value, found.deadlocks.err = r.locker.Deadlocks(ctx) })
-	wg.Go(func() { found.jobs.value, found.jobs.err = r.locker.Jobs(ctx) })
-	wg.Wait()
-}
-
-// outage returns an error if the scan has found nothing because the store does not answer.
-func (r *reader) outage(found *reading) error {
+// outage returns an error if a listing is empty because the store does not answer.
+func (r *reader) outage(l listing) error {
 	switch {
-	case found.listErr == nil || found.total > 0:
+	case l.listErr == nil || unsupported(l.listErr) || l.total > 0:
 		return nil
-	case unsupported(found.listErr):
-		if unsupported(found.jobs.err) {
-			return nil
-		}
-		return found.jobs.err
-	case !found.timedOut:
-		return found.listErr
+	case !l.timedOut:
+		return l.listErr
 	}
 	// A store with very many keys times out too, but it answers for a single key.
 	ctx, cancel := context.WithTimeout(context.Background(), detailTimeout)
 	defer cancel()
 	_, err := r.locker.Inspect(ctx, "dashboard")
 	return err
+}
+
+// findDeadlocks scans the store again, unless the listing shows that there can be no deadlock.
+func (r *reader) findDeadlocks(l listing) (found result[[][]holdfast.DeadlockWait]) {
+	if r.findsDeadlocks && l.listErr == nil && !l.holderWaits {
+		return found
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), scanTimeout)
+	defer cancel()
+	found.value, found.err = r.locker.Deadlocks(ctx)
+	r.findsDeadlocks = !unsupported(found.err)
+	return found
 }
 
 // readDetails adds what List does not return: labels, exact ages, and leaders.

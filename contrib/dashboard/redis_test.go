@@ -37,7 +37,7 @@ func eventually(t *testing.T, locker *holdfast.Locker, check func(c *assert.Coll
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		h := New(locker)
 		s := view(c, h)
-		if strings.Contains(s.blindSpots(), "still running") {
+		if slices.ContainsFunc(s.Gaps, func(g gap) bool { return strings.Contains(g.Text, "still running") }) {
 			time.Sleep(minRest)
 			s = view(c, h)
 		}
@@ -218,5 +218,6 @@ func TestScanThatTimesOutIsNoAllClear(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		view(t, page)
 		require.Equal(t, 20*time.Second, time.Since(start), "a slow reading is followed by a long rest")
+		time.Sleep(backgroundTimeout)
 	})
 }

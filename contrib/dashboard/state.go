@@ -28,10 +28,11 @@ type state struct {
 	Prefix      string `json:"prefix"`
 	Unavailable string `json:"unavailable,omitempty"` // why the store cannot be read; nothing below is set then
 
-	CanBreak bool  `json:"canBreak"`
-	CanList  bool  `json:"canList"`
-	Complete bool  `json:"complete"` // a lock that is not in Locks is free
-	Gaps     []gap `json:"gaps,omitempty"`
+	Took     millis `json:"took"` // the reading; the next one will take about as long
+	CanBreak bool   `json:"canBreak"`
+	CanList  bool   `json:"canList"`
+	Complete bool   `json:"complete"` // a lock that is not in Locks is free
+	Gaps     []gap  `json:"gaps,omitempty"`
 
 	Deadlocks []deadlock `json:"deadlocks,omitempty"`
 	Locks     []lock     `json:"locks,omitempty"` // the oldest first
@@ -42,6 +43,7 @@ type state struct {
 
 	Leaders    []leader           `json:"leaders,omitempty"`
 	Jobs       []job              `json:"jobs,omitempty"`
+	JobsAgo    millis             `json:"jobsAgo"` // the age of Jobs
 	Findings   []holdfast.Finding `json:"findings,omitempty"`
 	CheckedAgo millis             `json:"checkedAgo"` // the age of Findings
 }
@@ -79,8 +81,11 @@ func newState(found *reading, h *history, cfg config) *state {
 		Jobs:      jobsOf(found),
 	}
 	s.Waits, s.OmittedWaits = waitsOf(found, s.Locks)
+	if found.jobs.err == nil {
+		s.JobsAgo = toMillis(time.Since(found.jobs.at))
+	}
 	if found.diagnosis.err == nil {
-		s.Findings, s.CheckedAgo = found.diagnosis.findings, toMillis(time.Since(found.diagnosis.at))
+		s.Findings, s.CheckedAgo = found.diagnosis.value.Findings, toMillis(time.Since(found.diagnosis.at))
 	}
 	return s
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 func TestLocksAreListedOldestFirst(t *testing.T) {
@@ -84,6 +85,8 @@ func TestJobsShowTheirLatestSuccess(t *testing.T) {
 
 func TestDeadlockBeginsWithItsOldestLock(t *testing.T) {
 	inWorld(t, func(w world) {
+		page := New(w.locker)
+		require.Empty(w, view(w, page).Deadlocks)
 		keys := []string{"b", "c", "a"}
 		var lockers []*holdfast.Locker
 		var held []*holdfast.Lock
@@ -100,7 +103,7 @@ func TestDeadlockBeginsWithItsOldestLock(t *testing.T) {
 		w.queue(w.Context(), w.process("customer"), "d")
 		time.Sleep(5 * time.Second)
 
-		s := view(w, New(w.locker))
+		s := view(w, page)
 		require.Len(w, s.Deadlocks, 1)
 		d := s.Deadlocks[0]
 		require.Equal(w, step{"holder-b", nameOf(held[0].Owner()), nameOf("b"), nameOf("c")}, d.Steps[0])
@@ -181,6 +184,30 @@ func TestSaysWhatAStoreCannotShow(t *testing.T) {
 		require.False(w, s.CanList)
 		require.Equal(w, "This store cannot list its locks, their holders or their waiters.\nThis store cannot show queues or deadlocks.", s.blindSpots())
 		require.Contains(w, s.Gaps, gap{Text: "This store cannot list jobs."})
+	})
+}
+
+// jobStore can list jobs but no locks, as etcd and ZooKeeper.
+type jobStore struct {
+	holdfast.Store
+	store.TickStore
+	store.TickLister
+}
+
+func TestOutageOfAStoreThatCannotListLocks(t *testing.T) {
+	inWorld(t, func(w world) {
+		require.NoError(w, w.locker.Do(w.Context(), "export", nothing, holdfast.EachTick(time.Hour)))
+		s := w.locker.Store()
+		locker, err := holdfast.NewWithStore(jobStore{s, s.(store.TickStore), s.(store.TickLister)}, holdfast.WithPrefix("app:"))
+		require.NoError(w, err)
+		defer locker.Close()
+		page := New(locker)
+		require.Len(w, view(w, page).Jobs, 1)
+
+		w.server.Refuse(errors.New("out of order"))
+		defer w.server.Answer()
+		time.Sleep(minRest)
+		require.Contains(w, view(w, page).Unavailable, "out of order")
 	})
 }
 

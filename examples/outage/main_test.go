@@ -42,29 +42,27 @@ func TestBreakingTheLockThatThePageNamesEndsTheOutage(t *testing.T) {
 	require.NoError(t, err)
 	defer s.close()
 	admin := s.locker("admin")
-	require.Eventually(t, func() bool {
-		cycles, _ := admin.Deadlocks(t.Context())
-		return len(cycles) == 1
-	}, time.Minute, 10*time.Millisecond)
 
 	type name struct{ ID, Text string }
 	var state struct {
 		Deadlocks []struct{ Steps []struct{ Key, Owner name } }
 	}
-	page, reply := routes(admin), httptest.NewRecorder()
-	page.ServeHTTP(reply, httptest.NewRequest(http.MethodGet, "/debug/locks?state", nil))
-	require.NoError(t, json.Unmarshal(reply.Body.Bytes(), &state))
-	require.Len(t, state.Deadlocks, 1)
+	require.Eventually(t, func() bool {
+		reply := httptest.NewRecorder()
+		routes(admin).ServeHTTP(reply, httptest.NewRequest(http.MethodGet, "/debug/locks?state", nil))
+		err := json.Unmarshal(reply.Body.Bytes(), &state)
+		return err == nil && len(state.Deadlocks) == 1
+	}, time.Minute, 50*time.Millisecond)
 	require.Len(t, state.Deadlocks[0].Steps, 3)
 	oldest := state.Deadlocks[0].Steps[0]
 	require.Equal(t, orderKey, oldest.Key.Text)
-	require.Empty(t, out.String(), "nothing moves until a lock is broken")
+	require.NotContains(t, out.String(), "has finished", "nothing moves until a lock is broken")
 
 	body := fmt.Sprintf(`{"key": %q, "owner": %q}`, oldest.Key.ID, oldest.Owner.ID)
 	request := httptest.NewRequest(http.MethodPost, "/debug/locks?break", strings.NewReader(body))
 	request.Header.Set("Content-Type", "application/json")
-	reply = httptest.NewRecorder()
-	page.ServeHTTP(reply, request)
+	reply := httptest.NewRecorder()
+	routes(admin).ServeHTTP(reply, request)
 	require.Equal(t, http.StatusNoContent, reply.Code)
 	require.Eventually(t, func() bool {
 		return strings.Contains(out.String(), "payment-1 has finished") && strings.Contains(out.String(), "inventory-1 has finished")

@@ -70,7 +70,8 @@ function fail(title, cause) {
 
 /** Reports whether the latest reading should have been replaced by now. */
 function isOverdue() {
-  return page.state !== null && Date.now() > page.receivedAt + page.state.refreshIn + grace;
+  const { state, receivedAt } = page;
+  return state !== null && Date.now() > receivedAt + state.refreshIn + state.took + grace;
 }
 
 function render() {

@@ -10,8 +10,8 @@ function leadersView({ leaders }) {
         html("small", {}, [term && `term ${term}`, announcement].filter(Boolean).join(" · "))))));
 }
 
-function jobsView({ jobs }) {
-  return jobs.length > 0 && panel("jobs", "Jobs", "latest success",
+function jobsView({ jobs, jobsAgo }) {
+  return jobs.length > 0 && panel("jobs", "Jobs", `latest success, read ${formatAgo(jobsAgo)}`,
     html("ul", { class: "rows" }, jobs.map((job) =>
       html("li", {},
         html("code", {}, job.key.text),

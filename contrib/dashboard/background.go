@@ -1,0 +1,83 @@
+package dashboard
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+const (
+	backgroundTimeout = 15 * time.Second
+
+	// backgroundWait is how long a reading waits for a call. A later reading gets the outcome of a slower one.
+	backgroundWait = 500 * time.Millisecond
+
+	// A call is repeated no sooner than after backgroundRestFactor times as long as it took.
+	backgroundRestFactor = 20
+	maxRetryAfter        = 30 * time.Second
+
+	// maxOverdue is for how long an outcome stands in for its successor.
+	maxOverdue = time.Minute
+)
+
+var errPending = errors.New("no outcome yet")
+
+// background makes a costly call on behalf of readings, less often than they happen and without delaying
+// them. It is not safe for concurrent use.
+type background[T any] struct {
+	call  func(context.Context) (T, error)
+	every time.Duration // the least time between calls
+
+	latest   outcome[T]
+	inFlight chan outcome[T] // nil if there is no call
+}
+
+// outcome is the result of a call in the background.
+type outcome[T any] struct {
+	result[T]
+	at  time.Time
+	due time.Time // when to call again
+}
+
+// get returns the latest outcome, or errPending if there is no recent one. It starts a call if one is due.
+func (b *background[T]) get() outcome[T] {
+	select {
+	case b.latest = <-b.inFlight:
+		b.inFlight = nil
+	default:
+	}
+	if b.inFlight == nil && !time.Now().Before(b.latest.due) {
+		b.start()
+		select {
+		case b.latest = <-b.inFlight:
+			b.inFlight = nil
+		case <-time.After(backgroundWait):
+		}
+	}
+	if time.Since(b.latest.due) > maxOverdue {
+		return outcome[T]{result: result[T]{err: errPending}}
+	}
+	return b.latest
+}
+
+func (b *background[T]) start() {
+	inFlight := make(chan outcome[T], 1)
+	b.inFlight = inFlight
+	go func() { inFlight <- b.run() }() // ends with backgroundTimeout
+}
+
+func (b *background[T]) run() outcome[T] {
+	ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
+	defer cancel()
+	started := time.Now()
+	value, err := b.call(ctx)
+	now := time.Now()
+	rest := max(b.every, backgroundRestFactor*now.Sub(started))
+	if err != nil {
+		rest = min(rest, maxRetryAfter)
+	}
+	return outcome[T]{result: result[T]{value, err}, at: now, due: now.Add(rest)}
+}
+
+// forget discards the latest outcome.
+func (b *background[T]) forget() { b.latest = outcome[T]{} }

@@ -1,0 +1,37 @@
+package dashboard
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSlowCallsAreRareAndDoNotDelayReadings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const took = 3 * time.Second
+		calls := 0
+		b := background[int]{call: func(context.Context) (int, error) {
+			time.Sleep(took)
+			calls++
+			return calls, nil
+		}}
+		start := time.Now()
+		require.ErrorIs(t, b.get().err, errPending)
+		require.Equal(t, backgroundWait, time.Since(start))
+
+		for range backgroundRestFactor {
+			time.Sleep(took)
+			require.Equal(t, 1, b.get().value)
+		}
+		time.Sleep(took)
+		require.Equal(t, 1, b.get().value, "while the next call is in flight")
+
+		time.Sleep(time.Hour)
+		require.ErrorIs(t, b.get().err, errPending, "an old outcome is not shown as current")
+		time.Sleep(took)
+		require.Equal(t, 3, b.get().value)
+	})
+}
