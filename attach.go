@@ -2,16 +2,17 @@ package holdfast
 
 import "context"
 
-// Detach gives up the duty to renew and release, and leaves the lock to whoever attaches to it,
-// with the value of Owner, by Locker.Attach: another goroutine, or another process. Meanwhile
-// nobody holds it, and nobody else gets it; it ends by itself after its TTL. So there are never two
-// who believe to have it: the context has ended, with ErrReleased, before anything is sent.
+// Detach leaves the lock in the store for another goroutine or process, which takes it over by passing the value
+// of [Lock.Owner] to [Locker.Attach]. Until then nobody renews the lock and nobody else can acquire it; it expires
+// after its TTL. The lock's context is canceled with ErrReleased before anything is sent.
 //
-// It comes back within 5 seconds or what is left of the validity, as Release does. ErrLost: the lock
-// was not ours any more. ErrUnavailable: no answer came, and whether it can be attached to is not
-// known; Detach may be called again, or Release, after which a lock that was left all the same ends
-// with its TTL. ErrInvalid, and the lock is held on: other Locks stand on the same grant (Reentrant),
-// or the store is not one Redis. After success the handle holds nothing: ErrNotHeld.
+// Detach takes at most as long as [Lock.Release]. After it has succeeded, the Lock's methods return ErrNotHeld.
+// Its errors are:
+//   - ErrLost: the lock had been lost.
+//   - ErrUnavailable: the store did not reply, so the lock may or may not be detached. Call Detach again, or
+//     Release. Release does not delete a lock that was detached after all; that one expires.
+//   - ErrInvalid: the lock is not exclusive, it is shared with [Reentrant] calls, or the store is not one Redis.
+//     The lock is still held.
 func (k *Lock) Detach() error {
 	switch {
 	case k == nil || k.l == nil:
@@ -26,15 +27,15 @@ func (k *Lock) Detach() error {
 	return k.giveUp(opDetach, k.releaseBound(), false)
 }
 
-// Attach takes over the lock of key that a Lock with this Owner has left by Detach, with the duty to
-// renew and release it. The new Lock has an owner value of its own, and the same token and Claim (give
-// WithFencing, if the other had it). Of several who attach one gets it. The context and the other
-// options are those of Acquire; a fencing.Source and WithReplicas are refused. It makes one attempt,
-// within the bounds of TryAcquire.
+// Attach takes over a lock that was left by [Lock.Detach]. owner is the Owner of the detached Lock. If several
+// callers attach, one gets the lock. Attach makes one attempt, like [Locker.TryAcquire], and takes the same options,
+// except for a fencing.Source and WithReplicas.
 //
-// Errors: ErrNotAcquired if the lock was not left, or somebody has been faster, or it has ended;
-// else those of TryAcquire. ErrUnavailable is also the answer to WithFencing where the lock has no
-// token; it stays left then.
+// The new Lock has a new owner value. If both calls have WithFencing, it has the Token and Claim of the old one.
+//
+// Attach returns ErrNotAcquired if the lock is not detached, has expired, or was attached by somebody else. With
+// WithFencing it returns ErrUnavailable if the lock has no token; the lock then remains detached. Other errors are
+// those of TryAcquire.
 func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) (*Lock, error) {
 	cfg, err := l.settings(ctx, opts)
 	switch {

@@ -54,8 +54,9 @@
 //
 // # See what is held
 //
-// [Locker.Inspect] and [Locker.List] show holders and waiters, and [Locker.Break] takes a lock away. [WithObserver]
-// feeds metrics. [Diagnose] checks whether a server is fit for locks.
+// [Locker.Inspect] and [Locker.List] show holders and waiters, and [Locker.Break] takes a lock away. Package
+// contrib/dashboard shows them in a browser. The module contrib/otelholdfast reports metrics and traces to OpenTelemetry,
+// and an [Observer] to anything else. [Diagnose] checks whether a server is fit for locks.
 //
 // # Choose a store
 //

@@ -13,15 +13,13 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Extend sets what is left of the lease to ttl, and makes it the TTL of later
-// renewals, so that it may be longer or shorter than before. It waits for the
-// answer until ctx or the validity ends. When it returns nil the new lease is
-// confirmed. The cap on the hold stays, but the default one is never shorter than ttl.
+// Extend sets the remaining lease to ttl, which may be longer or shorter than before, and makes ttl the TTL of later
+// renewals. It retries until the store confirms that, ctx is canceled, or the lock's validity ends. The limit of
+// [WithMaxHold] still applies, but its default is raised to ttl.
 //
-// ErrLost or ErrNotHeld: the lock is not held (any more). ErrUnavailable: no
-// answer came; the shorter of both leases counts from then on. ErrInvalid: ttl
-// is impossible, and nothing was sent. After one without an answer no lease longer
-// than its ttl is trusted any more, because it may still be set.
+// It returns ErrLost or ErrNotHeld if the lock is not held, ErrInvalid for an invalid ttl, and ErrUnavailable if the
+// store did not reply. A request without a reply may still be executed later. So the lock then relies on the
+// shorter of the two leases, and a later Extend cannot make its TTL longer than this ttl.
 func (k *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	if k == nil || k.l == nil {
 		return ErrNotHeld

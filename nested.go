@@ -271,14 +271,13 @@ func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 	return g.Token, nil
 }
 
-// Deadlocks returns the cycles of waits that stand now among the locks with the Locker's prefix,
-// each in the form of DeadlockError.Cycle: for an operator. It changes nothing. Flows end their
-// deadlocks by themselves, see WithDeadlockAfter; one that stays has members that do not look.
-// Of a flow that holds very many locks some may not be seen.
+// Deadlocks returns the current cycles of waits among the locks with the Locker's prefix, each in the form of
+// [DeadlockError.Cycle]. It changes nothing. Waiters normally resolve a deadlock within seconds, so one that persists
+// has a member that has switched detection off with [WithDeadlockAfter], or lacks the permissions for it. A cycle
+// may be missed if one of its members holds very many locks.
 //
-// It goes through all keys of each master by SCAN, as List does, and looks at those that somebody
-// waits for. It comes back when ctx ends (or with the client's own timeouts). Errors: ErrInvalid,
-// unless the store is one Redis or in memory; ErrUnavailable.
+// Like [Locker.List] it scans all keys of each primary, until ctx is canceled. It returns ErrInvalid unless the store
+// is one Redis or in memory, and ErrUnavailable if the store fails.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
 	if err := l.check(ctx); err != nil {
 		return nil, err

@@ -288,11 +288,11 @@ func isFloor(s fencing.Source) bool {
 	return t == reflect.TypeOf(fencing.ClockFloor) && t.Comparable() && s == fencing.ClockFloor
 }
 
-// WithInspect tells inspectors more of a lock: since when it is held, on which host and by which
-// process. That is kept in a hash beside the lock, with its TTL: written by the script that takes
-// the lock, by one of its own after a wait, and by one more with each renewal. See LockInfo. It requires one
-// Redis or the store in memory; the others return ErrInvalid. On Redis it has no effect for a key
-// with unbalanced or empty braces, which cannot have a companion key.
+// WithInspect records when a lock was granted, and the host and process of its holder, for [Locker.Inspect]. On Redis
+// that is a hash beside the lock, which costs one more command after a wait and with each renewal. Nothing is
+// recorded for a key with unbalanced or empty braces, because no other key fits into its hash slot.
+//
+// It requires one Redis or the store in memory; the other stores return ErrInvalid.
 func WithInspect() Option {
 	return optionFunc(func(c *config) error {
 		if c.description != "" {
@@ -346,7 +346,7 @@ func WithDeadlockBreak() Option {
 	return optionFunc(func(c *config) error { c.breakDeadlocks = true; return nil })
 }
 
-// RequireGuarantees makes New and NewWithStore refuse, with ErrInvalid, a foundation that
+// RequireGuarantees makes New and NewWithStore refuse, with ErrInvalid, a store that
 // promises less than least, with the other options given. So a service whose code relies on a
 // promise does not start without it, wherever its locks are configured. A call whose own options
 // would promise less is refused too. Given more than once, to New or a call, it requires the most that any
@@ -394,8 +394,8 @@ func WithLimit(n int) Option {
 	})
 }
 
-// WithPlaces takes n places of WithLimit in one call, all or none, as one Lock. While it is the
-// first waiter, nobody overtakes it with a wish for fewer.
+// WithPlaces takes n places of [WithLimit] as one Lock, all or none. Waiters are served in order: while this call
+// is first in the queue, later calls wait too, even if enough places are free for them.
 func WithPlaces(n int) Option {
 	return optionFunc(func(c *config) error {
 		if n < 1 {

@@ -47,7 +47,8 @@ func (l *Locker) TryAcquireAll(ctx context.Context, keys []string, opts ...Optio
 	return l.acquireAll(ctx, keys, opts, tryEach)
 }
 
-// DoAll is Do under the locks of several keys, see AcquireAll. Work that needs their tokens uses that.
+// DoAll is like [Locker.Do], but holds the locks of all keys, which it acquires as [Locker.AcquireAll] does. The
+// function's context carries none of their fencing tokens; to get those, call AcquireAll instead.
 func (l *Locker) DoAll(ctx context.Context, keys []string, fn func(ctx context.Context) error, opts ...Option) error {
 	if fn == nil {
 		return invalid("nil function")

@@ -181,12 +181,11 @@ func (l *Locker) drain(limit time.Duration) {
 	}
 }
 
-// Guarantees tells what the foundation promises with the options of this Locker. It asks no
-// server: whether the replicas or the majority are there is not its concern.
+// Guarantees returns what the store promises with the options of this Locker. It does no network I/O, so it
+// does not check that the replicas or the majority exist.
 func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
 
-// Store returns the foundation that the Locker stands on: for tests of foundations, see package
-// holdfasttest, and to ask one what only it can tell. Take no locks by it.
+// Store returns the Locker's store, for tests of stores and for a store's own methods. Do not take locks through it.
 func (l *Locker) Store() Store { return l.store }
 
 // promised asks the store.
@@ -210,7 +209,7 @@ func (l *Locker) guarantees(cfg *config) Guarantees {
 	return g
 }
 
-// checkGuarantees refuses a foundation that promises less than was asked for.
+// checkGuarantees refuses a store that promises less than was asked for.
 func (l *Locker) checkGuarantees(cfg *config) error {
 	if cfg.least == (Guarantees{}) {
 		return nil

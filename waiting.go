@@ -56,7 +56,7 @@ func (a *acquisition) waitForLock() (err error) {
 	}
 	held := heldIn(a.ctx, l.resource)
 	p := a.joinQueue(kind, held)
-	if p == nil { // as many wait as may
+	if p == nil { // the queue is full
 		if err == nil {
 			err = a.makeAttempt(call{})
 		}

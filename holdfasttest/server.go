@@ -28,7 +28,7 @@ func New(opts ...holdfast.Option) (*holdfast.Locker, *Server) {
 // concurrent use, but not from inside and outside of the same synctest bubble. Keys are
 // what a server would see: with the prefix of the Locker.
 //
-// It promises the most that a foundation can (see holdfast.Guarantees), because here nothing
+// It promises the most that a store can (see holdfast.Guarantees), because here nothing
 // fails but what the test makes fail.
 type Server struct {
 	options []holdfast.Option // of New, for further Lockers

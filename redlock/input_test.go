@@ -163,9 +163,9 @@ func TestEvenNumberIsLogged(t *testing.T) {
 		}
 		require.NoError(t, l.Close())
 		if n%2 == 0 {
-			require.Contains(t, log.String(), fmt.Sprintf("one less\" instances=%d needed=%d\n", n, n/2+1))
+			require.Contains(t, log.String(), fmt.Sprintf("fewer would\" instances=%d needed=%d\n", n, n/2+1))
 		}
-		require.Equal(t, 1-n%2, strings.Count(log.String(), "one less"))
+		require.Equal(t, 1-n%2, strings.Count(log.String(), "fewer would"))
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 
 // New returns a Locker on a majority of the instances that the clients lead to. Their
 // number is that of the votes, whether or not they can be reached: three outlive the loss
-// of one, five of two. An even number is allowed and logged: it outlives the loss of no
-// more than one less. It asks the instances nothing; the first acquisition does, and
+// of one, five of two. An even number is allowed and logged: four tolerate one failure,
+// as three do. It asks the instances nothing; the first acquisition does, and
 // fails with a *SameServerError if two clients lead to the same server.
 //
 // Each client must lead to one server: it is a *redis.Client, or a type that embeds one.

@@ -85,7 +85,7 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 		case durable:
 			s.durable = true
 		default:
-			return invalid("an option of another foundation: %v", o)
+			return invalid("an option of another store: %v", o)
 		}
 	}
 	if s.timeout <= 0 || s.timeout >= set.TTL {
@@ -100,7 +100,7 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 		s.nodes = append(s.nodes, &node{transport: t, s: s, index: i, wake: make(chan *queue)})
 	}
 	if n := len(s.nodes); n%2 == 0 && s.log != nil {
-		s.log.Warn("redlock: an even number of instances outlives the loss of no more than one less",
+		s.log.Warn("redlock: an even number of instances tolerates no more failures than one instance fewer would",
 			slog.Int("instances", n), slog.Int("needed", quorum.Needed(n)))
 	}
 	return nil

@@ -2,18 +2,17 @@ package store
 
 import "fmt"
 
-// Guarantees are what a foundation promises for locks, with the options that they are taken
+// Guarantees are what a store promises for locks, with the options that they are taken
 // with: Locker.Guarantees tells them, and RequireGuarantees asks for them. Each field is
 // ordered, a greater value promises more, and the zero value promises nothing. What no
-// foundation can promise is that a paused holder writes nothing late: see package fencing.
+// store can promise is that a paused holder writes nothing late: see package fencing.
 type Guarantees struct {
 	Tokens   TokenOrder // how far fencing tokens can be relied on to grow
 	Failover Failover   // whether a lock outlives the server that has granted it
 
-	// Fair says that waiters are served in the order in which they came, over all
-	// processes. TryAcquire does not wait, and may be luckier when a holder has died. Without it
-	// there is an order within one Locker only; so there is for a key that has no room for a queue,
-	// see Locker.Acquire.
+	// Fair reports that the waiters of all processes are served in order of arrival. Otherwise only those of one
+	// Locker are. It has two exceptions on Redis: a new call may overtake the waiters after a holder has died,
+	// and a key with unbalanced or empty braces has no queue.
 	Fair bool
 }
 

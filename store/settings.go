@@ -39,7 +39,7 @@ type CallSettings struct {
 	Kind
 }
 
-// Allow returns an error that wraps ErrInvalid if c has a setting that only some foundations
+// Allow returns an error that wraps ErrInvalid if c has a setting that only some stores
 // keep, and that is not in options: those which this one keeps, by name. The names are
 // "WithFencing", "fencing.ClockFloor", "WithMinHold", "WithMaxWaiters", "WithReplicas",
 // "WithLimit", "WithPlaces", "Shared" and "WithInspect", which includes WithLabels.

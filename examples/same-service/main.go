@@ -1,4 +1,4 @@
-// Command same-service runs one service on any foundation: three instances that must not work at
+// Command same-service runs one service on any store: three instances that must not work at
 // the same time, with contexts, errors and fencing tokens that are the same everywhere. Only the
 // line that makes the Locker differs, see locker in foundations.go.
 //
@@ -45,7 +45,7 @@ func main() {
 	}
 }
 
-// run opens the foundation for each instance, and lets do work with them.
+// run opens the store for each instance, and lets do work with them.
 func run(ctx context.Context, on, at string, do func(ctx context.Context, on string, lockers []*holdfast.Locker) error) (err error) {
 	var f foundation
 	defer f.stop()

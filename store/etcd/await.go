@@ -121,7 +121,7 @@ func (x *attempt) findPlace(ctx context.Context, c ownerState, w *watch) (place,
 	return place{c.place, string(firstKey(resp, 1).GetKey()), resp.Header.Revision, entryOf(firstKey(resp, 0)).Token}, nil
 }
 
-// join puts the key behind those that are there, unless as many wait as may.
+// join adds the key to the end of the queue, unless that is full.
 func (x *attempt) join(ctx context.Context, c ownerState) (place, error) {
 	others := clientv3.OpGet(x.lock, clientv3.WithPrefix(), clientv3.WithLimit(2),
 		clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortDescend))

@@ -67,5 +67,5 @@
 // greater than those here: where resources remember them, begin with a new name.
 //
 // The client itself logs requests that fail: the Logger of clientv3.Config decides where. Locks here and on
-// another foundation do not exclude each other: to change that, stop all processes of a service first.
+// another store do not exclude each other: to change that, stop all processes of a service first.
 package etcd

@@ -94,7 +94,7 @@ func newStore(client *clientv3.Client) *etcdStore {
 // Configure takes the logger of the Locker.
 func (s *etcdStore) Configure(set holdfast.StoreSettings) error {
 	if len(set.Options) > 0 {
-		return fmt.Errorf("holdfast: an option of another foundation: %w", holdfast.ErrInvalid)
+		return fmt.Errorf("holdfast: an option of another store: %w", holdfast.ErrInvalid)
 	}
 	s.log = set.Logger
 	return nil

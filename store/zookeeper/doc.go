@@ -1,6 +1,6 @@
 // Package zookeeper takes locks on a ZooKeeper ensemble. New returns a holdfast.Locker:
 // locks, contexts, renewal, errors, observers and options are those of package holdfast,
-// and so are the tests of your code. Changing the foundation is changing this one line, but not while
+// and so are the tests of your code. Changing the store is changing this one line, but not while
 // the service runs: locks of the old one and of this do not exclude each other, and their tokens cannot
 // be compared.
 //

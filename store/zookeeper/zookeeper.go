@@ -143,7 +143,7 @@ func (s *zkStore) Configure(set holdfast.StoreSettings) error {
 			}
 			l.dialer = &tls.Dialer{Config: o}
 		default:
-			return invalid("an option of another foundation: %v", o)
+			return invalid("an option of another store: %v", o)
 		}
 	}
 	if s.longest < set.TTL {
