@@ -2,7 +2,7 @@
 // commands, side by side: it starts servers and processes of its own, lets the subjects
 // take turns, and prints Markdown tables: medians and spreads, then holdfast's targets.
 //
-//	go run . [-quick] [-targets] [-run regexp] [-subjects regexp] [-rounds n] [-out file]
+//	go run . [-quick] [-targets] [-run regexp] [-subjects regexp] [-rounds n] [-out file] [-chart file]
 //
 // Each measurement has a fresh server and fresh processes, which are this program once
 // more. What a subject does is bounded in time: one that hangs or starves is reported,
@@ -10,7 +10,8 @@
 //
 // workload.go lists what is measured, subject.go on which libraries, and targets.go the goals.
 // A measurement (trial.go) starts children (child.go), which do the jobs in alternate.go,
-// cycles.go (with kinds.go), wake.go, held.go, silent.go, leader.go and majority.go. table.go prints the results.
+// cycles.go (with kinds.go), wake.go, held.go, silent.go, leader.go and majority.go. table.go prints the results,
+// and chart.go draws some.
 // growth.go measures holdfast alone, at two sizes.
 package main
 
@@ -43,6 +44,7 @@ type options struct {
 	rounds   int  // 0: those of the scale
 	targets  bool // only what the targets need
 	out      string
+	chart    string // the file of the chart; "": none
 }
 
 // bench is a run of the program.
@@ -84,6 +86,11 @@ func command(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if o.chart != "" {
+		if err := os.WriteFile(o.chart, []byte(b.table.chart()), 0o644); err != nil {
+			return err
+		}
+	}
 	if o.out != "" {
 		return os.WriteFile(o.out, []byte(text), 0o644)
 	}
@@ -99,6 +106,7 @@ func parse(args []string) (o options, err error) {
 	flags.BoolVar(&o.targets, "targets", false, "only the workloads and subjects that the targets need")
 	flags.IntVar(&o.rounds, "rounds", 0, "rounds of each workload; 0: its own number")
 	flags.StringVar(&o.out, "out", "", "file for the table, instead of the standard output")
+	flags.StringVar(&o.chart, "chart", "", "file for a chart of the main results, as SVG")
 	if err := flags.Parse(args); err != nil {
 		return o, err
 	}
