@@ -78,7 +78,7 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if a.begin(wait); a.taken != nil && a.taken.err == nil {
 		a.k.owner, a.unknown = a.taken.Owner, a.taken.repeated
 	}
-	k, observed := a.k, a.l.observeWait(a.ctx, cfg, key, a.start)
+	k, observed := a.k, a.l.observeWait(a.ctx, cfg, key, a.waitStart())
 	if err = a.enter(); err == nil {
 		defer a.l.group.Done()
 		if k, err = a.takeLock(wait && cfg.wait != 0); k != a.k {
@@ -88,16 +88,29 @@ func (a *acquisition) acquireKey(verb, key string, cfg *config, wait bool) (*Loc
 	if err != nil {
 		err = a.report(verb, err)
 		observed.end(a.attempts, err)
+		cfg.refused(key, a.start, err)
 		return nil, err
 	}
 	observed.end(a.attempts, nil)
 	if k.root == nil {
-		observed.granted(k, a.attempts)
+		k.observeHold()
 		if cfg.description != "" && (!a.described || k.description() != cfg.description) {
 			a.l.writeLabels(k)
 		}
+		cfg.acquired(key, a.start, a.attempts)
 	}
 	return k, nil
+}
+
+// waitStart returns when the wait for this key began. In AcquireAll that is not when the call did.
+func (a *acquisition) waitStart() clock.Instant {
+	switch {
+	case a.taken != nil:
+		return cmp.Or(a.taken.sent, a.start)
+	case a.among != nil:
+		return clock.Early()
+	}
+	return a.start
 }
 
 // newOwner returns the value for a new lock.

@@ -192,7 +192,9 @@ func (l *Locker) observeUnreleased() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for k := range l.unreleased {
-		k.releasedInBackground()
+		if k.release.asked { // else its holder is still in its margin
+			k.releasedInBackground()
+		}
 	}
 }
 

@@ -90,21 +90,15 @@ func (f *fill) run(ctx context.Context) error {
 func (f *fill) takeTurn(ctx context.Context) (filledByOther bool, err error) {
 	local := f.join()
 	defer f.leave(local)
-	var end clock.Instant
-	if f.cfg.wait >= 0 {
-		end = capAt(f.start, f.cfg.wait)
-	}
-	waiting, _, stop := f.l.waitContext(ctx, end)
-	defer stop()
-	select {
-	case local.turn <- struct{}{}:
-	case <-local.filled:
+	switch f.awaitTurn(ctx, local) {
+	case valueFilled:
 		return true, nil
-	case <-waiting.Done():
+	case waitOver:
 		if ctx.Err() != nil && local.busy.Load() {
 			return false, withContext(ctx, &HeldError{Key: f.key})
 		}
 		return false, f.contend(ctx, local) // one last attempt, whose error says why the wait has failed
+	case ownTurn:
 	}
 	passTurn := sync.OnceFunc(func() { <-local.turn })
 	defer passTurn()
@@ -118,6 +112,42 @@ func (f *fill) takeTurn(ctx context.Context) (filledByOther bool, err error) {
 		f.notifyFilled(local)
 	}
 	return false, err
+}
+
+// turnResult is how a wait in memory has ended.
+type turnResult uint8
+
+const (
+	ownTurn turnResult = iota
+	valueFilled
+	waitOver
+)
+
+// awaitTurn waits while another goroutine of this Locker is filling the key.
+func (f *fill) awaitTurn(ctx context.Context, local *fillers) turnResult {
+	select {
+	case local.turn <- struct{}{}:
+		return ownTurn
+	default:
+	}
+	var end clock.Instant
+	if f.cfg.wait >= 0 {
+		end = capAt(f.start, f.cfg.wait)
+	}
+	waiting, _, stop := f.l.waitContext(ctx, end)
+	defer stop()
+	observed := f.l.observeWait(ctx, f.cfg, f.key, clock.Early())
+	select {
+	case local.turn <- struct{}{}:
+		observed.end(0, nil)
+		return ownTurn
+	case <-local.filled:
+		observed.end(0, nil)
+		return valueFilled
+	case <-waiting.Done():
+		observed.end(0, withContext(ctx, &HeldError{Key: f.key}))
+		return waitOver
+	}
 }
 
 func (f *fill) join() *fillers {

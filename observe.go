@@ -23,18 +23,19 @@ import (
 // nil. For OpenTelemetry use the module contrib/otelholdfast.
 //
 // Callbacks run on many goroutines at once. Those about a call, such as Acquire or Release, run on the goroutine of
-// that call and delay it. Those about renewals and losses run in order on one background goroutine, and never delay
-// a renewal; if they fall behind, renewals are dropped. A panic is recovered and logged. A callback must not wait
+// that call and delay it. Those about renewals, and about losses that no call has found, run in order on one
+// background goroutine, and never delay a renewal; if they fall behind, renewals are dropped. A panic is recovered and logged. A callback must not wait
 // for [Locker.Close], which waits for it.
 type Observer struct {
 	// WaitStarted is called when a call begins to acquire a lock, with the caller's context. It returns the context
-	// for WaitEnded, which follows exactly once.
+	// for WaitEnded, which follows exactly once. A call of [Fill] also waits while another goroutine fills.
 	WaitStarted func(ctx context.Context, e LockEvent) context.Context
 	WaitEnded   func(ctx context.Context, e WaitEnd)
 
 	// HoldStarted is called after WaitEnded if the lock was granted, with the values of the caller's context. It
 	// returns ctx, or ctx with more values, such as a span: the work under the lock, RenewalEnded and HoldEnded get
-	// those. A context with another cancellation is ignored. A [Reentrant] call has no hold of its own.
+	// those. A context with another cancellation is ignored. A [Reentrant] call has no hold of its own. Work under
+	// several keys gets the values of the last one.
 	//
 	// HoldEnded follows exactly once: when Release or Detach returns, whatever the store has replied; when the lock
 	// is lost; or when the Locker is closed.
@@ -68,9 +69,9 @@ type Observer struct {
 	RenewalFailed func(key string, err error) // the renewal is retried while the lock is valid
 	Lost          func(key string, err error) // err is a *LostError
 
-	// Released is called once after Release or Detach, also for a lost lock. If the store does not reply to Release,
-	// it is called when a retry gets a reply, the lease has expired, or the Locker is closed. Lost may come before or
-	// after it. To count the locks that are held, use HoldStarted and HoldEnded.
+	// Released is called once, when the store has replied to Release or Detach, also for a lost lock. If a Release
+	// gets no reply, it is called at the latest when the lease has expired or the Locker is closed. Lost may come
+	// before or after it. To count the locks that are held, use HoldStarted and HoldEnded.
 	Released func(key string, hold time.Duration)
 }
 
@@ -92,7 +93,7 @@ type WaitEnd struct {
 	LockEvent
 	Duration time.Duration
 	Attempts int   // requests to the store
-	Err      error // nil: the lock was acquired
+	Err      error // nil: the lock was acquired, or a wait of Fill is over
 }
 
 // HoldEnd describes how the hold of a lock has ended.
@@ -111,6 +112,9 @@ type Renewal struct {
 	TTL  time.Duration
 	Left time.Duration // how much longer the lock would have been valid without this renewal; 0 would be a loss
 	Err  error         // nil: the renewal was confirmed
+
+	// Capped reports that Left ends at the limit of [WithMaxHold], and so says nothing about how late the renewal was.
+	Capped bool
 }
 
 // JobStatus describes the record of a scheduled job.
@@ -145,7 +149,6 @@ func (c *config) lockEvent(l *Locker, key string, start clock.Instant) LockEvent
 // observedWait is a wait whose start the observers have seen. The nil value is a wait without observers.
 type observedWait struct {
 	config   *config
-	key      string
 	start    clock.Instant
 	event    LockEvent
 	contexts []context.Context // by observer
@@ -156,7 +159,7 @@ func (l *Locker) observeWait(ctx context.Context, cfg *config, key string, start
 	if len(cfg.observers) == 0 {
 		return nil
 	}
-	w := &observedWait{config: cfg, key: key, start: start, event: cfg.lockEvent(l, key, start)}
+	w := &observedWait{config: cfg, start: start, event: cfg.lockEvent(l, key, start)}
 	for _, o := range cfg.observers {
 		var own context.Context
 		if o.WaitStarted != nil {
@@ -176,32 +179,33 @@ func (w *observedWait) end(attempts int, err error) {
 		return
 	}
 	e := WaitEnd{LockEvent: w.event, Duration: clock.Now().Sub(w.start), Attempts: attempts, Err: err}
-	refused := err != nil && !errors.Is(err, ErrInvalid)
 	for i, o := range w.config.observers {
 		if o.WaitEnded != nil {
-			w.config.guard(w.key, func() { o.WaitEnded(w.contexts[i], e) })
-		}
-		if refused && o.RefusedAfter != nil {
-			w.config.guard(w.key, func() { o.RefusedAfter(w.key, e.Duration, err) })
-		}
-		if refused && o.Refused != nil {
-			w.config.guard(w.key, func() { o.Refused(w.key, err) })
+			w.config.guard(w.event.Key, func() { o.WaitEnded(w.contexts[i], e) })
 		}
 	}
 }
 
-// granted notifies the observers that the wait has ended with a new grant, and begins its hold.
-func (w *observedWait) granted(k *Lock, attempts int) {
-	if w == nil {
-		return
-	}
-	waited := clock.Now().Sub(w.start)
-	for _, o := range w.config.observers {
+func (c *config) acquired(key string, start clock.Instant, attempts int) {
+	for _, o := range c.observers {
 		if o.Acquired != nil {
-			w.config.guard(w.key, func() { o.Acquired(w.key, waited, attempts) })
+			c.guard(key, func() { o.Acquired(key, clock.Now().Sub(start), attempts) })
 		}
 	}
-	k.observeHold()
+}
+
+func (c *config) refused(key string, start clock.Instant, err error) {
+	if errors.Is(err, ErrInvalid) {
+		return
+	}
+	for _, o := range c.observers {
+		if o.RefusedAfter != nil {
+			c.guard(key, func() { o.RefusedAfter(key, clock.Now().Sub(start), err) })
+		}
+		if o.Refused != nil {
+			c.guard(key, func() { o.Refused(key, err) })
+		}
+	}
 }
 
 // observedHold is a hold whose start the observers have seen.
@@ -215,6 +219,9 @@ type observedHold struct {
 // observeHold notifies the observers that the hold has begun. The caller does not have the lock yet, but the
 // watchdog or Close may end it at any time.
 func (k *Lock) observeHold() {
+	if len(k.config.observers) == 0 {
+		return
+	}
 	cfg, key := k.config, k.Key()
 	h := &observedHold{event: cfg.lockEvent(k.l, key, k.since)}
 	ctx := k.ctx // not k.Context(), which will refer to the result
@@ -304,12 +311,16 @@ func (k *Lock) observeRenewal(now clock.Instant, err error) {
 	if !wanted {
 		return
 	}
-	h, ttl, left := k.extraForRead().hold, k.ttl, max(0, k.validUntil().Sub(now))
+	h := k.extraForRead().hold
+	e := Renewal{TTL: k.ttl, Left: max(0, k.validUntil().Sub(now)), Err: err, Capped: k.validUntil() >= k.holdEnd}
+	if h != nil {
+		e.LockEvent = h.event
+	}
 	k.l.notify.Offer(func() {
 		cfg, key := k.config, k.Key()
 		for i, o := range cfg.observers {
 			if h != nil && o.RenewalEnded != nil {
-				cfg.guard(key, func() { o.RenewalEnded(h.contexts[i], Renewal{LockEvent: h.event, TTL: ttl, Left: left, Err: err}) })
+				cfg.guard(key, func() { o.RenewalEnded(h.contexts[i], e) })
 			}
 			if err == nil && o.Renewed != nil {
 				cfg.guard(key, func() { o.Renewed(key) })

@@ -290,7 +290,6 @@ func (k *Lock) finishRelease(op operation, err error) error {
 		l.releaseLater(k, err)
 	}
 	l.mu.Unlock()
-	l.group.Done()
 	if definite {
 		l.turns.Wake(k.key)
 		if unsure && l.features.handOver != nil {
@@ -298,6 +297,7 @@ func (k *Lock) finishRelease(op operation, err error) error {
 		}
 	}
 	k.endHold(clock.Now(), err)
+	l.group.Done()
 	if !definite {
 		return err
 	}

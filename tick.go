@@ -103,6 +103,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 // refuse notifies the observer of a call that ends without the function's lock, and returns err.
 func (j *job) refuse(ctx context.Context, err error) error {
 	j.l.observeWait(ctx, j.lockConfig(), j.key, j.start).end(0, err)
+	j.cfg.refused(j.key, j.start, err)
 	return err
 }
 

@@ -49,7 +49,7 @@ func (s *Server) table() *memstore.Table {
 }
 
 // Locker returns another Locker on the same locks, such as another process would have. It has the
-// options that were given to New, except for the observer, and then opts.
+// options that were given to New, except for WithObserver, and then opts.
 func (s *Server) Locker(opts ...holdfast.Option) *holdfast.Locker {
 	l, err := holdfast.NewWithStore(s.newClient(), slices.Concat(s.options, opts)...)
 	if err != nil {

@@ -8,6 +8,7 @@ groups:
           summary: 'A lock "{{ $labels.holdfast_name }}" was lost ({{ $labels.holdfast_reason }}); its work may have overlapped with another holder''s.'
 
       # With the default options a renewal is confirmed with 0.55 of the TTL left. At 0 the lock is lost.
+      # Lower the threshold if you have raised WithRenewEvery or WithMargin.
       - alert: LeaseNearlyExpired
         expr: sum by (holdfast_name) (increase(holdfast_lease_left_share_bucket{le="0.3"}[5m])) > 0
         annotations:
@@ -20,15 +21,17 @@ groups:
         annotations:
           summary: '{{ $value }} calls are waiting for locks "{{ $labels.holdfast_name }}".'
 
+      # It needs a live candidate. For a service that is down altogether, alert on "up".
       - alert: NoLeader
         expr: sum by (holdfast_name) (holdfast_leader) == 0
         for: 2m
         annotations:
           summary: 'No process leads "{{ $labels.holdfast_name }}".'
 
-      # For a daily job. Copy the rule with a selector for each other period.
+      # For a daily job. Copy the rule with a selector for each other period. The range keeps the success of a replica
+      # that has been restarted since.
       - alert: JobOverdue
-        expr: time() - max by (holdfast_name) (holdfast_job_last_success_seconds) > 26 * 3600
+        expr: time() - max by (holdfast_name) (max_over_time(holdfast_job_last_success_seconds[7d])) > 26 * 3600
         for: 15m
         annotations:
           summary: 'The job "{{ $labels.holdfast_name }}" has not succeeded for over a day.'

@@ -31,6 +31,9 @@ const (
 	// pausePerWaiter lengthens the pause for a long queue, all of which an inspection reads.
 	pausePerWaiter = time.Millisecond
 
+	// maxInspections is how many locks are inspected at a time. When the store is slow, every call waits.
+	maxInspections = 4
+
 	maxLinks = 64 // of one span
 )
 
@@ -57,9 +60,15 @@ func holderLinks(holders []holdfast.HolderInfo) (links []trace.Link) {
 
 // linker links the spans of waits to the spans of holders.
 type linker struct {
-	mu       sync.Mutex
-	polls    map[lockID]*poll
-	reported sync.Once // that a lock could not be inspected
+	inspections chan struct{} // one element for each in flight
+	reported    sync.Once     // that a lock could not be inspected
+
+	mu    sync.Mutex
+	polls map[lockID]*poll
+}
+
+func newLinker() *linker {
+	return &linker{inspections: make(chan struct{}, maxInspections), polls: make(map[lockID]*poll)}
 }
 
 type lockID struct {
@@ -135,14 +144,9 @@ func (l *linker) leave(id lockID, w *waiter) {
 func (l *linker) run(ctx context.Context, id lockID, p *poll) {
 	backoff := time.Duration(0)
 	for {
-		info, err := id.locker.Inspect(ctx, id.key)
-		if err != nil && ctx.Err() == nil && !errors.Is(err, holdfast.ErrClosed) {
-			l.reported.Do(func() { otel.Handle(fmt.Errorf("otelholdfast: cannot link a wait to the holder: %w", err)) })
-		}
-		l.addLinks(p, holderLinks(info.Holders))
-
+		queued := l.inspect(ctx, id, p)
 		select {
-		case <-time.After(minPause + pausePerWaiter*time.Duration(len(info.Waiters))):
+		case <-time.After(pausePerWaiter * time.Duration(queued)):
 		case <-ctx.Done():
 			return
 		}
@@ -155,6 +159,27 @@ func (l *linker) run(ctx context.Context, id lockID, p *poll) {
 			return
 		}
 	}
+}
+
+// inspect links the waiters of p to the lock's holders, and returns the length of its queue. It takes at least
+// minPause, which bounds the rate for one lock, and by maxInspections for all.
+func (l *linker) inspect(ctx context.Context, id lockID, p *poll) (queued int) {
+	select {
+	case l.inspections <- struct{}{}:
+		defer func() { <-l.inspections }()
+	case <-ctx.Done():
+		return 0
+	}
+	info, err := id.locker.Inspect(ctx, id.key)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, holdfast.ErrClosed) {
+		l.reported.Do(func() { otel.Handle(fmt.Errorf("otelholdfast: cannot link a wait to the holder: %w", err)) })
+	}
+	l.addLinks(p, holderLinks(info.Holders))
+	select {
+	case <-time.After(minPause):
+	case <-ctx.Done():
+	}
+	return len(info.Waiters)
 }
 
 func (l *linker) addLinks(p *poll, links []trace.Link) {

@@ -118,6 +118,9 @@ func (m *metrics) holdEnded(ctx context.Context, s *series, e holdfast.HoldEnd, 
 }
 
 func (m *metrics) renewed(ctx context.Context, s *series, e holdfast.Renewal) {
+	if e.Capped {
+		return
+	}
 	m.leaseLeft.Record(ctx, e.Left.Seconds(), s.attributes)
 	m.shareLeft.Record(ctx, e.Left.Seconds()/e.TTL.Seconds(), s.attributes)
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -81,6 +82,41 @@ func TestLeaseLeftWarnsBeforeALoss(t *testing.T) {
 		require.Equal(t, 1.0, losses["exclusive order expired"])
 		require.Contains(t, losses, "exclusive order broken", "a counter exists before its first increase")
 		require.Equal(t, map[string]float64{"exclusive order": 0}, s.values("holdfast.lock.held"))
+	})
+}
+
+func TestLimitOfTheHoldIsNoLateRenewal(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		s.hold(t.Context(), "order:1", holdfast.WithMaxHold(15*time.Second))
+		time.Sleep(12 * time.Second)
+		require.Empty(t, s.values("holdfast.lease.left_share"))
+	})
+}
+
+func TestEachOfSeveralKeysHasItsOwnWait(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		busy := s.hold(t.Context(), "a:1")
+		time.AfterFunc(5*time.Second, func() { _ = busy.Release() })
+		require.NoError(t, s.DoAll(t.Context(), []string{"a:1", "b:1"}, func(context.Context) error { return nil }))
+		require.Equal(t, map[string]float64{"exclusive a acquired": 5, "exclusive b acquired": 0}, s.values("holdfast.lock.wait.duration"))
+	})
+}
+
+func TestCallersOfFillAreWaiting(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		var filled atomic.Bool
+		load := func(context.Context) (int, bool, error) { return 7, filled.Load(), nil }
+		for range 20 {
+			go holdfast.Fill(t.Context(), s.Locker, "fill:1", load, func(context.Context) (int, error) { //nolint:errcheck // ends with the value
+				time.Sleep(time.Second)
+				filled.Store(true)
+				return 7, nil
+			})
+		}
+		synctest.Wait()
+		require.Equal(t, map[string]float64{"exclusive fill": 19}, s.values("holdfast.lock.waiting"))
+		time.Sleep(2 * time.Second)
+		require.Equal(t, map[string]float64{"exclusive fill": 0}, s.values("holdfast.lock.waiting"))
 	})
 }
 

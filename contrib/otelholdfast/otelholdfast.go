@@ -82,7 +82,7 @@ func Instrument(opts ...Option) holdfast.Option {
 		names:   &namer{custom: c.name},
 		metrics: newMetrics(c.meters.Meter(ScopeName)),
 		tracer:  c.tracers.Tracer(ScopeName),
-		linker:  &linker{polls: make(map[lockID]*poll)},
+		linker:  newLinker(),
 	}
 	return holdfast.AddObserver(holdfast.Observer{
 		WaitStarted:  o.waitStarted,

@@ -3,11 +3,13 @@ package otelholdfast_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +23,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 func TestSpansBelongToTheRequest(t *testing.T) {
@@ -96,6 +99,37 @@ func TestWaiterLinksToEachHolderBeforeIt(t *testing.T) {
 			require.Equal(t, before, linksOf(s.span("holdfast.wait order")))
 			before = append(before, s.span("holdfast.hold order").SpanContext().SpanID())
 		}
+	})
+}
+
+// countingStore counts the inspections of a store.
+type countingStore struct {
+	store.Store
+	store.CallChecker
+	store.Inspector
+	inspections atomic.Int64
+}
+
+func (s *countingStore) Inspect(ctx context.Context, key string) (store.LockState, error) {
+	s.inspections.Add(1)
+	return s.Inspector.Inspect(ctx, key)
+}
+
+func TestInspectionsAreBounded(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		counting := &countingStore{Store: s.Store(), CallChecker: s.Store().(store.CallChecker), Inspector: s.Store().(store.Inspector)}
+		l, err := holdfast.NewWithStore(counting, s.option, holdfast.WithInspect(), holdfast.WithWait(time.Second))
+		require.NoError(t, err)
+		defer l.Close()
+		var wg sync.WaitGroup
+		for i := range 200 {
+			key := fmt.Sprint("order:", i)
+			s.hold(t.Context(), key)
+			wg.Go(func() { _, _ = l.Acquire(t.Context(), key) }) // ends with WithWait
+		}
+		time.Sleep(990 * time.Millisecond)
+		require.EqualValues(t, 80, counting.inspections.Load())
+		wg.Wait()
 	})
 }
 

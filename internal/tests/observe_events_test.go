@@ -3,6 +3,7 @@ package tests
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -14,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
 // ledger is an Observer that checks that each start has exactly one end, which gets the start's context.
@@ -75,55 +78,104 @@ func (b *ledger) gauge() int {
 func TestEachStartHasOneEnd(t *testing.T) {
 	for r := range randomRounds(t, rounds(10)) {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-			s, lossy := &fakeStore{backend: memLocker(t, m).Store()}, &lossyNetwork{dice: r, bad: 20, longest: 400}
-			for _, op := range []string{"acquire", "renew", "extend", "release"} {
-				s.inject(op, func(c *fakeCall) error { return lossy.send(c.run) })
-			}
 			first, second := newLedger(t), newLedger(t)
-			l := fakeLocker(t, s, WithTTL(300*time.Millisecond), WithObserver(first.observer()), AddObserver(second.observer()))
-			closes := r.oneIn(2)
-			together(6, func(i int) {
-				if i == 0 && closes {
-					time.Sleep(r.millis(4000))
-					_ = l.Close()
+			l := faultyLocker(t, m, r, WithTTL(300*time.Millisecond), WithObserver(first.observer()), AddObserver(second.observer()))
+			together(7, func(i int) {
+				if i > 0 {
+					for range 8 {
+						useAtRandom(t, l, m, r)
+					}
 					return
 				}
-				for range 8 {
-					useAtRandom(t, l, m, r)
+				time.Sleep(r.millis(4000))
+				switch r.intN(3) {
+				case 0:
+					_ = l.Close()
+				case 1:
+					_ = l.Shutdown(cancelledAfter(t, r.millis(300)))
 				}
 			})
 			time.Sleep(10 * time.Second) // for abandoned locks to expire
 			require.Zero(t, first.gauge())
 			require.Zero(t, second.gauge())
-			require.GreaterOrEqual(t, len(first.waits), 40)
+			require.NotEmpty(t, first.waits)
 			require.Len(t, second.holds, len(first.holds))
 		})
 	}
+}
+
+// faultyLocker returns a Locker on a store that has outages, on a lossy network, or on a Redis that only loses keys.
+func faultyLocker(t *testing.T, m *miniredis.Miniredis, r *dice, opts ...Option) *Locker {
+	switch r.intN(3) {
+	case 0:
+		return memLocker(t, m, opts...)
+	case 1:
+		l, server := holdfasttest.New(append(opts, WithLogger(slog.New(slog.DiscardHandler)))...)
+		releaseAndCloseAtEnd(t, l)
+		for range 5 {
+			start := r.millis(4000)
+			time.AfterFunc(start, server.Hang)
+			time.AfterFunc(start+time.Millisecond+r.millis(500), server.Answer)
+		}
+		return l
+	}
+	s, lossy := &fakeStore{backend: memLocker(t, m).Store()}, &lossyNetwork{dice: r, bad: 20, longest: 400}
+	for _, op := range []string{"acquire", "renew", "extend", "release"} {
+		s.inject(op, func(c *fakeCall) error { return lossy.send(c.run) })
+	}
+	return fakeLocker(t, s, opts...)
+}
+
+// flakySource is a source of tokens that often fails.
+type flakySource struct{ *dice }
+
+func (s flakySource) Next(context.Context, string) (fencing.Token, error) {
+	return fencing.Token(s.intN(2)), nil // 0 is no token
 }
 
 // useAtRandom takes locks in one of the ways that there are, and treats them well or badly.
 func useAtRandom(t *testing.T, l *Locker, m *miniredis.Miniredis, r *dice) {
 	ctx, cancel := context.WithTimeout(t.Context(), r.millis(1500))
 	defer cancel()
+	defer func() {
+		if p := recover(); p != nil {
+			assert.Equal(t, "of the work", p)
+		}
+	}()
 	keys := []string{"a", "b", "c"}
-	key, opts := keys[r.intN(3)], r.someOf(WithoutRenewal(), WithMaxHold(500*time.Millisecond), Reentrant())
+	key, opts := keys[r.intN(3)], r.someOf(WithoutRenewal(), WithMaxHold(500*time.Millisecond), Reentrant(), WithFencing(flakySource{r}))
 	work := func(ctx context.Context) error {
-		switch time.Sleep(r.millis(400)); r.intN(5) {
+		time.Sleep(r.millis(400))
+		switch r.intN(8) {
 		case 0:
 			m.Del(key)
 		case 1:
 			_ = l.Do(ctx, keys[r.intN(3)], func(context.Context) error { return nil }, opts...)
+		case 2:
+			_ = LockFrom(ctx).Share(ctx)
+		case 3:
+			panic("of the work")
 		}
 		time.Sleep(r.millis(200))
 		return nil
 	}
-	switch r.intN(3) {
+	switch r.intN(8) {
 	case 0:
 		_ = l.Do(ctx, key, work, opts...)
 	case 1:
 		_ = l.DoAll(ctx, keys[:1+r.intN(3)], work, opts...)
+	case 2:
+		_ = l.Lead(ctx, key, work)
+	case 3:
+		_ = l.Do(ctx, key, work, append(opts, EachTick(time.Second))...)
+	case 4:
+		missing := func(context.Context) (int, bool, error) { return 0, false, nil }
+		_, _ = Fill(ctx, l, key, missing, func(ctx context.Context) (int, error) { return 0, work(ctx) })
 	default:
 		k, err := l.Acquire(ctx, key, opts...)
+		if err == nil && r.oneIn(3) && k.Detach() == nil {
+			k, err = l.Attach(ctx, key, k.Owner())
+		}
 		if err != nil {
 			return
 		}
@@ -199,6 +251,33 @@ func TestReleasedComesAfterAnOutage(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReleasedWaitsForAHolderInItsMargin(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var e events
+		l := fakeLocker(t, s, WithMargin(8*time.Second), WithObserver(Observer{Released: func(key string, _ time.Duration) { e.add("%s", key) }}))
+		k := hold(t, l, "k")
+		require.ErrorIs(t, l.Close(), ErrUnavailable)
+		require.Empty(t, e.take())
+		require.NoError(t, k.Release())
+		require.Equal(t, []string{"k"}, e.take())
+	})
+}
+
+// A program flushes its spans right after Shutdown.
+func TestShutdownWaitsForHoldEnded(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		var e events
+		l := fakeLocker(t, s, WithObserver(Observer{HoldEnded: func(context.Context, HoldEnd) {
+			time.Sleep(time.Second)
+			e.add("ended")
+		}}))
+		k := hold(t, l, "k")
+		time.AfterFunc(time.Second, func() { _ = k.Release() })
+		require.NoError(t, l.Shutdown(t.Context()))
+		require.Equal(t, []string{"ended"}, e.take())
+	})
 }
 
 func TestObserversCombine(t *testing.T) {

@@ -18,7 +18,7 @@ tests:
       - series: holdfast_leader{holdfast_name="scheduler", instance="b"}
         values: 0x41
       - series: holdfast_job_last_success_seconds{holdfast_name="report", instance="a"}
-        values: -93000x41
+        values: -93000x3 stale # restarted
       - series: holdfast_job_last_success_seconds{holdfast_name="report", instance="b"}
         values: -900000x41
     promql_expr_test:
