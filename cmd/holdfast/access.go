@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -112,7 +113,7 @@ func (i *invocation) loadTLS() (*tls.Config, error) {
 	if i.caFile != "" {
 		pem, err := readSmallFile(i.caFile)
 		if err != nil {
-			return nil, usage("--cacert %q: %v", i.caFile, err)
+			return nil, usage("--cacert %.80q: %v", i.caFile, err)
 		}
 		config.RootCAs = x509.NewCertPool()
 		found := config.RootCAs.AppendCertsFromPEM(pem)
@@ -122,7 +123,7 @@ func (i *invocation) loadTLS() (*tls.Config, error) {
 	}
 	switch {
 	case i.certFile != "":
-		pair, err := tls.LoadX509KeyPair(i.certFile, cmp.Or(i.keyFile, i.certFile))
+		pair, err := loadKeyPair(i.certFile, cmp.Or(i.keyFile, i.certFile))
 		if err != nil {
 			return nil, usage("cannot load the client certificate from --cert and --key: %v", err)
 		}
@@ -131,4 +132,17 @@ func (i *invocation) loadTLS() (*tls.Config, error) {
 		return nil, usage("--key is the private key of a client certificate, and needs --cert")
 	}
 	return config, nil
+}
+
+// loadKeyPair is [tls.LoadX509KeyPair] without the paths in its errors: people pass the key itself by mistake.
+func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, err := readSmallFile(certFile)
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("the certificate's file: %w", err)
+	}
+	key, err := readSmallFile(keyFile)
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("the key's file: %w", err)
+	}
+	return tls.X509KeyPair(cert, key)
 }

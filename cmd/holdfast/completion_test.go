@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -32,7 +33,7 @@ func TestCompletionInShells(t *testing.T) {
 	} {
 		t.Run(shell, func(t *testing.T) {
 			t.Parallel()
-			if _, err := exec.LookPath(shell); err != nil {
+			if _, err := exec.LookPath(shell); err != nil && os.Getenv("HOLDFAST_REQUIRE_REDIS") == "" {
 				t.Skip(err)
 			}
 			if shell != "bash" && testing.Short() {

@@ -47,15 +47,11 @@ func deadlocks(ctx context.Context, i *invocation) error {
 
 // printNoDeadlocks gives the all-clear, with a warning if no lock at all is held where it has looked.
 func (i *invocation) printNoDeadlocks(ctx context.Context, s *server) error {
-	i.warnAll(i.searchPattern(ctx, s, "*").notes())
-	if i.json {
+	if i.json { // for monitors, which take any output for an alarm
 		return nil
 	}
-	text := "no deadlocks"
-	if i.prefix != "" {
-		text += " under the prefix " + quoteWord(i.prefix)
-	}
-	_, err := fmt.Fprintln(i.stdout, text)
+	i.warnAll(i.searchPattern(ctx, s, "*").notes())
+	_, err := fmt.Fprintln(i.stdout, "no deadlocks")
 	return err
 }
 

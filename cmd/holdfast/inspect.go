@@ -102,7 +102,7 @@ func (i *invocation) freeRows(q *search) [][]string {
 	case q.count > 0:
 		holder = i.paint(yellow, "nobody, but a similar key is held")
 	case q.incomplete != "":
-		holder = i.paint(yellow, "nobody has this exact key")
+		holder = i.paint(yellow, "nobody: the lock is free under this exact key")
 	}
 	rows := [][]string{{"CHECKED", quoteWord(q.prefix+q.text) + " " + q.server.place()}, {"HOLDER", holder}}
 	for _, text := range q.descriptions() {

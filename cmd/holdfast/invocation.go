@@ -133,6 +133,8 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 	switch {
 	case name == "h" || name == "help":
 		return nil, nil, errHelp
+	case f == nil && i.command != nil && i.command.runs && len(i.operands) > 1:
+		return nil, nil, usage("unknown flag --%s: %s takes KEY, then -- and the command with its flags", name, i.command.name)
 	case f == nil:
 		return nil, nil, unknownFlag(name, flags)
 	case attached:
@@ -160,7 +162,7 @@ func strayValue(previous *flagSpec, operand string) error {
 	case previous == nil:
 	case previous.value == "" && slices.Contains([]string{"true", "false"}, strings.ToLower(operand)):
 		return usage("--%[1]s %[2]s: write --%[1]s=%[2]s, or %[2]q would be one more KEY", previous.name, operand)
-	case previous.value == durationValue:
+	case previous.value == durationValue && previous.name != "max-age": // jobs are named "5min" too
 		if d, err := parseDuration(operand); err == nil && d > 0 {
 			return usage("--%s: put a duration with spaces in quotes, or %q would be one more KEY", previous.name, operand)
 		}
@@ -176,6 +178,8 @@ func (i *invocation) check(dashes bool) error {
 		return usage("%s takes one KEY, then -- and the command", c.name)
 	case n > c.maxOperands:
 		return usage("%s: too many operands", c.name)
+	case n < c.minOperands && i.keyFile != "" && i.certFile == "":
+		return usage("%s: the %s is missing: write it without --key, which is for TLS", c.name, c.operand)
 	case n < c.minOperands:
 		return usage("%s: the %s is missing", c.name, c.operand)
 	case c.runs && (!dashes || len(i.argv) == 0):

@@ -12,6 +12,12 @@ import (
 type resemblance struct {
 	glob  string // for SCAN; it matches more than exact does
 	exact *regexp.Regexp
+	text  string
+}
+
+// matches also accepts a prefix that ends in a letter, as in "shoporder:7", if the text has several parts.
+func (r resemblance) matches(key string) bool {
+	return r.exact.MatchString(key) || (strings.Contains(r.text, ":") && strings.HasSuffix(key, r.text))
 }
 
 var (
@@ -56,7 +62,7 @@ func resembling(text string) resemblance {
 	if last, _ := utf8.DecodeLastRuneInString(text); isWord(last) {
 		expr += "(?:$|" + punctuation + ")"
 	}
-	return resemblance{stars.ReplaceAllString("*"+glob.String()+"*", "*"), regexp.MustCompile("(?is)" + expr)}
+	return resemblance{stars.ReplaceAllString("*"+glob.String()+"*", "*"), regexp.MustCompile("(?is)" + expr), text}
 }
 
 // clean removes what files and shells leave around a key: white space and quotes.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/redis/go-redis/v9"
 
@@ -97,6 +98,9 @@ func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 			break
 		}
 	}
+	if q.incomplete == "" && len(s.partialView(ctx)) > 0 {
+		q.incomplete = "covered only one member of a Cluster; use the scheme redis+cluster"
+	}
 	q.incomplete = i.shown(q.incomplete)
 	return q
 }
@@ -136,7 +140,7 @@ func (q *search) scanLocks(ctx context.Context, db *server) error {
 		if err != nil || q.found {
 			return err
 		}
-		if like.exact.MatchString(info.Key) {
+		if like.matches(info.Key) {
 			q.add(similarKey{info.Key, db.db, info.Holder})
 		}
 	}
@@ -147,7 +151,7 @@ func (q *search) scanJobs(ctx context.Context, db *server) error {
 	like := resembling(cmp.Or(clean(q.text), q.text))
 	all, err := db.locker.Jobs(ctx)
 	for _, job := range all {
-		if like.exact.MatchString(job.Key) {
+		if like.matches(job.Key) {
 			q.add(similarKey{job.Key, db.db, job.Holder})
 		}
 	}
@@ -198,11 +202,26 @@ func (q *search) describe(k similarKey) string {
 	case sameKey && prefix == "":
 		text += " (leave out --prefix)"
 	case sameKey:
-		text += " (use --prefix " + quoteWord(prefix) + ")"
+		text += " (use --prefix " + shellWord(prefix) + ")"
 	case samePrefix && q.prefix != "":
-		text += " (with this --prefix its KEY is " + quoteWord(key) + ")"
+		text += " (with this --prefix its KEY is " + shellWord(key) + ")"
 	}
 	return text
+}
+
+// plainWord matches what no shell gives a meaning.
+var plainWord = regexp.MustCompile(`^[\pL\pN_:./@%+,-]+$`)
+
+// shellWord returns text as it must be typed in a shell.
+func shellWord(text string) string {
+	switch {
+	case plainWord.MatchString(text):
+		return text
+	case utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !visible(r) }):
+		return shellQuote(text)
+	}
+	quoted := strconv.Quote(text)
+	return "$'" + strings.ReplaceAll(quoted[1:len(quoted)-1], "'", `\'`) + "'"
 }
 
 // descriptions returns a line for each similar key that is shown, and one for the rest.
@@ -218,8 +237,11 @@ func (q *search) descriptions() (lines []string) {
 
 // notes returns what the user should know of the search. It is empty if there is no sign of a mistake.
 func (q *search) notes() []string {
-	if q.count == 0 && q.incomplete == "" {
+	switch {
+	case q.count == 0 && q.incomplete == "":
 		return nil
+	case q.count == 0: // not even what was typed is known to be missing
+		return []string{fmt.Sprintf("the search for keys like %s %s", quoteWord(q.prefix+q.text), q.incomplete)}
 	}
 	noun, relation := "held lock", "has the full key"
 	if q.jobs {

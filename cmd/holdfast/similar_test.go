@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -56,7 +57,7 @@ func TestNoFalseAllClear(t *testing.T) {
 	must(t, server.Admin().Set(t.Context(), "cache:order:7", "data", 0).Err())
 	must(t, server.Admin().Set(t.Context(), "invoice:1", "data", 0).Err())
 	must(t, server.Admin().HSet(t.Context(), "invoice:2", "a", "b").Err())
-	url := "--url " + server.Addr()
+	url := "--timeout 1m --url " + server.Addr() // a search that gives up prints other lines
 
 	for _, mistake := range []struct{ typed, checked, advice string }{
 		{"order:7", "order:7", "(use --prefix lock:)"},
@@ -86,7 +87,7 @@ func TestNoFalseAllClear(t *testing.T) {
 	expect(t, words(url+" ls order:*"), 0, "did you mean lock:order:7,")
 	expect(t, words(url+" ls order --prefix lock:"), 0, "did you mean lock:order:7,")
 	expect(t, words(url+" ls --prefix locks:"), 0, "did you mean lock:order:7,")
-	expect(t, words(url+" deadlocks --prefix locks:"), 0, "no deadlocks under the prefix locks:", "did you mean lock:order:7,")
+	expect(t, words(url+" deadlocks --prefix locks:"), 0, "no deadlocks\n", "did you mean lock:order:7,")
 	for _, command := range []string{"inspect order:7", "inspect lock:order:7", "ls *", "deadlocks"} {
 		expect(t, words(url+"/3 "+command), 0, ", database 3", "lock:order:7 in database 0, held by keeper")
 	}
@@ -95,7 +96,7 @@ func TestNoFalseAllClear(t *testing.T) {
 	for _, key := range []string{"order:8", "invoice:1", "invoice:2"} {
 		expect(t, words(url+" inspect --prefix lock: "+key), 0, "lock:"+key, "the lock is free", "!SIMILAR", "!NOTE")
 	}
-	for _, command := range []string{"deadlocks", "deadlocks --prefix lock:", "ls invoice:*", "ls --prefix lock:", "jobs"} {
+	for _, command := range []string{"deadlocks", "deadlocks --prefix lock:", "deadlocks --json --prefix idle:", "ls invoice:*", "ls --prefix lock:", "jobs"} {
 		expect(t, words(url+" "+command), 0, "!holdfast:")
 	}
 	expect(t, words(url+" break lock:order:7 --owner o"), 1, "!did you mean", "!no held lock")
@@ -103,7 +104,24 @@ func TestNoFalseAllClear(t *testing.T) {
 	// A user who may not scan learns that the search is incomplete.
 	redistest.NeedVersion(t, 6, 0)
 	must(t, server.Admin().Do(t.Context(), "acl", "setuser", "app", "on", ">sesame", "~*", "+@all", "-scan", "-info").Err())
-	expect(t, words("--url app:sesame@"+server.Addr()+" inspect order:7"), 0, "could not search all of database 0", "NOPERM", "!is free")
+	expect(t, words("--url app:sesame@"+server.Addr()+" inspect order:7"), 0, "could not search all of database 0", "NOPERM", "under this exact key")
+}
+
+func TestPrefixIsSuggestedAsAShellTakesIt(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	for n, c := range []struct{ prefix, typed string }{{"shop", "shop"}, {"app|prod:", "'app|prod:'"}, {"it's\r", `$'it\'s\r'`}} {
+		key := fmt.Sprint("order:", n)
+		holdLock(t, server.Admin(), c.prefix+key)
+		expect(t, words("--timeout 1m --url "+server.Addr()+" inspect "+key), 0, "(use --prefix "+c.typed+")")
+	}
+}
+
+func TestMistakenArguments(t *testing.T) {
+	t.Parallel()
+	expect(t, words("run backup rsync -a src dst"), 2, "then -- and the command", "!password")
+	expect(t, words("run --key backup -- true"), 2, "without --key")
+	expect(t, words("ls * --cert go.mod --key BEGIN-PRIVATE-KEY"), 2, "the key's file", "!PRIVATE")
 }
 
 func TestNoFalseAllClearForJobs(t *testing.T) {
@@ -113,7 +131,7 @@ func TestNoFalseAllClearForJobs(t *testing.T) {
 	must(t, err)
 	defer l.Close()
 	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(day), holdfast.WithWait(patience)))
-	url := "--url " + server.Addr()
+	url := "--timeout 1m --url " + server.Addr() // a search that gives up prints other lines
 	for _, command := range []string{"jobs report", "jobs --prefix locks:", "jobs report\r --prefix lock:", "forget report"} {
 		expect(t, words(url+" "+command), 0, "no job ", "did you mean lock:report")
 	}
@@ -141,7 +159,7 @@ func TestSearchGivesUp(t *testing.T) {
 	server.Stop()
 	defer server.Cont()
 	must(t, i.printLock(holdfast.LockInfo{Key: "order:7"}, i.searchLock(t.Context(), s, "order:7")))
-	if got := stdout.String(); !strings.Contains(got, "gave up after 10ms") || strings.Contains(got, "is free") {
+	if got := stdout.String(); !strings.Contains(got, "gave up after 10ms") || !strings.Contains(got, "under this exact key") {
 		t.Error(got)
 	}
 }
