@@ -50,7 +50,7 @@ fmt:
 
 # Side by side with other libraries; the table goes to standard output.
 bench: redis
-	cd internal/lab/bench && go run .
+	cd internal/lab/bench && go run . -chart ../../../docs/images/benchmark.svg
 	cd store/etcd && go test -run - -bench NextLeader -benchtime 5x
 
 bench-quick: redis
@@ -69,4 +69,4 @@ redis:
 	@.ci/install redis
 
 tools:
-	@.ci/install redis postgresql mariadb zookeeper chromium cc
+	@.ci/install redis postgresql mariadb zookeeper chromium promtool zsh fish cc
