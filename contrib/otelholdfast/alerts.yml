@@ -2,15 +2,24 @@
 groups:
   - name: holdfast
     rules:
+      # "increase" does not see what a series has counted before its first scrape. The part after "or" does.
       - alert: LockLost
-        expr: sum by (holdfast_name, holdfast_reason) (increase(holdfast_lock_losses_total[5m])) > 0
+        expr: |
+          sum by (holdfast_name, holdfast_reason) (
+            increase(holdfast_lock_losses_total[5m]) > 0
+            or (holdfast_lock_losses_total > 0 unless holdfast_lock_losses_total offset 5m)
+          )
         annotations:
           summary: 'A lock "{{ $labels.holdfast_name }}" was lost ({{ $labels.holdfast_reason }}); its work may have overlapped with another holder''s.'
 
       # With the default options a renewal is confirmed with 0.55 of the TTL left. At 0 the lock is lost.
       # Lower the threshold if you have raised WithRenewEvery or WithMargin.
       - alert: LeaseNearlyExpired
-        expr: sum by (holdfast_name) (increase(holdfast_lease_left_share_bucket{le="0.3"}[5m])) > 0
+        expr: |
+          sum by (holdfast_name) (
+            increase(holdfast_lease_left_share_bucket{le="0.3"}[5m]) > 0
+            or (holdfast_lease_left_share_bucket{le="0.3"} > 0 unless holdfast_lease_left_share_bucket offset 5m)
+          )
         annotations:
           summary: 'Renewals of "{{ $labels.holdfast_name }}" are late; check the store, the network and pauses of the process.'
 

@@ -33,3 +33,17 @@ tests:
           - {labels: '{alertname="LockQueueDoesNotDrain", holdfast_name="order"}', value: 1}
           - {labels: '{alertname="NoLeader", holdfast_name="scheduler"}', value: 1}
           - {labels: '{alertname="JobOverdue", holdfast_name="report"}', value: 1}
+
+  - interval: 1m
+    input_series: # they begin at 1
+      - series: holdfast_lock_losses_total{holdfast_name="order", holdfast_reason="broken"}
+        values: _x10 1x30
+      - series: holdfast_lease_left_share_bucket{holdfast_name="order", le="0.3"}
+        values: _x10 1x30
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{}', value: 2}]
+      - expr: count(ALERTS)
+        eval_time: 20m
+        exp_samples: []
