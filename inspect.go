@@ -174,6 +174,7 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 // List iterates over the locks that are held and whose keys, without the prefix of the Locker,
 // match a pattern of Redis ("order:*", see its command SCAN). It asks each master, by SCAN, a
 // page at a time, and changes nothing. Values that are not those of a Locker are left out.
+// It reads the whole queue of each lock, and reports no waiters if it may not.
 // Locks that are taken or released meanwhile may be in it or not, and one may come twice.
 //
 //	for info, err := range locker.List(ctx, "order:*") {

@@ -56,6 +56,8 @@ func (g *gate) protect(next http.Handler) http.Handler {
 		switch {
 		case !g.allowsHost(r.Host):
 			http.Error(w, "This host name is not allowed. If it is yours, start holdfast serve with --allow-host.", http.StatusForbidden)
+		case g.password == "" && isProxied(r):
+			http.Error(w, "Behind a proxy the page needs a password: start holdfast serve with --page-password-file.", http.StatusForbidden)
 		case !g.hasPassword(r):
 			w.Header().Set("WWW-Authenticate", `Basic realm="holdfast", charset="UTF-8"`)
 			http.Error(w, "The page needs its password. Any user name will do.", http.StatusUnauthorized)
@@ -63,6 +65,11 @@ func (g *gate) protect(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		}
 	})
+}
+
+// isProxied reports whether a proxy says that it has forwarded r, perhaps from another machine. Not all proxies do.
+func isProxied(r *http.Request) bool {
+	return r.Header.Get("Forwarded") != "" || r.Header.Get("X-Forwarded-For") != ""
 }
 
 // allowsHost prevents DNS rebinding, in which a foreign site points its own name at this address and so

@@ -154,6 +154,19 @@ func TestServeRefusesForeignHostNames(t *testing.T) {
 	}
 }
 
+func TestServeBehindAProxyNeedsAPassword(t *testing.T) {
+	t.Parallel()
+	for password, want := range map[string]int{"": http.StatusForbidden, "sesame": http.StatusNotFound} {
+		r, reply := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/", nil), httptest.NewRecorder()
+		r.Header.Set("X-Forwarded-For", "192.0.2.1")
+		r.SetBasicAuth("", password)
+		(&gate{password: password}).protect(http.NotFoundHandler()).ServeHTTP(reply, r)
+		if reply.Code != want {
+			t.Errorf("password %q: status %d", password, reply.Code)
+		}
+	}
+}
+
 func TestServeFinishesRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

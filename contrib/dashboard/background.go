@@ -27,6 +27,7 @@ var errPending = errors.New("no outcome yet")
 type background[T any] struct {
 	call  func(context.Context) (T, error)
 	every time.Duration // the least time between calls
+	bad   func(T) bool  // optional: whether a value is checked again as soon as a failure is
 
 	latest   outcome[T]
 	inFlight chan outcome[T] // nil if there is no call
@@ -73,11 +74,12 @@ func (b *background[T]) run() outcome[T] {
 	value, err := b.call(ctx)
 	now := time.Now()
 	rest := max(b.every, backgroundRestFactor*now.Sub(started))
-	if err != nil {
+	failed := err != nil || (b.bad != nil && b.bad(value))
+	if failed && ctx.Err() == nil { // a call that has timed out was the most costly of all
 		rest = min(rest, maxRetryAfter)
 	}
 	return outcome[T]{result: result[T]{value, err}, at: now, due: now.Add(rest)}
 }
 
-// forget discards the latest outcome.
-func (b *background[T]) forget() { b.latest = outcome[T]{} }
+// forget discards the latest outcome, and that of the call in flight.
+func (b *background[T]) forget() { b.latest, b.inFlight = outcome[T]{}, nil }

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"context"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -34,4 +35,22 @@ func TestSlowCallsAreRareAndDoNotDelayReadings(t *testing.T) {
 		time.Sleep(took)
 		require.Equal(t, 3, b.get().value)
 	})
+}
+
+func TestWhenCallsAreRepeated(t *testing.T) {
+	for name, c := range map[string]struct {
+		call func(context.Context) (bool, error)
+		want time.Duration
+	}{
+		"good":      {func(context.Context) (bool, error) { return false, nil }, time.Minute},
+		"bad":       {func(context.Context) (bool, error) { return true, nil }, maxRetryAfter},
+		"failed":    {func(context.Context) (bool, error) { return false, io.EOF }, maxRetryAfter},
+		"timed out": {func(ctx context.Context) (bool, error) { <-ctx.Done(); return false, ctx.Err() }, backgroundRestFactor * backgroundTimeout},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := background[bool]{call: c.call, every: time.Minute, bad: func(bad bool) bool { return bad }}
+			got := b.run()
+			require.Equal(t, c.want, got.due.Sub(got.at), name)
+		})
+	}
 }

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"log/slog"
@@ -27,7 +28,7 @@ func (h *handler) serveBreak(w http.ResponseWriter, r *http.Request) {
 	case !h.config.canBreak:
 		http.Error(w, "This page is read-only.", http.StatusForbidden)
 	case h.origins.Check(r) != nil:
-		http.Error(w, "The request comes from another origin.", http.StatusForbidden)
+		http.Error(w, "The request comes from another origin, or through a proxy that changes its Host header.", http.StatusForbidden)
 	case contentType != "application/json":
 		http.Error(w, "The request must be JSON.", http.StatusUnsupportedMediaType)
 	default:
@@ -43,19 +44,19 @@ func (h *handler) breakLock(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	key, owner := string(request.Key), string(request.Owner)
-	err = h.locker.Break(r.Context(), key, owner)
+	err = h.locker.Break(context.WithoutCancel(r.Context()), key, owner) // it has its own timeout
 	if errors.Is(err, holdfast.ErrInvalid) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	h.cache.invalidate()
+	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", key, "owner", owner, "remote", r.RemoteAddr, "error", err)
 	switch {
 	case errors.Is(err, holdfast.ErrNotHeld):
-		http.Error(w, "This owner no longer holds the lock. Nothing was broken.", http.StatusConflict)
+		http.Error(w, "This owner no longer holds the lock.", http.StatusConflict)
 	case err != nil:
 		http.Error(w, "The lock may or may not be broken: "+err.Error(), http.StatusBadGateway)
 	default:
-		slog.WarnContext(r.Context(), "holdfast: lock broken from the dashboard", "key", key, "owner", owner, "remote", r.RemoteAddr)
 		w.WriteHeader(http.StatusNoContent)
 	}
 }

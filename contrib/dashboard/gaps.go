@@ -45,6 +45,21 @@ func lockGaps(found *reading) (gaps []gap) {
 	return gaps
 }
 
+// ageGaps reports the holds that may be long although they do not look so yet.
+func ageGaps(locks []lock) []gap {
+	unknown := 0
+	for _, l := range locks {
+		if l.Problem == "" && !l.mayBeOld() && l.Holders[0].Age.Bound == atLeast {
+			unknown++
+		}
+	}
+	if unknown == 0 {
+		return nil
+	}
+	return []gap{blind("The age of %d of the locks is not known: their holders run an older version, or their clocks are ahead. "+
+		"It counts from when this page first saw them.", unknown)}
+}
+
 func deadlockGaps(found *reading) []gap {
 	switch d := found.deadlocks; {
 	case unsupported(d.err):

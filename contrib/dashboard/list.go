@@ -24,7 +24,7 @@ type listing struct {
 // complete reports whether each lock that was held throughout the scan is in the listing.
 func (l *listing) complete() bool { return l.listErr == nil && l.omitted == 0 }
 
-// listLocks goes through all locks and keeps maxLocks of them. Its memory does not grow with their number.
+// listLocks goes through all locks and keeps maxLocks of them.
 func listLocks(locker *holdfast.Locker) listing {
 	deadline := time.Now().Add(scanTimeout)
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)

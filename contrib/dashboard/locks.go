@@ -55,6 +55,8 @@ const (
 	kindKept   = "kept"
 )
 
+func (l lock) mayBeOld() bool { return l.Kind == kindLeader || l.Kind == kindJob || l.Kind == kindKept }
+
 // problem is the worst thing that is wrong with a lock.
 type problem string
 
@@ -101,7 +103,7 @@ func problemOf(l lock, cfg config) problem {
 		return ""
 	case l.WaiterCount >= cfg.longQueue:
 		return longQueue
-	case oldest.Age.Value >= limit && l.Kind != kindJob && l.Kind != kindKept:
+	case oldest.Age.Value >= limit && !l.mayBeOld():
 		return longHold
 	case l.WaiterCount > 0 && l.Waiters[0].Waited >= limit:
 		return longWait

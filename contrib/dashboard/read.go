@@ -41,6 +41,7 @@ func newReader(locker *holdfast.Locker, cfg config) *reader {
 	r := &reader{locker: locker, config: cfg}
 	r.jobs.call = func(ctx context.Context) ([]holdfast.JobInfo, error) { return locker.Jobs(ctx) }
 	r.diagnosis.call, r.diagnosis.every = locker.Diagnose, diagnoseEvery
+	r.diagnosis.bad = func(d *holdfast.Diagnosis) bool { return d.Err() != nil }
 	return r
 }
 
@@ -73,7 +74,11 @@ func (r *reader) read() *state {
 	if err := r.outage(found.listing); err != nil {
 		r.jobs.forget() // another server may come back
 		r.diagnosis.forget()
-		return unavailableState(r.locker.Prefix(), err)
+		s := unavailableState(r.locker.Prefix(), err)
+		if !found.timedOut { // the store may have scanned all keys before it refused one
+			s.expires = time.Now().Add(restAfter(time.Since(found.started)))
+		}
+		return s
 	}
 	found.deadlocks = r.findDeadlocks(found.listing)
 	r.readDetails(found)
@@ -86,9 +91,12 @@ func (r *reader) read() *state {
 	}
 	s := newState(found, &r.history, r.config)
 	s.Prefix, s.Took = printable(r.locker.Prefix()), toMillis(took)
-	s.expires = time.Now().Add(min(max(restFactor*took, minRest), maxRest))
+	s.expires = time.Now().Add(restAfter(took))
 	return s
 }
+
+// restAfter returns for how long the store is left alone after a reading.
+func restAfter(took time.Duration) time.Duration { return min(max(restFactor*took, minRest), maxRest) }
 
 // outage returns an error if a listing is empty because the store does not answer.
 func (r *reader) outage(l listing) error {

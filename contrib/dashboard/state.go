@@ -74,12 +74,13 @@ func newState(found *reading, h *history, cfg config) *state {
 		CanList:   !unsupported(found.listErr),
 		Complete:  found.complete(),
 		Gaps:      gapsOf(found),
-		Deadlocks: deadlocksOf(found, h),
+		Deadlocks: deadlocksOf(found, h.now),
 		Locks:     locksOf(found, h, cfg),
 		Omitted:   found.omitted,
 		Leaders:   leadersOf(found),
 		Jobs:      jobsOf(found),
 	}
+	s.Gaps = append(s.Gaps, ageGaps(s.Locks)...)
 	s.Waits, s.OmittedWaits = waitsOf(found, s.Locks)
 	if found.jobs.err == nil {
 		s.JobsAgo = toMillis(time.Since(found.jobs.at))

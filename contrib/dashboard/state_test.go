@@ -75,6 +75,18 @@ func TestProblems(t *testing.T) {
 	})
 }
 
+func TestHoldOfUnknownAgeIsNoAllClear(t *testing.T) {
+	inWorld(t, func(w world) {
+		older := store.Lease{Key: "app:order", Owner: "old/16fd2706-8baf-433b-82eb-8c7fada847da", TTL: time.Hour}
+		_, err := w.locker.Store().Acquire(w.Context(), store.Request{Lease: older})
+		require.NoError(w, err)
+		page := New(w.locker)
+		require.Contains(w, view(w, page).blindSpots(), "age of 1 of the locks is not known")
+		time.Sleep(2 * time.Minute)
+		require.Equal(w, longHold, view(w, page).lock(w, "order").Problem)
+	})
+}
+
 func TestJobsShowTheirLatestSuccess(t *testing.T) {
 	inWorld(t, func(w world) {
 		require.NoError(w, w.locker.Do(w.Context(), "export", nothing, holdfast.EachTick(time.Hour)))

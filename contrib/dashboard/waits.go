@@ -3,6 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -42,15 +43,15 @@ func deadlockedKeys(found *reading) map[string]bool {
 	return keys
 }
 
-func deadlocksOf(found *reading, h *history) (deadlocks []deadlock) {
+func deadlocksOf(found *reading, now time.Time) (deadlocks []deadlock) {
 	for _, cycle := range first(found.deadlocks.value, maxDeadlocks) {
 		d := deadlock{StepCount: len(cycle)}
 		latest := slices.MaxFunc(cycle, func(a, b holdfast.DeadlockWait) int { return a.WaitingSince.Compare(b.WaitingSince) })
-		d.Stuck = toMillis(h.now.Sub(latest.WaitingSince))
+		d.Stuck = toMillis(now.Sub(latest.WaitingSince))
 		for _, w := range cycle {
 			d.Behind += max(0, len(found.locks[w.Key].Waiters)-1)
 		}
-		start := oldestHold(cycle, found, h)
+		start := oldestHold(cycle, found)
 		for _, w := range first(slices.Concat(cycle[start:], cycle[:start]), maxSteps) {
 			d.Steps = append(d.Steps, step{Holder: printable(w.Holder), Owner: nameOf(w.Owner), Key: nameOf(w.Key), WaitsFor: nameOf(w.WaitsFor)})
 		}
@@ -59,17 +60,21 @@ func deadlocksOf(found *reading, h *history) (deadlocks []deadlock) {
 	return deadlocks
 }
 
-// oldestHold returns the index of the lock in a cycle that has been held for the longest.
-func oldestHold(cycle []holdfast.DeadlockWait, found *reading, h *history) int {
-	ages := make([]millis, len(cycle))
-	for i, w := range cycle {
+// oldestHold returns the index of the lock in a cycle that has been held for the longest. It goes only by what the
+// holders have recorded, so that the pages of all replicas name the same lock.
+func oldestHold(cycle []holdfast.DeadlockWait, found *reading) int {
+	since := func(w holdfast.DeadlockWait) time.Time {
 		for _, holder := range found.locks[w.Key].Holders {
 			if holder.Owner == w.Owner {
-				ages[i] = h.age(w.Key, holder).Value
+				return cmp.Or(holder.Since, holder.Requested)
 			}
 		}
+		return time.Time{}
 	}
-	return slices.Index(ages, slices.Max(ages))
+	oldest := slices.MinFunc(cycle, func(a, b holdfast.DeadlockWait) int {
+		return cmp.Or(since(a).Compare(since(b)), cmp.Compare(a.Owner, b.Owner))
+	})
+	return slices.Index(cycle, oldest)
 }
 
 // waitsOf returns the arrows of the drawing, without those of deadlocks, and how many it leaves out.

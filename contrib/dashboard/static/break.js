@@ -22,11 +22,14 @@ function enableBreaking(url, onSent) {
   });
 
   confirmButton.addEventListener("click", async () => {
+    const sent = hold;
     confirmButton.disabled = true;
-    const failure = await sendBreak(url, hold);
+    const failure = await sendBreak(url, sent);
     confirmButton.disabled = false;
-    update(byId("confirm-error"), failure);
-    if (!failure) dialog.close();
+    if (hold === sent) { // else the dialog names another lock by now
+      update(byId("confirm-error"), failure);
+      if (!failure) dialog.close();
+    }
     onSent();
   });
 }

@@ -34,8 +34,13 @@ const lockProblems = {
 function problemsOf(state) {
   const deadlocks = state.deadlocks.map((deadlock) => (
     { label: "deadlock", level: "bad", body: () => deadlockBody(deadlock, state.canBreak) }));
-  const findings = state.findings.filter((finding) => finding.level === "bad").map((finding) => (
-    { label: "failed server check", level: "bad", body: () => html("p", {}, `${finding.server}, ${finding.check}: ${finding.text}`) }));
+  const findings = state.findings.filter((finding) => finding.level === "bad").map((finding) => ({
+    label: "failed server check",
+    level: "bad",
+    body: () => html("p", {}, `${finding.server}, ${finding.check}: ${finding.text} (checked ${formatAgo(state.checkedAgo)})`),
+  }));
+  const vacancies = state.leaders.filter((leader) => !leader.holder).map((leader) => (
+    { label: "missing leader", level: "warning", body: () => html("p", {}, "Nobody leads ", lockLink(leader.key), ".") }));
   const locks = state.locks
     .filter((lock) => lock.problem && lock.problem !== "deadlock")
     .sort((a, b) => b.waiterCount - a.waiterCount)
@@ -43,7 +48,7 @@ function problemsOf(state) {
       const { label, level, describe } = lockProblems[lock.problem];
       return { label, level, body: () => html("p", {}, lockLink(lock.key), " ", describe(lock)) };
     });
-  return [...deadlocks, ...findings, ...locks];
+  return [...deadlocks, ...findings, ...vacancies, ...locks];
 }
 
 /** Sums up a state. It gives an all-clear only if the page has seen everything, and has seen locks. */
@@ -60,7 +65,7 @@ function verdictOf(state, problems) {
     const title = state.prefix ? `No lock with the prefix “${state.prefix}” is held` : "No lock is held";
     return { level: "unknown", title, text: "If you expected some, check the server, the database and the prefix." };
   }
-  return { level: "ok", title: "Nothing looks wrong", text: "No deadlock, no long hold and no long queue." };
+  return { level: "ok", title: "Nothing looks wrong", text: "No deadlock, no long queue, and no long hold except by leaders and jobs." };
 }
 
 function verdictView({ level, title, text }) {

@@ -147,6 +147,15 @@ func TestNoFalseAllClear(t *testing.T) {
 	b.saveScreenshots("incomplete-")
 }
 
+func TestMissingLeaderIsAProblem(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t, dashboard.WithLeaders("scheduler"))
+	s.hold("web-1", "order")
+	b.open(s.url)
+	b.await("h1", "1 missing leader")
+}
+
 func TestNothingStaleLooksCurrent(t *testing.T) {
 	t.Parallel()
 	b := newTab(t)
@@ -167,6 +176,7 @@ func TestNothingStaleLooksCurrent(t *testing.T) {
 	s.stall.Lock()
 	resume := sync.OnceFunc(s.stall.Unlock)
 	defer resume()
+	b.await("h1", "Waiting for a new reading")
 	b.await("#detail", "no current reading")
 	b.awaitCount("#reading:not(.overdue), .verdict.ok", 0)
 	resume()
