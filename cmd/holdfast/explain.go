@@ -80,7 +80,7 @@ func (t target) causeInReply(err error) advice {
 	}
 	switch text := err.Error(); {
 	case strings.Contains(text, "NOPERM") && strings.Contains(text, "to access"):
-		return "this user has no permission for the key: check --prefix"
+		return "this user has no permission for the key: check --prefix, and that the ACL has both ~PREFIX* and ~{PREFIX*}:*"
 	case t.kind == singleServer && strings.Contains(text, "MOVED "):
 		return "the server is a member of a Cluster: use redis+cluster://host:port"
 	}

@@ -195,6 +195,7 @@ func (q *search) describe(k similarKey) string {
 		text += ", held by " + quoteWord(k.Holder)
 	}
 	prefix, sameKey := strings.CutSuffix(k.FullKey, q.text)
+	sameKey = sameKey && q.text != "*" // which stands for any key
 	key, samePrefix := strings.CutPrefix(k.FullKey, q.prefix)
 	switch {
 	case sameKey && prefix == q.prefix:

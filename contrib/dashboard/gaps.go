@@ -18,7 +18,12 @@ type gap struct {
 }
 
 func blind(format string, args ...any) gap {
-	return gap{Text: fmt.Sprintf(format, args...), Blind: true}
+	const maxLength = 300 // errors quote keys, which may be long
+	text := []rune(fmt.Sprintf(format, args...))
+	if len(text) > maxLength {
+		text = slices.Concat(text[:maxLength/2], []rune("…"), text[len(text)-maxLength/2:])
+	}
+	return gap{Text: string(text), Blind: true}
 }
 
 func gapsOf(found *reading) []gap {
@@ -38,6 +43,9 @@ func lockGaps(found *reading) (gaps []gap) {
 	if found.omitted > 0 {
 		gaps = append(gaps, blind("%d of %d locks are left out. The page keeps those with the most waiters, and then the oldest; "+
 			"holdfast ls prints all.", found.omitted, found.total))
+	}
+	if found.afterOutage {
+		gaps = append(gaps, blind("The store was unavailable less than %v ago. If it has restarted or failed over, it may have lost locks.", outageMemory))
 	}
 	if found.inspectErr != nil {
 		gaps = append(gaps, blind("Some locks lack their labels, and perhaps their waiters: %v", found.inspectErr))

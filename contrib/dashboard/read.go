@@ -22,6 +22,9 @@ const (
 	minRest    = 2 * time.Second
 	maxRest    = 30 * time.Second
 
+	// outageMemory is for how long the page mentions an outage that it has seen.
+	outageMemory = time.Minute
+
 	// diagnoseEvery is long because Diagnose opens connections and writes probe keys.
 	diagnoseEvery = 5 * time.Minute
 )
@@ -32,6 +35,7 @@ type reader struct {
 	config config
 
 	history        history
+	lastOutage     time.Time
 	findsDeadlocks bool // the store is known to support Deadlocks
 	jobs           background[[]holdfast.JobInfo]
 	diagnosis      background[*holdfast.Diagnosis]
@@ -56,7 +60,8 @@ func unsupported(err error) bool { return errors.Is(err, holdfast.ErrInvalid) }
 
 // reading is one look at the store. Each part may have failed by itself.
 type reading struct {
-	started time.Time
+	started     time.Time
+	afterOutage bool // within outageMemory
 
 	listing
 	deadlocks result[[][]holdfast.DeadlockWait]
@@ -69,9 +74,10 @@ type reading struct {
 
 // read returns the current state of the store.
 func (r *reader) read() *state {
-	found := &reading{started: time.Now()}
+	found := &reading{started: time.Now(), afterOutage: time.Since(r.lastOutage) < outageMemory}
 	found.listing = listLocks(r.locker)
 	if err := r.outage(found.listing); err != nil {
+		r.lastOutage = time.Now()
 		r.jobs.forget() // another server may come back
 		r.diagnosis.forget()
 		s := unavailableState(r.locker.Prefix(), err)
@@ -110,7 +116,10 @@ func (r *reader) outage(l listing) error {
 	ctx, cancel := context.WithTimeout(context.Background(), detailTimeout)
 	defer cancel()
 	_, err := r.locker.Inspect(ctx, "dashboard")
-	return err
+	if err != nil {
+		return l.listErr
+	}
+	return nil
 }
 
 // findDeadlocks scans the store again, unless the listing shows that there can be no deadlock.

@@ -87,6 +87,24 @@ func TestHoldOfUnknownAgeIsNoAllClear(t *testing.T) {
 	})
 }
 
+func TestNoAllClearJustAfterAnOutage(t *testing.T) {
+	inWorld(t, func(w world) {
+		page := New(w.locker)
+		w.server.Refuse(errors.New("restarting"))
+		require.NotEmpty(w, view(w, page).Unavailable)
+		w.server.Answer()
+		time.Sleep(minRest)
+		require.Contains(w, view(w, page).blindSpots(), "may have lost locks")
+		time.Sleep(outageMemory)
+		require.Empty(w, view(w, page).blindSpots())
+	})
+}
+
+func TestGapsShortenLongKeys(t *testing.T) {
+	text := blind("inspect %q: no permission", strings.Repeat("я", 3000)).Text
+	require.Regexp(t, `^inspect "я{100,150}…я{100,150}": no permission$`, text)
+}
+
 func TestJobsShowTheirLatestSuccess(t *testing.T) {
 	inWorld(t, func(w world) {
 		require.NoError(w, w.locker.Do(w.Context(), "export", nothing, holdfast.EachTick(time.Hour)))

@@ -180,7 +180,7 @@ func TestNothingStaleLooksCurrent(t *testing.T) {
 	b.await("#detail", "no current reading")
 	b.awaitCount("#reading:not(.overdue), .verdict.ok", 0)
 	resume()
-	b.await("h1", "Nothing looks wrong")
+	b.awaitCount("#reading:not(.overdue)", 1)
 
 	s.server.Close()
 	b.await("h1", "This page’s server does not answer")
