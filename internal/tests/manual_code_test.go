@@ -243,7 +243,7 @@ func Example_withMinHold() {
 func writeShard(ctx context.Context, gate *fencing.Gate, write func(context.Context) error) error {
 	return locker.Do(ctx, "shards", func(ctx context.Context) error {
 		lock := holdfast.LockFrom(ctx)
-		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // a mark for each slot
+		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // a mark for each place
 	}, holdfast.WithLimit(8), holdfast.WithFencing())
 }
 
@@ -394,23 +394,15 @@ func Example_forTick() {
 var locks = expvar.NewMap("locks")
 
 var observer = holdfast.Observer{
-	Acquired: func(key string, wait time.Duration, attempts int) {
-		locks.Add("acquired", 1)
-		locks.AddFloat("wait_seconds", wait.Seconds())
+	HoldStarted: func(ctx context.Context, e holdfast.LockEvent) context.Context {
+		locks.Add("held", 1)
+		return ctx
 	},
-	RefusedAfter: func(key string, wait time.Duration, err error) {
-		locks.AddFloat("wait_seconds", wait.Seconds())
-		if errors.Is(err, holdfast.ErrNotAcquired) {
-			locks.Add("busy", 1)
-		} else {
-			locks.Add("failed", 1)
+	HoldEnded: func(ctx context.Context, e holdfast.HoldEnd) {
+		locks.Add("held", -1)
+		if errors.Is(e.Err, holdfast.ErrLost) {
+			locks.Add("lost", 1)
 		}
-	},
-	RenewalFailed: func(key string, err error) { locks.Add("renewals_failed", 1) },
-	Lost:          func(key string, err error) { locks.Add("lost", 1) },
-	Released: func(key string, hold time.Duration) {
-		locks.Add("released", 1)
-		locks.AddFloat("hold_seconds", hold.Seconds())
 	},
 }
 
@@ -422,15 +414,14 @@ func Example_withObserver() {
 		return
 	}
 	defer locker.Close()
-	err = locker.Do(ctx, "measured", func(ctx context.Context) error {
-		_, err := locker.TryAcquire(context.Background(), "measured")
-		return err
+	err = locker.Do(ctx, "measured", func(context.Context) error {
+		fmt.Println("held:", locks.Get("held"))
+		return nil
 	})
-	fmt.Println("busy:", errors.Is(err, holdfast.ErrNotAcquired))
-	fmt.Println(locks.Get("acquired"), locks.Get("busy"), locks.Get("released"), locks.Get("lost"))
+	fmt.Println("held:", locks.Get("held"), "error:", err)
 	// Output:
-	// busy: true
-	// 1 1 1 <nil>
+	// held: 1
+	// held: 0 error: <nil>
 }
 
 // runService is the whole of main, which only reports its error.
