@@ -118,7 +118,9 @@ func renewed(t testing.TB, n int, locks ...*holdfast.Lock) {
 	for _, k := range locks {
 		for range n {
 			before := k.ValidUntil()
-			redistest.Eventually(t, patience, "a renewal of "+k.Key(), func() bool { return k.ValidUntil().After(before.Add(5 * time.Millisecond)) })
+			redistest.Eventually(t, patience, "a renewal of "+k.Key(), func() bool {
+				return k.ValidUntil().After(before.Add(5*time.Millisecond)) || k.Err() != nil // a loss is reported below, with its cause
+			})
 		}
 		require.NoError(t, k.Err(), k.Key())
 	}
