@@ -133,7 +133,8 @@ func deleteKeys(ctx context.Context, c redis.Cmdable, keys ...string) {
 func (t *trial) scripts(ctx context.Context) bool {
 	err := t.runNoop(ctx, (*script.Script).ByText)
 	if err != nil {
-		if t.tried("EVAL", Bad, "Locks cannot be released or renewed, so none is taken.", err); !t.silent {
+		t.tried("EVAL", Bad, "Locks cannot be released or renewed, so none is taken.", err)
+		if !t.silent {
 			t.add("scripts", Bad, "Scripts do not run. Locks consist of them.")
 		}
 		return false
