@@ -153,7 +153,7 @@ func (l *Locker) allGivenUp(locks []*Lock) bool {
 }
 
 // givenUp reports whether somebody else sees to the key; l.mu is held.
-func (k *Lock) givenUp() bool { return k.release.asked || k.stage == gone }
+func (k *Lock) givenUp() bool { return k.release.progress.unresolved() || k.stage == gone }
 
 // releaseLast releases a lock whose holder has not, for a Close that began at start.
 func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
@@ -192,7 +192,7 @@ func (l *Locker) observeUnreleased() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for k := range l.unreleased {
-		if k.release.asked { // else its holder is still in its margin
+		if k.release.progress.unresolved() { // else its holder is still in its margin
 			k.releasedInBackground()
 		}
 	}
@@ -203,7 +203,7 @@ func (l *Locker) unreleasedError(held []*Lock) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, k := range held {
-		if k.release.busy && l.unreleased[k] == nil {
+		if k.release.progress.inFlight() && l.unreleased[k] == nil {
 			l.unreleased[k] = unavailable("release", k.Key(), errInterrupted)
 		}
 	}

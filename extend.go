@@ -189,7 +189,7 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 		return err
 	}
 	if k.stage != live || clock.Now() >= k.validUntil() {
-		if k.stage != over && !k.release.done {
+		if k.stage != over && k.release.progress != releaseDone {
 			l.settleLost(k)
 		}
 		return errTooLate

@@ -86,19 +86,6 @@ type flight struct {
 	cancel context.CancelFunc
 }
 
-// releaseState is how far the release of a lock has come.
-type releaseState struct {
-	asked    bool // a Release has begun
-	busy     bool // one is under way, or a Detach
-	done     bool // there was a definite answer
-	unsure   bool // a try went out whose answer never came
-	told     bool // Observer.Released has been called
-	settling bool // the background goes on with it
-	deleted  bool // the background has deleted the key, which was still ours
-	cleaned  bool // it has done so, after a loss, before any Release
-	taken    bool // the background has found the key somebody else's
-}
-
 // extraState is what few locks need. It is kept apart, because a process may hold a million.
 type extraState struct {
 	renewalErr error // of the last try

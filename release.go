@@ -103,11 +103,11 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 		l.mu.Unlock()
 		return err
 	}
-	k.release.busy, k.release.asked = true, k.release.asked || op == opRelease
 	wasLive := l.drop(k, over)
+	k.beginRelease(op)
 	c := call{op: op, request: Request{Lease: k.lease()}, lock: k, caller: k.ctx}
 	lost := k.knownLost()
-	if lost == nil && k.release.cleaned {
+	if lost == nil && k.release.found == foundAfterLoss {
 		lost = &LostError{Key: k.Key(), Reason: LostGone}
 	}
 	l.group.Add() // Close waits for it
@@ -136,8 +136,8 @@ func (k *Lock) beginBatchRelease() (Lease, bool) {
 		l.mu.Unlock()
 		return Lease{}, false
 	}
-	k.release.busy, k.release.asked = true, true
 	l.drop(k, over)
+	k.beginRelease(opRelease)
 	lease := k.lease()
 	l.group.Add() // Close waits for it
 	l.mu.Unlock()
@@ -173,15 +173,15 @@ func errSharedGrant(what string, k *Lock) error {
 // awaitRelease waits for a release that is under way, and reports whether another is needed; else
 // it returns the result. One that gets no answer is enough. l.mu is held.
 func (k *Lock) awaitRelease() (proceed bool, err error) {
-	waited := k.release.busy
-	for k.release.busy {
+	waited := k.release.progress.inFlight()
+	for k.release.progress.inFlight() {
 		k.l.changed.Wait()
 	}
 	switch {
-	case k.release.done:
+	case k.release.progress == releaseDone:
 		return false, ErrNotHeld
-	case k.release.deleted:
-		k.release.done = true
+	case k.release.found == foundOurs:
+		k.advanceRelease(releaseDone)
 		return false, nil
 	}
 	err = k.extraForRead().releaseErr
@@ -262,7 +262,7 @@ func (k *Lock) interpret(err error) error {
 // still valid. That try may have handed the lock on, or left it under another value.
 // l.mu is held.
 func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
-	if !k.release.unsure || k.release.taken || clock.Now() >= k.validUntil() {
+	if !k.release.unsure || k.release.found == foundTaken || clock.Now() >= k.validUntil() {
 		return false
 	}
 	handed := k.l.features.handsOver(k.key)
@@ -273,21 +273,25 @@ func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
 func (k *Lock) finishRelease(op operation, err error) error {
 	l := k.l
 	l.mu.Lock()
-	k.release.busy = false
 	l.changed.Broadcast()
-	if k.release.deleted { // the background came first, and has deleted what was ours
+	if k.release.found == foundOurs { // the background came first, and has deleted what was ours
 		err = nil
 	}
 	definite, tell, unsure := err == nil || errors.Is(err, ErrLost), !k.release.told, k.release.unsure
 	switch {
 	case definite:
-		k.release.done, k.release.told, k.stage = true, true, gone
+		k.release.told, k.stage = true, gone
+		k.advanceRelease(releaseDone)
 		delete(l.unreleased, k)
 		if k.attemptMayRun {
 			l.settleUnknown(k, true)
 		}
 	case op == opRelease:
 		l.releaseLater(k, err)
+	case k.release.progress == releaseResending: // a Detach after a failed Release
+		k.advanceRelease(releaseSettling)
+	default:
+		k.advanceRelease(releaseNotBegun)
 	}
 	l.mu.Unlock()
 	if definite {
@@ -313,10 +317,13 @@ func (k *Lock) finishRelease(op operation, err error) error {
 
 // releaseLater goes on in the background with a Release that has failed; l.mu is held.
 func (l *Locker) releaseLater(k *Lock, err error) {
-	if k.extraForWrite().releaseErr = err; k.release.settling {
+	settling := k.release.progress == releaseResending
+	k.extraForWrite().releaseErr = err
+	k.advanceRelease(releaseSettling)
+	if settling {
 		return
 	}
-	k.release.settling, l.unreleased[k] = true, err
+	l.unreleased[k] = err
 	lease := k.longestLease()
 	forget := time.AfterFunc(lease.TTL, func() {
 		l.mu.Lock()
@@ -345,10 +352,13 @@ func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
 	k.releasedInBackground()
 	k.release.unsure = k.release.unsure || unsure
 	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) {
-		k.release.taken = lost.Reason == LostTaken
+		if lost.Reason == LostTaken {
+			k.noteFinding(foundTaken)
+		}
 		return
 	}
-	k.release.deleted, k.stage = true, gone
+	k.stage = gone
+	k.noteFinding(foundOurs)
 	l.turns.Wake(k.key)
 }
 
@@ -366,9 +376,11 @@ func (k *Lock) releaseNested() error {
 		}
 	}
 	last := root.releaseCalled && root.extra.nested == 0
-	closed := root.release.done               // by Close, which does not wait for us
-	again := releaseCalled && k.release.asked // its first Release was the last, and may have got no answer
-	k.release.asked = k.release.asked || last && !releaseCalled
+	closed := root.release.progress == releaseDone  // by Close, which does not wait for us
+	again := k.release.progress == releaseDelegated // its first Release was the last, and may have got no answer
+	if last && !releaseCalled {
+		k.advanceRelease(releaseDelegated)
+	}
 	root.l.mu.Unlock()
 	if again {
 		return root.Release()
@@ -603,5 +615,7 @@ func (l *Locker) settlePlace(k *Lock) {
 func (k *Lock) cleaned(err error, _, _ bool) {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
-	k.release.cleaned = k.release.cleaned || err == nil && !k.release.asked
+	if p := k.release.progress; err == nil && (p == releaseNotBegun || p == releaseDetaching) {
+		k.noteFinding(foundAfterLoss)
+	}
 }

@@ -388,7 +388,7 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 	defer l.mu.Unlock()
 	switch k := c.lock; {
 	case c.op == opExtend || c.op == opRenew:
-		if err == nil && k.stage == gone && !k.release.done {
+		if err == nil && k.stage == gone && k.release.progress != releaseDone {
 			l.settleLost(k)
 		}
 	case c.op != opAcquire, errors.Is(err, ErrNotAcquired), err != nil && l.features.selfCleaner:

@@ -323,7 +323,7 @@ func (l *Locker) freeCall() {
 func (l *Locker) renewed(r renewing, sent, now clock.Instant, share float64, err error) {
 	switch k := r.k; {
 	case !k.held():
-		if k.stage == gone && err == nil && !k.release.done {
+		if k.stage == gone && err == nil && k.release.progress != releaseDone {
 			l.settleLost(k)
 		}
 	case err == nil && r.epoch != k.extraForRead().epoch: // an Extend has overtaken it

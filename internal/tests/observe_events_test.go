@@ -3,7 +3,6 @@ package tests
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -106,11 +105,12 @@ func TestEachStartHasOneEnd(t *testing.T) {
 
 // faultyLocker returns a Locker on a store that has outages, on a lossy network, or on a Redis that only loses keys.
 func faultyLocker(t *testing.T, m *miniredis.Miniredis, r *dice, opts ...Option) *Locker {
+	opts = append(opts, failOnLoggedError(t))
 	switch r.intN(3) {
 	case 0:
 		return memLocker(t, m, opts...)
 	case 1:
-		l, server := holdfasttest.New(append(opts, WithLogger(slog.New(slog.DiscardHandler)))...)
+		l, server := holdfasttest.New(opts...)
 		releaseAndCloseAtEnd(t, l)
 		for range 5 {
 			start := r.millis(4000)

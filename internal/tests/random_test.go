@@ -6,6 +6,7 @@ import (
 	"encoding"
 	"errors"
 	"iter"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -54,7 +55,7 @@ func exclusion(t *testing.T, m *miniredis.Miniredis, r *dice) {
 			}
 		}
 		if !r.oneIn(5) {
-			_ = k.Release()
+			r.giveUp(k)
 		} // else it is left to the end of ctx
 	}
 	var lockers []*Locker
@@ -63,7 +64,7 @@ func exclusion(t *testing.T, m *miniredis.Miniredis, r *dice) {
 		for _, op := range []string{"acquire", "renew", "extend", "release"} {
 			s.inject(op, func(c *fakeCall) error { return lossy.send(c.run) })
 		}
-		lockers = append(lockers, fakeLocker(t, s, WithTTL(exclusionTTL)))
+		lockers = append(lockers, fakeLocker(t, s, WithTTL(exclusionTTL), failOnLoggedError(t)))
 	}
 	stop := all.watch(r, func(n int) {
 		if r.oneIn(100) {
@@ -204,6 +205,36 @@ func (d *dice) someOf(opts ...Option) []Option {
 	return slices.DeleteFunc(opts, func(Option) bool { return !d.oneIn(4) })
 }
 
+// giveUp releases k: mostly by one call, else by concurrent and repeated calls of Release and Detach.
+func (d *dice) giveUp(k *Lock) {
+	if d.oneIn(3) {
+		together(2, func(int) {
+			for range 2 {
+				if d.oneIn(4) {
+					_ = k.Detach()
+				} else {
+					_ = k.Release()
+				}
+				time.Sleep(d.millis(100))
+			}
+		})
+	}
+	_ = k.Release()
+}
+
+// failOnLoggedError fails the test if the Locker logs an error. The engine checks each change of a lock's
+// release state against its transitions and invariants, and reports a violation that way.
+func failOnLoggedError(t *testing.T) Option {
+	return WithLogger(slog.New(slog.NewTextHandler(failingWriter{t}, &slog.HandlerOptions{Level: slog.LevelError})))
+}
+
+type failingWriter struct{ t *testing.T }
+
+func (w failingWriter) Write(line []byte) (int, error) {
+	w.t.Errorf("logged: %s", line)
+	return len(line), nil
+}
+
 // lossyNetwork delays, loses and repeats
 // requests, answers and messages, until it is mended.
 type lossyNetwork struct {
@@ -315,12 +346,12 @@ func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *dice) {
 			all.check()
 		}
 		if !r.oneIn(8) {
-			_ = k.Release()
+			r.giveUp(k)
 		} // else it is left to its lease
 	}
 	var lockers []*Locker
 	for range 4 {
-		lockers = append(lockers, intercepted(t, m, lossy.intercept, WithTTL(ttl), WithFencing()))
+		lockers = append(lockers, intercepted(t, m, lossy.intercept, WithTTL(ttl), WithFencing(), failOnLoggedError(t)))
 	}
 	stop := all.watch(r, func(n int) { lossy.mended.Store(n >= 4000) })
 	together(2*len(lockers), func(i int) {
