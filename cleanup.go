@@ -1,0 +1,98 @@
+package holdfast
+
+import (
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file says what is given back in the background, and when; package settle does it.
+
+// settleLimit bounds one release in the background.
+const settleLimit = 2 * time.Second
+
+// settleUnknown gives back the key of an acquisition that has failed, one of whose attempts may have
+// taken it or may yet. deleted says that it has just been released.
+func (l *Locker) settleUnknown(k *Lock, deleted bool) {
+	l.settler.Add(settle.Entry{Lease: k.longestLease(), Deleted: deleted, Answered: k.cleaned})
+}
+
+// settleLost gives back the key of a lock whose validity has ended, and which a late answer says has been
+// kept. That does not revive the lock, and must keep nobody out. But the holder has the margin to stop,
+// as when the key ends by itself. l.mu is held.
+func (l *Locker) settleLost(k *Lock) {
+	stopped := k.validUntil().Add(k.config.marginOf(k.ttl))
+	l.settler.Add(settle.Entry{Lease: k.longestLease(), Delay: max(0, stopped.Sub(clock.Now())), Answered: k.cleaned})
+}
+
+// settleOwner gives back a lock that an attempt has taken too late, under a value of the store's own.
+func (l *Locker) settleOwner(asked Lease, owner string) {
+	asked.Owner = owner
+	l.settler.Add(settle.Entry{Lease: asked, Once: true})
+}
+
+// settlePlace gives up the place that k has in a queue, and the lock if that has been handed to it.
+func (l *Locker) settlePlace(k *Lock) {
+	l.settler.Add(settle.Entry{Lease: k.longestLease(), Once: true})
+}
+
+// cleaned notes that the settler has deleted the key of a lost lock before any Release. A later Release
+// then reports the loss, even if the store remembers the deletion as a success: others may have had
+// the lock since.
+func (k *Lock) cleaned(err error, _, _ bool) {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	if p := k.release.progress; err == nil && (p == releaseNotBegun || p == releaseDetaching) {
+		k.noteFinding(foundAfterLoss)
+	}
+}
+
+// releaseLater goes on in the background with a Release that has failed; l.mu is held.
+func (l *Locker) releaseLater(k *Lock, err error) {
+	settling := k.release.progress == releaseResending
+	k.extraForWrite().releaseErr = err
+	k.advanceRelease(releaseSettling)
+	if settling {
+		return
+	}
+	l.unreleased[k] = err
+	lease := k.longestLease()
+	forget := time.AfterFunc(lease.TTL, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.unreleased, k)
+		k.releasedInBackground() // its lease has expired
+	})
+	l.settler.Add(settle.Entry{
+		Lease: lease, KeepUntil: k.keepUntil(), Delay: schedule.Pause(2),
+		Answered: func(err error, first, unsure bool) {
+			if first {
+				forget.Stop()
+				if l.releasedLater(k, err, unsure); k.config.leads {
+					l.group.Start(func() { k.publishEnd(settleLimit) }) // ends within that
+				}
+			}
+		},
+	})
+}
+
+// releasedLater keeps what the background has found, for a Release that is called again.
+func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.unreleased, k)
+	k.releasedInBackground()
+	k.release.unsure = k.release.unsure || unsure
+	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) {
+		if lost.Reason == LostTaken {
+			k.noteFinding(foundTaken)
+		}
+		return
+	}
+	k.stage = gone
+	k.noteFinding(foundOurs)
+	l.turns.Wake(k.key)
+}
