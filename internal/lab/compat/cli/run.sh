@@ -11,7 +11,7 @@ trap 'kill $(jobs -rp) 2>/dev/null || true; wait; rm -rf "$tmp"' EXIT
 go build -C "$here/../../../../cmd/holdfast" -o "$tmp/holdfast" .
 go build -o "$tmp/fields" "$here/fields.go"
 export PATH="$tmp:$PATH"
-unset REDIS_URL HOLDFAST_TOKEN
+unset REDIS_URL REDISCLI_AUTH HOLDFAST_TOKEN
 passed=0 failed=0
 
 # tell GOT WANT WHAT
@@ -224,6 +224,27 @@ code 127 holdfast lead boss -- no-such-command
 for url in "127.0.0.1:$main" "$tmp/socket" "valkey://127.0.0.1:$main" "REDIS://127.0.0.1:$main" "\"$REDIS_URL\""; do
 	code 0 holdfast ls '*' --url "$url"
 done
+
+# Since the third release: schedules, the list of jobs, and more ways to connect and to write a duration.
+code 0 holdfast run yearly --cron @yearly --tz Europe/Berlin --ttl 5min -- sh -c 'test -n "$HOLDFAST_TICK"'
+code 75 holdfast run yearly --cron '0 0 1 1 *' --tz Europe/Berlin --quiet -- true
+code 0 holdfast jobs yearly --max-age 60w --json
+json 'server string' 'key string' 'last_tick string' 'age_ms number'
+code 1 holdfast jobs yearly never --max-age 60w --json
+json 'overdue bool'
+code 0 holdfast forget yearly --json
+json 'server string' 'key string'
+code 0 holdfast run yearly --cron @yearly --tz Europe/Berlin --wait '1h 30m' -- true
+code 2 holdfast run yearly --cron nonsense -- true
+code 0 holdfast ls '*' --timeout 1min
+for shell in bash zsh fish; do code 0 holdfast completion $shell; done
+code 0 holdfast help serve
+serve --requirepass word
+echo word >"$tmp/password"
+code 0 holdfast ls '*' --url "redis://word@127.0.0.1:$port"
+code 0 holdfast ls '*' --url "127.0.0.1:$port" --password-file "$tmp/password"
+code 0 env REDISCLI_AUTH=word holdfast ls '*' --url "127.0.0.1:$port"
+code 69 holdfast ls '*' --url "127.0.0.1:$port" --tls --timeout 300ms
 
 # doctor.
 code 0 holdfast doctor

@@ -15,6 +15,7 @@ import (
 var commits = map[string]string{
 	"release1": "723e6a7c13c548e487d231839183187e66c28729",
 	"release2": "947a724b6beeb85d6f8c894845d00c1d5a661a7b",
+	"release3": "ac59519ea76cdd09ad116db6d2ccbad0ecdcb4fd",
 }
 
 const checkoutRoot = "../../../.."
@@ -77,7 +78,18 @@ func TestReleasedModulesCompile(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it compiles a release")
 	}
-	source := extract(t, "release2")
-	useWorkspace(t, source, "store/etcd", "store/zookeeper", "fencing/s3fence")
-	runIn(t, source, "go", "build", "./store/etcd", "./store/zookeeper", "./fencing/s3fence")
+	for release, modules := range map[string][]string{
+		"release2": {"store/etcd", "store/zookeeper", "fencing/s3fence"},
+		"release3": {"store/etcd", "store/zookeeper", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
+	} {
+		t.Run(release, func(t *testing.T) {
+			source := extract(t, release)
+			useWorkspace(t, source, modules...)
+			args := []string{"build"}
+			for _, module := range modules {
+				args = append(args, "./"+module)
+			}
+			runIn(t, source, "go", args...)
+		})
+	}
 }

@@ -45,8 +45,9 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Leader", lead, 2, []int{1, 3}},
 		{"Ticks", ticks, 2, []int{1, 3}},
 		{"Stored", stored, 2, []int{1, 3}},
+		{"Schedule", schedule, 3, []int{1, 3}},
 	} {
-		for _, release := range []string{"release1", "release2"}[scene.since-1:] {
+		for _, release := range []string{"release1", "release2", "release3"}[scene.since-1:] {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
@@ -297,4 +298,16 @@ func stored(t *testing.T, a, b *process) {
 	}
 	b.refused(tick(1), tick(2))
 	b.take(tick(3))
+}
+
+// A planned time is run by one process, and what that has recorded counts when it has gone.
+func schedule(t *testing.T, a, b *process) {
+	done, open := Call{Key: "done", Decades: true}, Call{Key: "open", Decades: true}
+	running := a.take(done)
+	b.refused(done, Call{Key: done.Key})
+	must(t, running.release())
+	a.take(open)
+	a.kill()
+	b.refused(done, open)
+	b.take(Call{Key: done.Key})
 }
