@@ -57,10 +57,7 @@ func (t target) open(limit time.Duration) redis.UniversalClient {
 			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: 1,
 		})
 	case cluster:
-		return redis.NewClusterClient(&redis.ClusterOptions{
-			Addrs: slices.Clone(t.addrs), Username: t.user, Password: t.password, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
-			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1,
-		})
+		return t.openCluster(limit)
 	}
 	o := *t.options
 	o.Username, o.Password, o.DB, o.TLSConfig = t.user, t.password, t.db, t.tls
