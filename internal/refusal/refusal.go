@@ -45,6 +45,9 @@ type Client struct {
 	Redirects bool // it follows MOVED and ASK
 }
 
+// ReplicaOnlyAdvice names the options with which a Sentinel client connects to replicas only. A client does not show them.
+const ReplicaOnlyAdvice = "use a client without ReplicaOnly, which NewUniversalClient sets for MasterName with ReadOnly"
+
 // Grade makes an error of a client final if it is known that waiting cannot heal it. All others may
 // heal: failovers, proxies and managed services have more texts than any list could name.
 func (c Client) Grade(err error) error {
@@ -56,6 +59,8 @@ func (c Client) Grade(err error) error {
 	case !ok: // none, or network, timeout, pool
 	case saysAny(text, redirects) && !c.Redirects:
 		return Final(fmt.Errorf("the server is one of a Redis Cluster, which needs a client for that (redis.NewClusterClient): %w", err))
+	case Says(text, "READONLY") && c.Redirects: // which Sentinel clients and wrappers count as
+		return fmt.Errorf("%w (if that lasts with Sentinel, %s)", err, ReplicaOnlyAdvice)
 	case Migrating(err):
 		return fmt.Errorf("the key's cluster slot is being migrated (if that has stalled, run redis-cli --cluster fix): %w", err)
 	case Forbidden(text) && !Says(text, "NOPERM"):

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -47,7 +48,11 @@ func (s *server) checkRole(context.Context) {
 	case role == "master" || role == "primary":
 		s.add("role", OK, "It is a primary.")
 	case role == "slave" || role == "replica":
-		s.add("role", Bad, "It is a replica. Locks can be neither taken nor released here, only on its primary.")
+		advice := ""
+		if clients.Of(s.x.known.Inner).Kind == clients.Sentinel {
+			advice = " If that lasts, " + refusal.ReplicaOnlyAdvice + "."
+		}
+		s.add("role", Bad, "It is a replica. Locks can be neither taken nor released here, only on its primary.%s", advice)
 	default:
 		s.unknown("role", s.noInfo)
 	}

@@ -152,6 +152,8 @@ func TestDiagnoseReplicas(t *testing.T) {
 	requireFinding(t, d, "min-replicas", soundVersion(t), "is 1, ")
 	requireFinding(t, diagnosed(t, set.Client(), holdfast.WithReplicas(2, time.Second)), "replicas", holdfast.DiagnosisBad, "wants 2")
 
+	d = diagnosed(t, set.Client(func(o *redis.FailoverOptions) { o.ReplicaOnly = true }))
+	requireFinding(t, d, "role", holdfast.DiagnosisBad, "It is a replica", "ReplicaOnly", "NewUniversalClient")
 	d = diagnosed(t, set.Replica.Client())
 	requireFinding(t, d, "role", holdfast.DiagnosisBad, "It is a replica")
 	requireFinding(t, d, "writes", holdfast.DiagnosisBad, "READONLY")
