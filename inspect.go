@@ -100,7 +100,7 @@ func (l *Locker) Prefix() string {
 
 // Inspect tells who holds the lock of key and who waits for it. It changes
 // nothing. A majority has no queue, and so reports no waiters.
-// It comes back within 5 seconds (or with the client's own timeouts), or when ctx ends.
+// It comes back within 5 seconds, or when ctx ends.
 // Errors: ErrInvalid, also on etcd and ZooKeeper, which do not support it; ErrUnavailable.
 func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
 	return l.inspect(ctx, "Inspect", key)

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -50,7 +51,7 @@ func (s *quorumStore) List(ctx context.Context, prefix, pattern string, yield fu
 	for _, client := range s.clients {
 		limited := client.WithTimeout(s.timeout)
 		for cursor := uint64(0); ; {
-			keys, next, err := limited.Scan(ctx, cursor, keyspace.QuoteGlob(prefix)+pattern, scanPage).Result()
+			keys, next, err := clients.Scan(ctx, limited, cursor, keyspace.QuoteGlob(prefix)+pattern, scanPage)
 			if err != nil {
 				failure = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(err, client.Options().Password))
 				break

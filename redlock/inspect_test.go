@@ -1,6 +1,7 @@
 package redlock
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -115,5 +116,19 @@ func TestBreakCancelsHolderOfSameLockerAtOnce(t *testing.T) {
 func TestLabelsAreRefused(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		require.ErrorIs(t, tryErr(t, x.locker(), "k", holdfast.WithInspect()), holdfast.ErrInvalid)
+	})
+}
+
+// By default go-redis ignores the context while it waits for a reply.
+func TestScansEndWithTheirContext(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker())
+		x.proxies.hang()
+		ctx, cancel := context.WithCancel(t.Context())
+		start := time.Now()
+		time.AfterFunc(time.Millisecond, cancel)
+		_, err := l.Jobs(ctx)
+		require.ErrorIs(t, err, context.Canceled)
+		require.Equal(t, time.Millisecond, time.Since(start))
 	})
 }

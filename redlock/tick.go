@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -79,7 +80,7 @@ func (s *quorumStore) ListTicks(ctx context.Context, prefix string) (keys []stri
 	for _, client := range s.clients {
 		limited := client.WithTimeout(s.timeout)
 		for cursor := uint64(0); ; {
-			records, next, failed := limited.Scan(ctx, cursor, keyspace.TickPattern(prefix), scanPage).Result()
+			records, next, failed := clients.Scan(ctx, limited, cursor, keyspace.TickPattern(prefix), scanPage)
 			if failed != nil {
 				err = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(failed, client.Options().Password))
 				break

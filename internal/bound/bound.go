@@ -2,6 +2,7 @@
 package bound
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,6 +48,26 @@ func Call[T any](ctx context.Context, fn func() (T, error)) (T, error) {
 		var none T
 		return none, Err(ctx)
 	}
+}
+
+// Run is [Call] for a function that needs the context. It gets one that ends with ctx, and has its values only until Run
+// returns, see [Context].
+func Run[T any](ctx context.Context, fn func(context.Context) (T, error)) (T, error) {
+	if err := Err(ctx); err != nil {
+		var none T
+		return none, err
+	}
+	limit := 24 * time.Hour // a Context must have one
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = time.Until(deadline)
+	}
+	lent := New(ctx, context.Background(), ctx.Done(), limit)
+	defer lent.End()
+	value, err := Call(ctx, func() (T, error) { return fn(lent) })
+	if errors.Is(err, context.Canceled) { // lent cannot tell why ctx has ended
+		err = cmp.Or(Err(ctx), err)
+	}
+	return value, err
 }
 
 // Sleep pauses for d, and reports whether ctx has lasted that long.

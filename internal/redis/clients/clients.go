@@ -9,6 +9,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -113,11 +114,20 @@ func (c Client) Reload() {
 
 type visit = func(context.Context, *redis.Client) error
 
-// EachPrimary calls fn for all servers that hold keys at once, so that one that hangs delays no other.
+// EachPrimary calls fn for all servers that keys are routed to at once, so that one that hangs delays no other.
 func (c Client) EachPrimary(ctx context.Context, fn func(redis.UniversalClient)) error {
+	return c.eachPrimary(ctx, c.slotless, fn)
+}
+
+func (c Client) eachPrimary(ctx context.Context, skip func(context.Context, *redis.Client) bool, fn func(redis.UniversalClient)) error {
 	// It runs on goroutines of the client, where nobody else catches the panic of a hook.
 	each := func(_ context.Context, server *redis.Client) error {
-		return refusal.Contain(func() error { fn(server); return nil })
+		return refusal.Contain(func() error {
+			if !skip(ctx, server) {
+				fn(server)
+			}
+			return nil
+		})
 	}
 	switch c := c.Inner.(type) { // by methods, which wrappers may have too
 	case interface {
@@ -133,15 +143,24 @@ func (c Client) EachPrimary(ctx context.Context, fn func(redis.UniversalClient))
 	return nil
 }
 
-// Primaries returns the clients of all servers that hold keys.
+// Primaries returns the clients of all servers that may hold keys.
 func (c Client) Primaries(ctx context.Context) (all []redis.UniversalClient, err error) {
 	var mu sync.Mutex
-	err = c.EachPrimary(ctx, func(server redis.UniversalClient) {
+	err = c.eachPrimary(ctx, c.Retired, func(server redis.UniversalClient) {
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, server)
 	})
 	return all, err
+}
+
+// Scan reads one page of keys from a server. It returns when ctx ends, even if the client ignores that.
+func Scan(ctx context.Context, server redis.Cmdable, cursor uint64, match string, count int64) (keys []string, next uint64, err error) {
+	cmd, err := bound.Run(ctx, func(ctx context.Context) (*redis.ScanCmd, error) { return server.Scan(ctx, cursor, match, count), nil })
+	if err != nil {
+		return nil, 0, err
+	}
+	return cmd.Result()
 }
 
 // Password returns the password in the client's options, if it has one there.

@@ -131,7 +131,9 @@ func (x *examination) run(ctx context.Context) error {
 	switch c := x.known.Inner.(type) {
 	case clusterLike:
 		err := c.ForEachMaster(ctx, func(ctx context.Context, node *redis.Client) error {
-			x.visit(ctx, &server{c: node, key: x.keyOn(ctx, c, node), cluster: true})
+			if !x.known.Retired(ctx, node) {
+				x.visit(ctx, &server{c: node, key: x.keyOn(ctx, c, node), cluster: true})
+			}
 			return nil
 		})
 		x.mu.Lock()

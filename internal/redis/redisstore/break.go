@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
@@ -24,7 +25,10 @@ func (s *Store) Break(ctx context.Context, l store.Lease) error {
 	}
 	if mayBeBroken(err) {
 		s.events.Broken(l.Owner)
-		_ = refusal.Contain(func() error { s.tellAll(ctx, l.Key, l.Owner); return nil })
+		_, _ = bound.Run(ctx, func(ctx context.Context) (struct{}, error) { // else it finds out at its next renewal
+			s.tellAll(ctx, l.Key, l.Owner)
+			return struct{}{}, nil
+		})
 	}
 	return err
 }

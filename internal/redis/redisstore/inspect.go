@@ -13,6 +13,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
@@ -62,6 +63,10 @@ func (s *Store) value(ctx context.Context, read *redis.StringCmd, key string) (s
 
 // Inspect returns who holds the lock of key and who waits for it.
 func (s *Store) Inspect(ctx context.Context, key string) (store.LockState, error) {
+	return bound.Run(ctx, func(ctx context.Context) (store.LockState, error) { return s.inspect(ctx, key) })
+}
+
+func (s *Store) inspect(ctx context.Context, key string) (store.LockState, error) {
 	if c, _ := s.companions(key); c != c.ForLastBraces() { // which of the names count here
 		s.learnBraces(key, timeScript.ByText(ctx, s.Client, []string{key, c.Queue}).Err())
 	}

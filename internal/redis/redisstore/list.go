@@ -9,7 +9,9 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
@@ -22,10 +24,10 @@ const scanPage = 10_000
 // scan calls page for the names of some keys at a time, from each primary, until that says that it
 // is enough. After an error it goes on with the next primary, and returns the first one at the end.
 func (s *Store) scan(ctx context.Context, match string, page func(c redis.UniversalClient, keys []string) (more bool, err error)) error {
-	primaries, failed := s.Client.Primaries(ctx)
+	primaries, failed := bound.Run(ctx, s.Client.Primaries)
 	for _, c := range primaries {
 		for cursor := uint64(0); ; {
-			keys, next, err := c.Scan(ctx, cursor, match, scanPage).Result()
+			keys, next, err := clients.Scan(ctx, c, cursor, match, scanPage)
 			more := false
 			if err == nil {
 				more, err = page(c, keys)
@@ -44,18 +46,27 @@ func (s *Store) scan(ctx context.Context, match string, page func(c redis.Univer
 	return s.grade(failed)
 }
 
+// listPage is what holders returns for the keys of one SCAN.
+type listPage struct {
+	held   []store.LockState
+	unread error
+}
+
 // List implements [store.Inspector].
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
 	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
-		infos, refused, err := s.holders(ctx, c, keys)
+		found, err := bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
+			p.held, p.unread, err = s.holders(ctx, c, keys)
+			return p, err
+		})
 		if err != nil {
 			return false, err
 		}
 		if unread == nil {
-			unread = refused
+			unread = found.unread
 		}
-		for _, info := range infos {
+		for _, info := range found.held {
 			if !yield(info) {
 				return false, nil
 			}
