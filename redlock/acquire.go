@@ -46,7 +46,7 @@ func (s *quorumStore) Acquire(ctx context.Context, r holdfast.Request) (holdfast
 			return holdfast.Grant{}, &holdfast.HeldError{Key: r.Key, Holder: groupHolder}
 		}
 		if b.count.Won() {
-			h.won.Store(true)
+			h.granted(b.start, r.TTL)
 			return holdfast.Grant{Owner: h.value, Token: fencing.Token(h.token), Slots: slots.granted()}, nil
 		}
 		q := b.failure("acquire")

@@ -32,6 +32,8 @@ type ballot struct {
 	decides func(*ballot) bool // called with mu held
 	decided chan struct{}
 
+	restores int // of the hold, when a renewal or an Extend began; guarded by hold.mu
+
 	mu      sync.Mutex
 	closed  bool // what follows changes no more, and may be read without mu
 	count   quorum.Count
@@ -114,7 +116,12 @@ func (b *ballot) sleep(age time.Duration, stop <-chan struct{}) (decided bool) {
 
 // result waits for the votes on a held lock, and returns what a [holdfast.Store] answers.
 func (b *ballot) result(ctx context.Context, op string) error {
-	switch decided := b.wait(ctx); {
+	return b.verdict(ctx, op, b.wait(ctx))
+}
+
+// verdict is the result of a closed ballot.
+func (b *ballot) verdict(ctx context.Context, op string, decided bool) error {
+	switch {
 	case b.count.Won():
 		return nil
 	case !decided && errors.Is(ctx.Err(), context.Canceled):

@@ -171,6 +171,7 @@ var (
 	errBusy       = errors.New("it is still being asked for the lock")
 	errOwn        = errors.New("it still has what an earlier try has taken there")
 	errGone       = errors.New("it does not have the lock")
+	errRestored   = errors.New("the lock has been restored there since")
 	errTaken      = errors.New("somebody else has the lock there")
 	errTwin       = errors.New("it had the lock already: another client reaches the same server")
 	errShortening = errors.New("an Extend to a shorter lease is on its way to it")

@@ -28,12 +28,17 @@ type hold struct {
 	releases  []*ballot     // of all calls that have released it
 	over      bool          // it is not to be restored anywhere
 	longest   time.Duration // of the leases that were asked for since the latest Extend
+	restores  int           // how many requests to restore it were made
+	repair    repair
 }
 
 // instanceState is a lock on one instance.
 type instanceState struct {
 	quorum.Place
 	twin bool // another client reaches the same server: no vote
+
+	refused     bool // the latest request for the lock met another's, or a greater token
+	lastRestore int  // hold.restores after the latest one for this instance
 
 	releasing     bool // a release is under way
 	maybeReleased bool // one got no answer
@@ -73,6 +78,8 @@ func (h *hold) answered(i int, r *request) {
 	if p.Leaving == quorum.Waits {
 		h.leave(i)
 	}
+	p.refused = r.err == nil && (r.code == codeTaken || r.code == codeLow)
+	h.planRepair()
 }
 
 // unlock unlocks h.mu, and forgets a hold that is released and finished.

@@ -46,6 +46,7 @@ func (h *hold) release(keep time.Duration, decides func(*ballot) bool) *ballot {
 	h.mu.Lock()
 	defer h.unlock()
 	h.over, h.releases = true, append(h.releases, b)
+	h.endRepair()
 	if keep > 0 {
 		h.keepUntil = max(h.keepUntil, clock.Now().Add(keep))
 		h.lasts(keep)
@@ -159,6 +160,7 @@ func (h *hold) releaseAfter(i int, pause time.Duration) {
 func (h *hold) flush() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.endRepair()
 	for i := range h.instances {
 		switch p := &h.instances[i]; {
 		case p.timer == nil:

@@ -120,7 +120,7 @@ func (p *renewalBatch) answered(i int, r *request) {
 // answered counts the vote of instance i, and restores the lock where it is missing. A lease that is
 // found too long when the Locker can no longer be told is shortened here, unless it may rely on a longer one.
 //
-// Invariant: a lock is restored only after a quorum has confirmed it in the same renewal.
+// Invariant: a lock is restored only after a quorum has confirmed it in the same renewal, or has just granted it (see repair).
 func (r *renewal) answered(i int, code any) {
 	h := r.h
 	h.mu.Lock()
@@ -136,10 +136,8 @@ func (r *renewal) answered(i int, code any) {
 	}
 	if r.ballot.add(i, h.instances[i].leaseVote(code, r.ttl)) && !h.over {
 		for _, i := range r.missing {
-			if p := &h.instances[i]; p.Heals(clock.Now().Sub(r.ballot.start), r.ttl) {
-				p.Busy = true
-				h.lasts(r.ttl)
-				h.s.nodes[i].enqueue(h.request(opRestore, r.ttl, h))
+			if h.instances[i].Heals(clock.Now().Sub(r.ballot.start), r.ttl) {
+				h.restore(i, r.ttl)
 			}
 		}
 		r.missing = nil
@@ -156,6 +154,9 @@ type extension struct {
 // Extend sets what is left of a lease.
 func (s *quorumStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	e := &extension{s.find(l), l.TTL, s.newBallot(byQuorum)}
+	e.h.mu.Lock()
+	e.h.endRepair() // it would restore the old lease, which may be longer
+	e.h.mu.Unlock()
 	e.h.eachReady(l.TTL, e.ballot, e.send)
 	err := e.h.confirmed(ctx, e.ballot, "extend")
 	if err == nil {
@@ -197,6 +198,7 @@ func (h *hold) eachReady(ttl time.Duration, b *ballot, ask func(i int)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.lasts(ttl)
+	b.restores = h.restores
 	for i := range h.instances {
 		switch p := &h.instances[i]; {
 		case p.Busy:
@@ -231,7 +233,13 @@ func (p *instanceState) leaseVote(code any, ttl time.Duration) answer {
 
 // confirmed returns the result of b. What is left of a lost lock is released: it is in the way of others.
 func (h *hold) confirmed(ctx context.Context, b *ballot, op string) error {
-	err := b.result(ctx, op)
+	decided := b.wait(ctx)
+	if b.count.Refused() {
+		h.mu.Lock()
+		h.dropStaleRefusals(b)
+		h.mu.Unlock()
+	}
+	err := b.verdict(ctx, op, decided)
 	if b.count.Refused() {
 		h.release(0, byQuorum)
 	}

@@ -72,6 +72,8 @@ func TestMajority(t *testing.T) {
 		"three clients, a request runs twice":    {clients: 3, tries: 1, lease: 1, copies: 1},
 		"three clients, an instance forgets":     {clients: 3, tries: 1, lease: 1, losses: 1},
 		"renewals heal an instance that forgets": {clients: 2, tries: 1, lease: 2, rounds: 1, losses: 1},
+		"repairs beside a renewal":               {clients: 1, tries: 1, lease: 2, rounds: 1, losses: 2, repairs: 1},
+		"repairs of contested tokens":            {clients: 2, tries: 1, lease: 1, fenced: true, repairs: 1, skews: us(0, 10)},
 		"what is left behind":                    {clients: 2, tries: 1, lease: 1, rounds: 1, exact: true},
 		"tokens of two clients":                  {clients: 2, tries: 2, lease: 1, fenced: true},
 		"tokens of three clients":                {clients: 3, tries: 1, lease: 1, fenced: true, skews: us(0, 20, 10)},
@@ -88,13 +90,18 @@ func TestMajority(t *testing.T) {
 			"three clients, all faults":             {clients: 3, tries: 1, lease: 1, losses: 1, copies: 1},
 			"renewals, all faults":                  {clients: 2, tries: 1, lease: 2, rounds: 1, losses: 1, copies: 1},
 			"tokens of three clients with renewals": {clients: 3, tries: 1, lease: 1, fenced: true, rounds: 1, skews: us(0, 20, 10)},
+			"repairs, renewals and a loss":          {clients: 2, tries: 1, lease: 2, rounds: 1, losses: 1, repairs: 1},
+			"what repairs leave behind":             {clients: 2, tries: 1, lease: 1, repairs: 1, exact: true},
+			"tokens of three clients with repairs":  {clients: 3, tries: 1, lease: 1, fenced: true, repairs: 1, inTurn: true, skews: us(0, 20, 10)},
+			"tokens, repairs and a loss":            {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, repairs: 1, skews: us(0, -late)},
+			"tokens, renewals and a loss":           {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, rounds: 1, skews: us(0, -late)},
 			"tokens and a loss for longer":          {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 4, losses: 1, skews: us(0, -late)},
 			"tokens of two tries each over time":    {clients: 2, tries: 2, lease: 1, fenced: true, ticks: 2},
 		})
 	}
 	exploreAll(t, cases, func(x *majority) tally { return x.tally },
 		"a majority grants", "a majority renews", "a majority has lost it", "an instance is healed", "an instance is vetted",
-		"a token is low", "a token is ahead", "an instance grants what nobody waits for",
+		"a token is low", "a token is ahead", "an instance grants what nobody waits for", "a grant is repaired",
 	)
 }
 
@@ -113,13 +120,15 @@ func TestMajorityVariations(t *testing.T) {
 			majority{clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, skews: us(0, -late), floorless: true}},
 		"each instance increments, the greatest counts": {promises[lowToken],
 			majority{clients: 2, tries: 2, lease: 1, increments: true}},
-		"healing without comparing counters": {promises[lowToken],
-			majority{clients: 3, tries: 1, lease: 1, fenced: true, rounds: 1, skews: us(0, 20, 10), healsAnyway: true, inTurn: true, first: []string{
+		"healing lowers the counter": {promises[lowToken],
+			majority{clients: 3, tries: 1, lease: 1, fenced: true, rounds: 1, skews: us(0, 20, 10), lowers: true, inTurn: true, first: []string{
 				"try 0 begins", "the request of try 0", "the request of try 0", "try 0 gives up", "try 0 renews",
 				"the renewal of try 0", "the renewal of try 0", "the renewal of try 0", "try 0 releases",
 			}}},
 		"the release does not wait for the answer": {promises[leftBehind],
 			majority{clients: 1, tries: 1, lease: 1, exact: true, eager: true}},
+		"refusals from before a restore count": {promises[falseLoss],
+			majority{clients: 1, tries: 1, lease: 2, rounds: 1, losses: 2, repairs: 1, addsStale: true}},
 		"one value for all tries": {twoHold,
 			majority{clients: 2, tries: 2, lease: 1, sameValue: true}},
 		"validity counted from the answers": {twoHold,

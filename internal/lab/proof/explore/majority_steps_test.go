@@ -14,10 +14,12 @@ const (
 	lowToken
 	leftBehind
 	shortLease
+	falseLoss
 )
 
 var promises = []string{
 	"", "a token is not greater than one that was granted before", "a lock is left that nobody holds", "work begins on a short lease",
+	"a lock is lost that a majority has",
 }
 
 // Broken says which promise s breaks.
@@ -64,6 +66,7 @@ func (x *majority) Next(s state, emit func(to state, what string, a, b int)) {
 					x.renew(&to, t)
 					done(to, "try %d renews", t, 0)
 				}
+				x.repair(s, t, done)
 			}
 			x.requests(s, t, done)
 		}
@@ -130,7 +133,7 @@ func (x *majority) clientClock(s *state, t int) time.Duration {
 // begin sends the requests of a try.
 func (x *majority) begin(s *state, t int) {
 	r := &s.tries[t]
-	*r = try{stage: asking, left: uint8(x.rounds)}
+	*r = try{stage: asking, left: uint8(x.rounds), repairs: uint8(x.repairs)}
 	if x.fenced {
 		r.token = int32(quorum.Propose(x.clientClock(s, t).Microseconds(), int64(s.leads[t/x.tries])) - epoch.Microseconds())
 	}
@@ -327,6 +330,36 @@ func (x *majority) runDrop(s *state, t, i int) {
 	n.places[t] = pack(q, p)
 }
 
+// repair restores a held lock without a renewal, on any instance. The library does so only where it was refused.
+func (x *majority) repair(s state, t int, done func(to state, what string, a, b int)) {
+	for i := range s.nodes {
+		r, q := s.tries[t], s.nodes[i].places[t].unpack()
+		if r.repairs == 0 || !q.Heals(time.Duration(r.sent)*tick, x.ttl()) {
+			continue
+		}
+		to := s
+		to.tries[t].repairs--
+		p := &to.nodes[i].places[t]
+		q.Busy = true
+		*p = pack(q, *p|flying|healing)
+		if !x.addsStale && (p.vote() == quorum.No || *p&renewing != 0) {
+			p.setVote(quorum.Fault)
+		}
+		x.tally["a grant is repaired"]++
+		done(to, "try %d repairs instance %d", t, i)
+	}
+}
+
+// knownCopies counts the instances that have the lock of a try, without those where a request for it got no answer.
+func (x *majority) knownCopies(s *state, t int) (n int) {
+	for _, node := range s.nodes {
+		if q := node.places[t].unpack(); !q.Unsure && x.fact(node.at).holder == x.value(uint8(t), s.tries[t].token) {
+			n++
+		}
+	}
+	return n
+}
+
 // renew begins a round.
 func (x *majority) renew(s *state, t int) {
 	s.tries[t].left--
@@ -352,11 +385,16 @@ func (x *majority) runRenewal(s *state, t, i int) {
 	vote := quorum.No
 	if reply[0] == int64(1) {
 		vote = quorum.Yes
+	} else if n.places[t].vote() == quorum.Fault { // the lock has been restored there during the round
+		vote = quorum.Fault
 	}
 	n.places[t].setVote(vote)
 	switch c := x.count(s, t); {
 	case c.Refused():
 		x.tally["a majority has lost it"]++
+		if x.knownCopies(s, t) >= quorum.Needed(nodes) {
+			s.broken = falseLoss
+		}
 		x.giveUp(s, t)
 	case c.Won():
 		x.tally["a majority renews"]++

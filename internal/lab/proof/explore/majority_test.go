@@ -41,6 +41,7 @@ type majority struct {
 	losses         int              // instances that are restarted without their data
 	copies         int              // requests that run twice
 	rounds         int              // renewals of each lock
+	repairs        int              // requests that restore a new lock where it was refused
 	skews          [3]time.Duration // of the clients' clocks
 	exact          bool             // answers that come after the end of a try matter: for what is left behind
 
@@ -48,13 +49,14 @@ type majority struct {
 	first  []string // what happens first, by the beginnings of the texts
 
 	// Variations that must break a promise.
-	unvetted    bool // an instance that came back has a vote at once
-	eager       bool // the release does not wait for the answer to the instance's own acquire
-	sameValue   bool // all tries of a client have one value
-	healsAnyway bool // an instance that has seen greater tokens is healed
-	increments  bool // each instance increments its counter, and the greatest counts
-	floorless   bool // an instance that came back only waits, and takes any token then
-	fromAnswer  bool // validity is counted from the answers
+	unvetted   bool // an instance that came back has a vote at once
+	eager      bool // the release does not wait for the answer to the instance's own acquire
+	sameValue  bool // all tries of a client have one value
+	lowers     bool // healing sets the counter to the token, also if that lowers it
+	addsStale  bool // a renewal counts a refusal although the lock has been restored there since
+	increments bool // each instance increments its counter, and the greatest counts
+	floorless  bool // an instance that came back only waits, and takes any token then
+	fromAnswer bool // validity is counted from the answers
 
 	m     *server.Machine
 	calls map[request]server.Call
@@ -94,11 +96,12 @@ type state struct {
 }
 
 type try struct {
-	stage stage
-	sent  uint8 // ticks since the lease began that is believed in
-	round uint8 // ticks since the renewal under way began
-	left  uint8 // renewals
-	token int32
+	stage   stage
+	sent    uint8 // ticks since the lease began that is believed in
+	round   uint8 // ticks since the renewal under way began
+	left    uint8 // renewals
+	repairs uint8 // that are left
+	token   int32
 
 	refusals quorum.Refusals // of the token
 }
@@ -213,8 +216,8 @@ func (x *majority) call(r request) server.Call {
 		text, keys, args = lua.Accept, all, []string{value, ttl, micros(r.token), lead}
 	case r.kind == heal && x.fenced:
 		text, keys, args = lua.Keep, all, []string{value, ttl, micros(r.token), lead}
-		if x.healsAnyway {
-			text = replace(text, "counter > p or ", "")
+		if x.lowers {
+			text = replace(replace(text, "counter == p + 1 or ", ""), "if counter < p then", "if true then")
 		}
 	case r.kind == renew:
 		text = lua.Renew
@@ -324,9 +327,9 @@ func (x *majority) rest(s *state, i, t int) place {
 	}
 	q, f := p.unpack(), x.fact(s.nodes[i].at)
 	holds := f.client == t/x.tries && (x.tries == 1 || f.holder == x.value(uint8(t), token))
-	known := x.fenced && !x.healsAnyway && int(s.lost) == x.losses // counters do not go back any more
-	if known && !q.Busy && (f.counter > token || f.counter == token && p&healing == 0) {
-		p &^= flying | healing // it would be refused
+	known := x.fenced && !x.lowers && int(s.lost) == x.losses // counters do not go back any more
+	if known && !q.Busy && f.counter >= token && p&healing == 0 {
+		p &^= flying // it would be refused
 	}
 	works := p&flying != 0 || holds || x.fenced && q.Open && q.Leaving == quorum.Asked && (!known || f.counter <= token)
 	open := p&(flying|dropping|renewing) != 0

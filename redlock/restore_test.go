@@ -1,0 +1,105 @@
+package redlock
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+)
+
+// The tests in this file run on virtual time.
+
+// A rival of the same moment has one instance, and gives it back after the winner was refused there.
+func TestContestedGrantIsRestored(t *testing.T) {
+	for name, opts := range map[string][]holdfast.Option{
+		"plain": nil, "fenced": {holdfast.WithFencing()}, "place": {holdfast.WithLimit(1)}, "fixed lease": {holdfast.WithoutRenewal()},
+	} {
+		for _, refusalIsLate := range []time.Duration{0, 20 * time.Millisecond} {
+			virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+				l, third := x.warm(x.locker()), x.only(2)
+				rival := acquire(t, third.direct(), "k", opts...)
+				third.servers.do(t, "set", fenceOf("k"), time.Now().Add(time.Second).UnixMicro()) // its token was greater
+				third.proxies.slow(refusalIsLate)
+				k := acquire(t, l, "k", opts...)
+				time.Sleep(200 * time.Millisecond)
+				require.NoError(t, rival.Release())
+				time.Sleep(time.Second)
+
+				require.Equal(t, k.Owner(), inspect(t, third.direct(), "k").Owner)
+				ttls := x.ttls("k")
+				require.InDelta(t, slices.Min(ttls), slices.Max(ttls), float64(50*time.Millisecond), "the lease is no longer there")
+				x.servers[0].Kill()
+				time.Sleep(20 * time.Second)
+				require.NoError(t, k.Release())
+			})
+		}
+	}
+}
+
+func TestRestoringEnds(t *testing.T) {
+	for name, end := range map[string]func(*testing.T, *holdfast.Locker, *holdfast.Lock){
+		"Release": func(t *testing.T, _ *holdfast.Locker, k *holdfast.Lock) { require.NoError(t, k.Release()) },
+		"Close":   func(t *testing.T, l *holdfast.Locker, k *holdfast.Lock) { _, _ = k.Release(), l.Close() },
+		"a shorter Extend": func(t *testing.T, _ *holdfast.Locker, k *holdfast.Lock) {
+			require.NoError(t, k.Extend(t.Context(), time.Second))
+		},
+		"too many refusals": func(*testing.T, *holdfast.Locker, *holdfast.Lock) { time.Sleep(3 * time.Second) },
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			x.foreignLockOn(2)
+			k := acquire(t, l, "k", holdfast.WithoutRenewal())
+			time.Sleep(time.Millisecond)
+			end(t, l, k)
+			x.servers[2:].do(t, "del", "k")
+			for range 20 {
+				time.Sleep(500 * time.Millisecond)
+				require.NotContains(t, x.having("k", k.Owner()), 2)
+			}
+			_ = k.Release()
+		})
+	}
+}
+
+// At the manual's pace each instance has its locks back before the next one restarts.
+func TestRollingRestartKeepsLocks(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const ttl = 30 * time.Second
+		l := x.locker(holdfast.WithTTL(ttl))
+		plain, fenced := x.hold(l, "plain"), x.hold(l, "fenced", holdfast.WithFencing())
+		for _, s := range x.servers {
+			s.Restart()
+			time.Sleep(ttl*3/2 + 3*time.Second)
+		}
+		require.NoError(t, plain.Release())
+		require.NoError(t, fenced.Release())
+		next := acquire(t, l, "fenced", holdfast.WithFencing())
+		require.Greater(t, next.Token(), fenced.Token())
+		require.NoError(t, next.Release())
+	})
+}
+
+// One instance lacks the lock before it is restored there, and another afterwards. A majority has it all the time.
+func TestRefusalsOfDifferentMomentsAreNoLoss(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(lasting()...), "k")
+		renewed(t, 2, k)
+		x.servers[2:].do(t, "del", "k")
+		firstRound := x.proxies[2:].once(faultproxy.Script(), faultproxy.HoldReply())
+		firstRound.await(t)
+		time.Sleep(time.Millisecond)
+		secondRound := x.proxies[:1].always(faultproxy.Script(), faultproxy.HoldRequest())
+		secondRound.await(t)
+		time.Sleep(time.Millisecond)
+		firstRound.lift()
+		x.everywhere(k)
+		x.servers[:1].do(t, "del", "k")
+		secondRound.lift()
+		renewed(t, 2, k)
+		require.NoError(t, k.Release())
+	})
+}
