@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -79,12 +80,13 @@ func (b *ballot) add(i int, a answer) (won bool) {
 
 // wait closes the ballot when it is decided, ctx has ended, or the node timeout is over.
 func (b *ballot) wait(ctx context.Context) (decided bool) {
-	limit := b.s.timeout
+	timeout := b.s.longestTimeout()
+	limit := timeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)+clock.Now().Sub(b.start))
 	}
 	if !b.sleep(min(limit, promptReply), nil) {
-		b.sleep(b.s.timeout, ctx.Done())
+		b.sleep(timeout, ctx.Done())
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,7 +97,7 @@ func (b *ballot) wait(ctx context.Context) (decided bool) {
 		case decided:
 			a.err = cmp.Or(b.s.nodes[i].down(), errNotAwaited)
 		default:
-			a.err = cmp.Or(b.s.nodes[i].down(), noAnswer(limit))
+			a.err = cmp.Or[error](b.s.nodes[i].down(), &noAnswerError{contract.NoAnswerError{Limit: limit}, limit < timeout})
 		}
 	}
 	return decided

@@ -3,6 +3,7 @@ package redlock
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -69,6 +70,9 @@ func (e *QuorumError) Error() string {
 	for i, n := range e.Nodes {
 		b.WriteString([]string{": ", "; "}[min(i, 1)])
 		b.WriteString(n.Error())
+	}
+	if slices.ContainsFunc(e.Nodes, func(n NodeError) bool { return isNodeTimeout(n.Err) }) {
+		b.WriteString(" (if they are only slow, raise WithNodeTimeout)")
 	}
 	return b.String()
 }
@@ -162,9 +166,20 @@ func (e *SameServerError) Error() string {
 func (e *SameServerError) Is(target error) bool { return target == holdfast.ErrInvalid }
 
 // noAnswerError is the timeout of one instance. The Locker must not take it for that of the whole call.
-type noAnswerError struct{ contract.NoAnswerError }
+type noAnswerError struct {
+	contract.NoAnswerError
+	byCaller bool // the caller's deadline came before the node timeout
+}
 
-func noAnswer(limit time.Duration) error { return &noAnswerError{contract.NoAnswerError{Limit: limit}} }
+func noAnswer(limit time.Duration) error {
+	return &noAnswerError{NoAnswerError: contract.NoAnswerError{Limit: limit}}
+}
+
+// isNodeTimeout reports whether err says that an instance took longer than the node timeout.
+func isNodeTimeout(err error) bool {
+	late, ok := errors.AsType[*noAnswerError](err)
+	return ok && !late.byCaller
+}
 
 var (
 	errNotAwaited = errors.New("its answer was not waited for")

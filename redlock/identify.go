@@ -51,11 +51,12 @@ func (s *quorumStore) identifyAll(ctx context.Context) error {
 }
 
 func (s *quorumStore) findSameServer() (found error) {
-	ctx, cancel := context.WithTimeout(s.open, s.timeout)
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(s.open, s.maxTimeout) // how far away they are is not known yet
 	defer cancel()
 	errs := make(chan error, len(s.nodes))
 	for _, n := range s.nodes {
-		s.group.Start(func() { errs <- n.identify(ctx) }) // ends with ctx
+		n.reconnect(func(err error) { errs <- err })
 	}
 	missing := quorum.Needed(len(s.nodes))
 	for range s.nodes {
@@ -68,7 +69,8 @@ func (s *quorumStore) findSameServer() (found error) {
 				continue
 			}
 			if missing--; missing == 0 {
-				defer time.AfterFunc(s.timeout/5, cancel).Stop()
+				grace := max(s.timeout/5, time.Since(start)/2)
+				defer time.AfterFunc(grace, cancel).Stop()
 			}
 		case <-ctx.Done():
 		}
@@ -76,8 +78,17 @@ func (s *quorumStore) findSameServer() (found error) {
 	return found
 }
 
-// identify asks the server who it is. A durable one may keep that to itself.
 func (t *redisTransport) identify(ctx context.Context) error {
+	if !t.identified.Load() {
+		return t.identifyOnce(ctx)
+	}
+	ping := redis.NewStatusCmd(ctx, "ping")
+	t.process(ctx, []redis.Cmder{ping})
+	return t.grade(ping.Err())
+}
+
+// identifyOnce asks the server who it is. A durable one may keep that to itself.
+func (t *redisTransport) identifyOnce(ctx context.Context) error {
 	if t.identified.Load() {
 		return nil
 	}

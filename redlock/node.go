@@ -35,6 +35,10 @@ type node struct {
 	wake  chan *queue // idle goroutines receive from it
 	idle  atomic.Int32
 
+	fastest     atomic.Int64 // of its answers, in ns; 0: there was none
+	connecting  atomic.Bool  // see reconnect
+	connectedAt atomic.Int64 // a clock.Instant: when that last succeeded
+
 	mu       sync.Mutex // locked after those of holds and ballots
 	ordinary queue
 	renewals queue // so that no burst of acquisitions delays them
@@ -124,9 +128,11 @@ func (n *node) serve(q *queue, batch []*request) {
 	if len(batch) == 0 {
 		return
 	}
-	ctx := bound.New(context.Background(), context.Background(), nil, n.s.timeout)
+	start := clock.Now()
+	ctx := bound.New(context.Background(), context.Background(), nil, n.timeout())
 	n.send(ctx, batch)
 	ctx.End()
+	n.adapt(start, batch[0].err)
 	unsent, stillDown := n.record(q, batch)
 	for _, r := range append(batch, unsent...) {
 		r.to.answered(n.index, r)

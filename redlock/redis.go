@@ -60,7 +60,7 @@ func (t *redisTransport) close() {
 // send loads the scripts that the server does not know, and then sends their requests again: they have not run.
 // A SET NX that was refused is followed by its script, which tells who holds the lock.
 func (t *redisTransport) send(ctx context.Context, batch []*request) {
-	if err := t.identify(ctx); err != nil {
+	if err := t.identifyOnce(ctx); err != nil {
 		fail(batch, err)
 		return
 	}
@@ -126,28 +126,43 @@ func (t *redisTransport) process(ctx context.Context, cmds []redis.Cmder) {
 	}), cmds...)
 }
 
-// load makes the script of r known to the server, one that grants only after vetting.
+// load makes the script of r known to the server, one that grants only after vetting. That takes several round trips,
+// so it goes on when ctx ends: a later request then finds the script.
 func (t *redisTransport) load(ctx context.Context, r *request) error {
-	load := func(conn *redis.Conn) error {
-		if r.op.grants() {
-			return t.vet(ctx, conn, r.lockArgs)
-		}
-		return t.loadOn(ctx, conn, t.scripts.of(r))
-	}
 	select {
 	case t.loading <- struct{}{}:
-		defer func() { <-t.loading }()
 	case <-ctx.Done():
 		return t.grade(ctx.Err())
 	}
-	return t.grade(refusal.Contain(func() error {
+	if !r.op.grants() {
+		defer func() { <-t.loading }()
+		return t.grade(t.pin(ctx, func(conn *redis.Conn) error { return t.loadOn(ctx, conn, t.scripts.of(r)) }))
+	}
+	vetted, lock := make(chan error, 1), r.lockArgs
+	t.s.setUp(func(ctx context.Context) error {
+		return t.pin(ctx, func(conn *redis.Conn) error { return t.vet(ctx, conn, lock) })
+	}, func(err error) {
+		<-t.loading
+		vetted <- err
+	})
+	select {
+	case err := <-vetted:
+		return t.grade(err)
+	case <-ctx.Done():
+		return t.grade(ctx.Err())
+	}
+}
+
+// pin calls fn with one connection.
+func (t *redisTransport) pin(ctx context.Context, fn func(*redis.Conn) error) error {
+	return refusal.Contain(func() error {
 		if t.link != nil {
-			return t.link.Pin(ctx, load)
+			return t.link.Pin(ctx, fn)
 		}
 		conn := t.client.Conn()
 		defer func() { _ = conn.Close() }() // back to the pool
-		return load(conn)
-	}))
+		return fn(conn)
+	})
 }
 
 func (t *redisTransport) loadOn(ctx context.Context, conn *redis.Conn, scripts ...*script.Script) error {
@@ -169,7 +184,7 @@ func (t *redisTransport) grade(err error) error {
 		return nil
 	}
 	if errors.Is(err, context.DeadlineExceeded) { // of the batch, not of any caller
-		return noAnswer(t.s.timeout)
+		return noAnswer(t.s.nodes[t.index].timeout())
 	}
 	// A connection in the client's own pool was accepted, too.
 	accepted := t.accepted.Load() || refusal.Has(err, "WRONGPASS") && t.client.PoolStats().IdleConns > 0

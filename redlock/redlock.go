@@ -105,6 +105,10 @@ type (
 // WithNodeTimeout sets how long one instance may take to answer, connecting included. The
 // default is a tenth of the TTL, at most 500 ms. It is small against the TTL because what
 // it takes is lost to the validity; an instance that is slower has no vote in that round.
+//
+// For an instance that is far away the default grows to eight round trips, up to three times its size, so that a
+// new connection fits. A value set here does not grow. Either way a connection that takes longer is made
+// in the background, for later calls.
 func WithNodeTimeout(d time.Duration) holdfast.Option { return holdfast.StoreOption(nodeTimeout(d)) }
 
 // WithLongestTTL sets the longest TTL that any Locker uses on these instances, that of

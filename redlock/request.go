@@ -13,7 +13,7 @@ import (
 type transport interface {
 	// name is what people call the instance.
 	name() string
-	// identify makes sure that no other client leads to it. It does nothing once that is known.
+	// identify makes sure that no other client leads to it, unless that is known. It leaves a connection for requests.
 	identify(ctx context.Context) error
 	// young returns a *YoungError if it is known to have no vote yet, without asking.
 	young() error

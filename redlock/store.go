@@ -22,7 +22,7 @@ const (
 
 // quorumStore is the holdfast.Store on a majority of instances.
 //
-// A call (acquire.go, renew.go, release.go) queues a request for each instance (node.go) and counts the
+// A call (acquire.go, renew.go, restore.go, release.go) queues a request for each instance (node.go) and counts the
 // votes (ballot.go). What it has left on which instance is kept in a hold (hold.go). A transport (redis.go,
 // command.go) sends the requests, once it knows that its server is no other's (identify.go) and has
 // been up for long enough (vet.go).
@@ -30,15 +30,16 @@ type quorumStore struct {
 	connect func(*quorumStore) []transport // called by Configure
 	clients []single                       // for SCAN
 
-	nodes    []*node
-	timeout  time.Duration // of one request to one instance
-	longest  time.Duration // TTL
-	maturity time.Duration // an instance that has been up for longer has a vote
-	durable  bool
-	log      *slog.Logger
-	broken   func(owner string) // see store.Settings
-	open     context.Context    // ends with Drain
-	cancel   context.CancelFunc
+	nodes      []*node
+	timeout    time.Duration // of one request to one instance
+	maxTimeout time.Duration // to which that grows for an instance that is far away, see node.timeout
+	longest    time.Duration // TTL
+	maturity   time.Duration // an instance that has been up for longer has a vote
+	durable    bool
+	log        *slog.Logger
+	broken     func(owner string) // see store.Settings
+	open       context.Context    // ends with Drain
+	cancel     context.CancelFunc
 
 	group       group.Group
 	roundTrip   atomic.Int64 // what a quorum takes to answer, in ns
@@ -73,13 +74,14 @@ var (
 // Configure takes the settings of the Locker.
 func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 	s.timeout = min(set.TTL/10, maxNodeTimeout)
+	s.maxTimeout = maxStretch * s.timeout
 	s.longest = set.TTL
 	s.log, s.broken = set.Logger, set.Broken
 	s.open, s.cancel = context.WithCancel(context.Background())
 	for _, o := range set.Options {
 		switch o := o.(type) {
 		case nodeTimeout:
-			s.timeout = time.Duration(o)
+			s.timeout, s.maxTimeout = time.Duration(o), time.Duration(o)
 		case longestTTL:
 			s.longest = time.Duration(o)
 		case durable:
