@@ -251,3 +251,21 @@ func TestSentinelMistakes(t *testing.T) {
 	addr, _ := c.secure(t, sentinel.Addr())
 	runInChild(t, "k --url rediss+sentinel://"+addr+"/secured"+c.flags()+" -- true")
 }
+
+func TestNodeTimeoutIsNamed(t *testing.T) {
+	t.Parallel()
+	line := "run k --wait 0 --node-timeout 20ms"
+	for range 3 {
+		line += " --url " + silentAddr(t)
+	}
+	expect(t, words(line+" --timeout 200ms -- true"), exitUnavailable, "no answer within 20ms", "raise --node-timeout")
+}
+
+// silentAddr returns an address that accepts connections and never replies.
+func silentAddr(t *testing.T) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	return listener.Addr().String()
+}

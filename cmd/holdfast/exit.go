@@ -96,7 +96,7 @@ func message(err error) string {
 	if errors.Is(err, holdfast.ErrInvalid) {
 		return optionOrQuote.ReplaceAllStringFunc(text, asFlag)
 	}
-	return text
+	return strings.ReplaceAll(text, "raise WithNodeTimeout)", "raise --node-timeout)")
 }
 
 // The library names its options, where the user has typed flags. What it quotes is the user's text.
@@ -105,7 +105,7 @@ var (
 	flagOf        = map[string]string{
 		"WithTTL": "--ttl", "WithLimit": "--limit", "Shared": "--shared", "EachTick": "--tick", "WithMinHold": "--min-hold",
 		"WithLabels": "--label", "WithInspect, WithLabels": "--label", "WithAnnounce": "--announce", "WithLongestTTL": "--longest-ttl",
-		"OnSchedule": "--cron", "WithInspect": "--label",
+		"OnSchedule": "--cron", "WithInspect": "--label", "WithNodeTimeout": "--node-timeout",
 	}
 )
 

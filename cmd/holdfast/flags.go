@@ -132,6 +132,13 @@ func holderFlags() []flagSpec {
 	}, {
 		name: "longest-ttl", value: durationValue, summary: "for a majority: the longest TTL that anybody uses on its servers",
 		set: func(i *invocation, text string) (err error) { i.longest, err = parseDuration(text); return err },
+	}, {
+		name: "node-timeout", value: durationValue, summary: "for a majority: how long one server may take to reply, connecting included",
+		details: "Default: 500ms, or a tenth of the TTL if that is shorter; up to three times that\nfor servers that are far away.",
+		set: func(i *invocation, text string) (err error) {
+			i.nodeTimeout, err = optional(parseDuration(text))
+			return err
+		},
 	}}
 }
 

@@ -59,6 +59,7 @@ type invocation struct {
 	durable      bool
 	every        time.Duration
 	limit        *int            // nil: none
+	nodeTimeout  *time.Duration  // nil: the default
 	tick         *time.Duration  // nil: none
 	cron         *string         // nil: none
 	zone         *time.Location  // nil: none
@@ -198,6 +199,8 @@ func (i *invocation) check(dashes bool) error {
 		return usage("--timeout %v: must be positive", i.timeout)
 	case (i.durable || i.longest != 0) && len(i.urls) < 2:
 		return usage("--durable and --longest-ttl are for a majority: several --url")
+	case i.nodeTimeout != nil && len(i.urls) < 2:
+		return usage("--node-timeout is for a majority: several --url; for one server use --timeout")
 	}
 	for _, operand := range i.operands {
 		if operand == "" {

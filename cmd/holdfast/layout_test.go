@@ -1,7 +1,6 @@
 package main
 
 import (
-	"net"
 	"testing"
 
 	"github.com/holdfast-go/holdfast/internal/redistest"
@@ -12,10 +11,7 @@ func TestSilentAddressesOfCluster(t *testing.T) {
 	t.Parallel()
 	url := " --url redis+cluster://" + redistest.StartCluster(t, 1).Nodes[0].Addr()
 	for range 9 { // go-redis asks them in random order
-		silent, err := net.Listen("tcp", "127.0.0.1:0")
-		must(t, err)
-		t.Cleanup(func() { _ = silent.Close() })
-		url += "," + silent.Addr().String()
+		url += "," + silentAddr(t)
 	}
 	expect(t, words("inspect k --timeout 1m"+url), 0)
 	expect(t, words("ls * --timeout 1m"+url), 0)

@@ -183,6 +183,9 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 	if i.longest != 0 {
 		opts = append(opts, redlock.WithLongestTTL(i.longest))
 	}
+	if i.nodeTimeout != nil {
+		opts = append(opts, redlock.WithNodeTimeout(*i.nodeTimeout))
+	}
 	l, err = redlock.New(clients, opts...)
 	return l, clients, err
 }
