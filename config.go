@@ -1,0 +1,227 @@
+package holdfast
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// config holds the settings of one acquisition. It is not changed once it has
+// been resolved, so that many locks share the Locker's.
+type config struct {
+	ttl            time.Duration
+	wait           time.Duration // negative: until the context ends
+	renewEvery     time.Duration // 0: a third of the TTL
+	noRenewal      bool
+	withoutCancel  bool          // the caller's context limits only the wait
+	withoutQueue   bool          // waiters poll
+	maxHold        time.Duration // 0: the default
+	margin         time.Duration // negative: a tenth of the TTL
+	driftShare     float64       // negative: one hundredth of the TTL
+	driftPlus      time.Duration
+	holder         string
+	prefix         string
+	fencing        bool           // the server draws a token with the grant
+	counterExpires bool           // the counter of tokens expires, see fencing.ClockFloor
+	source         fencing.Source // draws it after the grant; nil: none
+	tokensFromLog  bool           // tokens come from a log, and need no counter beside the lock
+	maxWaiters     int            // 0: any number
+	minHold        time.Duration  // 0: none
+	deadlockAfter  time.Duration  // when a nested wait is looked at; 0: the default
+	breakDeadlocks bool           // a deadlock is ended by breaking a lock
+	reentrant      bool           // a flow may take what it holds
+	description    string         // what inspectors are told of a lock; "": nothing
+	kind           store.Kind
+	leads          bool // it is the lock of Lead
+	announcement   string
+	tick           time.Time     // of ForTick
+	tickEvery      time.Duration // of EachTick
+	schedule       Schedule      // of OnSchedule
+	job            string        // the key of the job whose lock this is
+	internal       bool          // the Locker holds the lock for itself
+	replicas       int
+	replicaLimit   time.Duration
+	logger         *slog.Logger // nil: slog.Default()
+	observers      []observer
+	forStore       []any // see StoreOption
+	least          Guarantees
+	mistakes       []mistake // for warnOfMistakes
+
+	// What the list being applied has named.
+	namedRenewEvery, namedNoRenewal, namedObserver bool
+}
+
+// defaults returns the settings of a Locker without options.
+func defaults() config {
+	return config{ttl: defaultTTL, wait: -1, margin: -1, driftShare: -1, driftPlus: driftPlus}
+}
+
+// with returns c with opts applied and checked.
+func (c *config) with(opts []Option) (*config, error) {
+	if len(opts) == 0 {
+		return c, nil
+	}
+	n := *c
+	n.namedRenewEvery, n.namedNoRenewal, n.namedObserver = false, false, false
+	for _, o := range opts {
+		if o == nil {
+			return nil, invalid("nil option")
+		}
+		if err := o.apply(&n); err != nil {
+			return nil, err
+		}
+	}
+	if n.namedRenewEvery && n.namedNoRenewal {
+		return nil, invalid("WithRenewEvery and WithoutRenewal contradict each other")
+	}
+	changed := n.description != c.description || n.fencing != c.fencing || (n.source == nil) != (c.source == nil)
+	if n.description != "" && changed { // only now is it known whether the lock has a token
+		n.setDescription(contract.ParseDescription(n.description))
+	}
+	return &n, cmp.Or(n.checkKind(), n.check(n.ttl))
+}
+
+// mistake is the use of an option that is valid, but hardly what its author meant.
+type mistake struct{ option, advice string }
+
+func (c *config) suspect(option, advice string) {
+	c.mistakes = append(slices.Clip(c.mistakes), mistake{option, advice})
+}
+
+// suspectUnit notes a duration that is so short that it is probably a bare number of seconds or milliseconds.
+func (c *config) suspectUnit(option string, d time.Duration) {
+	if d > 0 && d < 100*time.Microsecond {
+		c.suspect(option, fmt.Sprintf("%d is a time.Duration of %v; write %[1]d*time.Second or %[1]d*time.Millisecond", int64(d), d))
+	}
+}
+
+func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 || c.schedule != nil }
+
+// checkKind refuses what contradicts the kind of the lock.
+func (c *config) checkKind() error {
+	switch k := c.kind; {
+	case k.Shared && k.Limit > 0:
+		return invalid("Shared and WithLimit contradict each other")
+	case k.Places > k.Limit:
+		return invalid("WithPlaces(%d) needs WithLimit of at least that", k.Places)
+	case k.Shared && c.source != nil:
+		return invalid("Shared: readers share one token, which a fencing.Source cannot give")
+	case !k.Exclusive() && c.ticks():
+		return invalid("OnSchedule, ForTick, EachTick: a tick has an exclusive lock: no WithLimit or Shared")
+	}
+	return nil
+}
+
+// check refuses settings that leave no validity with a lease of length ttl.
+func (c *config) check(ttl time.Duration) error {
+	left := c.validity(ttl)
+	if left <= 0 {
+		return invalid("WithMargin(%v) and a drift of %v leave no validity of WithTTL(%v)", c.marginOf(ttl), c.driftOf(ttl), ttl)
+	}
+	if every := c.renewalOf(ttl); !c.noRenewal && every >= left {
+		return invalid("WithRenewEvery(%v) is not below the validity %v of WithTTL(%v)", every, left, ttl)
+	}
+	if c.replicas > 0 && c.replicaLimit >= left {
+		return invalid("the timeout %v of WithReplicas is not below the validity %v of WithTTL(%v)",
+			c.replicaLimit, left, ttl)
+	}
+	return nil
+}
+
+func (c *config) renewalOf(ttl time.Duration) time.Duration {
+	if c.renewEvery > 0 {
+		return c.renewEvery
+	}
+	return ttl / 3
+}
+
+func (c *config) maxHoldOf(ttl time.Duration) time.Duration {
+	if c.maxHold > 0 {
+		return c.maxHold
+	}
+	return max(defaultMaxHold, ttl)
+}
+
+// fullKey returns the key on the server.
+func (c *config) fullKey(key string) (string, error) {
+	if key == "" {
+		return "", invalid("empty key")
+	}
+	if len(c.prefix)+len(key) > maxKey {
+		return "", invalid("key of %d bytes: at most %d with its prefix", len(c.prefix)+len(key), maxKey)
+	}
+	full := c.prefix + key
+	if (c.fencing || !c.kind.Exclusive()) && !c.tokensFromLog {
+		if !keyspace.HasCompanions(full) {
+			return "", invalid("key %q: its braces leave no room for a companion key in its cluster slot", full)
+		}
+	}
+	return full, nil
+}
+
+func checkTTL(d time.Duration) error {
+	if d < minTTL {
+		return invalid("TTL %v: must be at least %v", d, minTTL)
+	}
+	if d > maxTTL {
+		return invalid("TTL %v: must be at most %v", d, maxTTL)
+	}
+	return nil
+}
+
+// driftPlus is the part of the drift that does not grow with the lease.
+const driftPlus = 2 * time.Millisecond
+
+// terms are what is taken off a lease, as package lease takes them.
+func (c *config) terms() lease.Terms {
+	return lease.Terms{DriftShare: c.driftShare, DriftPlus: c.driftPlus, Margin: c.margin}
+}
+
+func (c *config) driftOf(d time.Duration) time.Duration { return c.terms().Drift(d) }
+
+func (c *config) marginOf(d time.Duration) time.Duration { return c.terms().MarginOf(d) }
+
+func (c *config) validity(d time.Duration) time.Duration { return c.terms().Validity(d) }
+
+// validUntil is the end of trust in a lease of length d, started or restarted by
+// a command sent at sent, and never beyond the cap on the hold.
+func (c *config) validUntil(sent clock.Instant, d time.Duration, limit clock.Instant) clock.Instant {
+	return min(sent.Add(c.validity(d)), limit)
+}
+
+// capAt returns the moment d after now, without overflow.
+func capAt(now clock.Instant, d time.Duration) clock.Instant {
+	if d > maxTTL*10 {
+		d = maxTTL * 10
+	}
+	return now.Add(d)
+}
+
+// setLabels makes the text that is written for each lock.
+func (c *config) setLabels(labels map[string]string) error {
+	host, _ := os.Hostname() // "" if it has none
+	text, err := json.Marshal(contract.Description{Host: host, PID: os.Getpid(), Labels: labels})
+	if err != nil {
+		return invalid("WithLabels: %v", err)
+	}
+	if len(text) > maxLabels {
+		return invalid("WithLabels: %d bytes, at most %d", len(text), maxLabels)
+	}
+	c.description = string(text)
+	return nil
+}
+
+func (c *config) deadlockAfterOf() time.Duration {
+	return cmp.Or(c.deadlockAfter, defaultDeadlockAfter)
+}
