@@ -36,8 +36,8 @@ func (l *Locker) Acquire(ctx context.Context, key string, opts ...Option) (*Lock
 
 // TryAcquire makes one attempt to take the lock of key, without a place in the queue:
 // it gets the lock only if that is free. It takes at most 5 seconds (and the timeout of
-// WithReplicas) or the validity of the lease, whichever is shorter. Errors are those of
-// Acquire.
+// WithReplicas) or the validity of the lease, whichever is shorter; only the grace period
+// of a new primary (see [WithGrace]) can use up those 5 seconds whatever the lease. Errors are those of Acquire.
 func (l *Locker) TryAcquire(ctx context.Context, key string, opts ...Option) (*Lock, error) {
 	return l.acquire(ctx, key, opts, false)
 }
@@ -146,15 +146,15 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 	switch {
 	case err != nil:
 	case a.taken != nil:
-		if a.attempts, err = 1, a.taken.err; err == nil {
+		if a.attempts, a.primaries, err = 1, a.taken.primaries, a.taken.err; err == nil {
 			err = a.grant(Grant{Token: a.taken.token}, a.taken.sent)
 		}
-	case wait:
-		err = a.waitForLock()
-	case a.end != 0:
-		err = a.waitForAnswer()
+		if errors.Is(err, errPrimaryChanged) {
+			a.unknown = true
+			err = a.askStore(wait)
+		}
 	default:
-		err = a.makeAttempt(call{})
+		err = a.askStore(wait)
 	}
 	if err == nil && a.k.config.source != nil {
 		err = a.drawToken()
@@ -163,6 +163,17 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 		return nil, err
 	}
 	return a.k, nil
+}
+
+// askStore makes as many attempts as the call allows.
+func (a *acquisition) askStore(wait bool) error {
+	switch {
+	case wait:
+		return a.waitForLock()
+	case a.end != 0:
+		return a.waitForAnswer()
+	}
+	return a.makeAttempt(call{})
 }
 
 // abandon ends an acquisition without its lock, and schedules the release of what it may have taken.
@@ -208,6 +219,7 @@ type acquisition struct {
 	among     *Locks            // of AcquireAll
 	follower  contract.Follower // of Lead, if the store has a leader feed
 	attempts  int
+	primaries uint32 // Locker.primaries when the latest grant was asked for
 
 	lastSeen  contract.LastSeen
 	earlier   error // a failure before the latest refusal
@@ -223,7 +235,8 @@ type takenLock struct {
 	sent  clock.Instant
 	err   error
 
-	repeated bool // see Grant.Repeated
+	primaries uint32 // see acquisition.primaries
+	repeated  bool   // see Grant.Repeated
 }
 
 // begin starts the time of WithWait, unless it runs already.
@@ -236,14 +249,28 @@ func (a *acquisition) begin(wait bool) {
 	}
 }
 
-// makeAttempt makes one attempt. c has only the fields that are special to it; completeCall fills in the
-// rest. It returns nil when the lock is held, and in the watchdog's care.
+// makeAttempt makes one attempt, which a new primary may delay within the limit of an attempt. c has only the fields that
+// are special to it; completeCall fills in the rest. It returns nil when the lock is held, and in the watchdog's care.
 func (a *acquisition) makeAttempt(c call) error {
 	sent := clock.Early()
+	end := sent.Add(a.k.config.attemptLimit())
+	for {
+		err := a.sendAttempt(c, sent, end)
+		if err == nil || !a.awaitGrace(err, end) {
+			return err
+		}
+		sent = clock.Early()
+	}
+}
+
+// sendAttempt is makeAttempt with a single request, which is sent now and must be answered by end.
+func (a *acquisition) sendAttempt(c call, sent, end clock.Instant) error {
 	if !a.completeCall(&c, sent) {
 		return errWaitOver
 	}
+	c.limit = min(c.limit, end.Sub(sent))
 	a.attempts++
+	a.primaries = a.l.primaries.Load()
 	g, err := a.l.run(&c)
 	a.unknown = a.unknown || g.Repeated
 	switch {
@@ -272,10 +299,7 @@ func (a *acquisition) completeCall(c *call, now clock.Instant) bool {
 	c.request = a.newRequest(c.request.Contended)
 	c.request.Attempt++
 	c.closes = true
-	if c.limit = attemptLimit; cfg.replicas > 0 {
-		c.limit += cfg.replicaLimit
-	}
-	c.limit = min(c.limit, cfg.validity(a.k.ttl), a.timeLeft(now, a.attempts == 0))
+	c.limit = min(cfg.attemptLimit(), cfg.validity(a.k.ttl), a.timeLeft(now, a.attempts == 0))
 	return c.limit > 0
 }
 
@@ -314,7 +338,8 @@ func (a *acquisition) failed(err error) error {
 		a.earlier = cmp.Or(a.lastSeen.Failure, a.earlier)
 		a.lastSeen.Record(err)
 	case !errors.Is(err, ErrInvalid): // else nothing was sent
-		a.unknown = a.unknown || !a.l.features.selfCleaner
+		_, unsent := errors.AsType[*contract.GraceError](err)
+		a.unknown = a.unknown || (!unsent && !a.l.features.selfCleaner)
 		// An attempt that the end of the wait has cut short does not outweigh what was known.
 		if !a.timeIsUp() || a.lastSeen.Failure == nil && (a.lastSeen.Held == nil || a.lastSeen.Outdated()) {
 			a.lastSeen.Record(err)
@@ -397,6 +422,8 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 	case a.barred():
 		err = ErrClosed
 	case err != nil:
+	case a.primaries != l.primaries.Load():
+		err = errPrimaryChanged
 	case now >= k.validUntil():
 		err = errTooLate
 	default:
@@ -428,6 +455,11 @@ func (a *acquisition) adopt(g Grant, owner string) (context.Context, error) {
 		return parent, nil
 	case g.Token <= 0:
 		return nil, refusal.Final(errors.New("the store has granted the lock without a fencing token"))
+	}
+	if r := a.l.features.restorer; r != nil {
+		r.RememberToken(k.key, g.Token, cfg.counterExpires)
+	}
+	switch {
 	case cfg.kind.Shared:
 		return fencing.WithClaim(parent, readersClaim(g.Token)), nil
 	case a.from != nil:

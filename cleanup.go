@@ -86,7 +86,7 @@ func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
 	delete(l.unreleased, k)
 	k.releasedInBackground()
 	k.release.unsure = k.release.unsure || unsure
-	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) {
+	if lost, ok := errors.AsType[*LostError](err); ok && !k.releasedByEarlierTry(lost) && !k.releasedBeforeRestored(lost) {
 		if lost.Reason == LostTaken {
 			k.noteFinding(foundTaken)
 		}

@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -52,7 +53,9 @@ type config struct {
 	internal       bool          // the Locker holds the lock for itself
 	replicas       int
 	replicaLimit   time.Duration
-	logger         *slog.Logger // nil: slog.Default()
+	ackRenewals    bool          // see WithAcknowledgedRenewals
+	grace          time.Duration // of a new primary; 0: none
+	logger         *slog.Logger  // nil: slog.Default()
 	observers      []observer
 	forStore       []any // see StoreOption
 	least          Guarantees
@@ -64,7 +67,7 @@ type config struct {
 
 // defaults returns the settings of a Locker without options.
 func defaults() config {
-	return config{ttl: defaultTTL, wait: -1, margin: -1, driftShare: -1, driftPlus: driftPlus}
+	return config{ttl: defaultTTL, wait: -1, margin: -1, driftShare: -1, driftPlus: driftPlus, grace: defaultGrace}
 }
 
 // with returns c with opts applied and checked.
@@ -84,6 +87,9 @@ func (c *config) with(opts []Option) (*config, error) {
 	}
 	if n.namedRenewEvery && n.namedNoRenewal {
 		return nil, invalid("WithRenewEvery and WithoutRenewal contradict each other")
+	}
+	if n.ackRenewals && !c.ackRenewals && n.replicas == 0 {
+		return nil, invalid("WithAcknowledgedRenewals needs WithReplicas")
 	}
 	changed := n.description != c.description || n.fencing != c.fencing || (n.source == nil) != (c.source == nil)
 	if n.description != "" && changed { // only now is it known whether the lock has a token
@@ -144,6 +150,14 @@ func (c *config) renewalOf(ttl time.Duration) time.Duration {
 		return c.renewEvery
 	}
 	return ttl / 3
+}
+
+// attemptLimit bounds one attempt to acquire a lock.
+func (c *config) attemptLimit() time.Duration {
+	if c.replicas > 0 {
+		return attemptLimit + c.replicaLimit
+	}
+	return attemptLimit
 }
 
 func (c *config) maxHoldOf(ttl time.Duration) time.Duration {
@@ -224,4 +238,19 @@ func (c *config) setLabels(labels map[string]string) error {
 
 func (c *config) deadlockAfterOf() time.Duration {
 	return cmp.Or(c.deadlockAfter, defaultDeadlockAfter)
+}
+
+// acknowledged returns the context for a renewal or an extension: with [WithAcknowledgedRenewals] it tells the store so.
+func (c *config) acknowledged(ctx context.Context) context.Context {
+	if ack := c.acknowledgement(); ack.Replicas > 0 {
+		return contract.WithAcknowledgement(ctx, ack)
+	}
+	return ctx
+}
+
+func (c *config) acknowledgement() contract.Acknowledgement {
+	if !c.ackRenewals {
+		return contract.Acknowledgement{}
+	}
+	return contract.Acknowledgement{Replicas: c.replicas, Limit: c.replicaLimit}
 }

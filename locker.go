@@ -4,6 +4,7 @@ import (
 	"context"
 	"reflect"
 	"sync"
+	"sync/atomic"
 
 	"github.com/redis/go-redis/v9"
 
@@ -35,6 +36,7 @@ type Locker struct {
 	turns      turns.Turns
 	candidates turns.Turns   // the calls of Lead
 	takingName chan struct{} // one element: a holder's name is being taken
+	primaries  atomic.Uint32 // how often the store has found a new primary; changed under mu
 
 	// These contexts are ended with mu held.
 	serving     context.Context // until Shutdown or Close: of waits
@@ -91,11 +93,14 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		Broken:     func(owner string) { l.verifyOwner(owner, true) },
 		Subscribed: l.subscribed,
 		Failing:    func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
+		Switched:   l.primaryChanged,
+		Restored:   l.locksRestored,
 	})
 	l, err := l.useStore(s, opts)
 	if err != nil {
 		return nil, err
 	}
+	s.SetGrace(l.config.grace, l.config.prefix)
 	if limitation := known.Limitation(); limitation != "" {
 		l.config.guard("", func() { l.config.log().Warn("holdfast: the " + limitation) })
 	}

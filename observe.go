@@ -55,6 +55,10 @@ type Observer struct {
 	// its record could not be read.
 	JobChecked func(ctx context.Context, e JobStatus)
 
+	// PrimaryChanged is called after a failover or a restart of one Redis, when the Locker has restored what it could. It
+	// runs in the background, and only for the observers of the Locker, not for those of a call.
+	PrimaryChanged func(e PrimaryChange)
+
 	// The remaining callbacks are simpler, and have no context. Their key is the lock's, without the prefix; with
 	// [ForTick] and [EachTick] it contains the time of the tick.
 

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 )
 
@@ -174,9 +175,10 @@ func WithMinHold(d time.Duration) Option {
 
 // WithReplicas grants a lock only after n replicas have acknowledged it within
 // timeout (Redis command WAIT); otherwise it is given back and the call fails
-// with a *ReplicaError. A lock that no replica has seen is gone after a failover.
-// An acknowledged one can still be lost, if a replica without it is promoted.
-// n = 0 switches it off.
+// with a *ReplicaError. n = 0 switches it off.
+//
+// After a failover a lock depends on its holder, who restores it within the grace period (see [WithGrace]). An
+// acknowledged one does not, unless a replica without it is promoted: with n below the number of replicas that can happen.
 func WithReplicas(n int, timeout time.Duration) Option {
 	return optionFunc(func(c *config) error {
 		if n < 0 {
@@ -190,9 +192,35 @@ func WithReplicas(n int, timeout time.Duration) Option {
 	})
 }
 
+// WithAcknowledgedRenewals extends [WithReplicas], which it needs, to renewals and [Lock.Extend]: they count only when the
+// replicas have acknowledged them, by one WAIT for all locks that are renewed together. So a holder that is cut off together
+// with the old primary loses its lock before the new one can grant it. The price is that locks are also lost when too
+// few replicas are up for most of a TTL.
+func WithAcknowledgedRenewals() Option {
+	return optionFunc(func(c *config) error { c.ackRenewals = true; return nil })
+}
+
+// WithGrace sets the grace period of a new primary, 3 s by default and at most a minute. After a failover or a restart,
+// Redis may lack the latest writes. For this long it then grants nothing, while each Locker puts back the locks that it
+// holds and repeats its recent releases. Calls wait meanwhile, TryAcquire for at most 5 s; if their wait ends first they
+// return ErrUnavailable. The first process to reach the new primary sets the period for all that have the same prefix.
+//
+// 0 turns all that off: the Locker neither waits nor restores anything. So does a server that refuses INFO.
+//
+// Only constructors take this option, and it has no effect on other stores than one Redis.
+func WithGrace(d time.Duration) Option {
+	return optionFunc(func(c *config) error {
+		if d != 0 && (d < minGrace || d > contract.MaxGrace) {
+			return invalid("WithGrace(%v): must be 0, or at least %v and at most %v", d, minGrace, contract.MaxGrace)
+		}
+		c.grace = d
+		return nil
+	})
+}
+
 // WithLogger sets where rare warnings go, slog.Default() by default: a lock
 // that was lost, a Release that found the lock no longer its own, a deadlock
-// that was ended here, or cannot be looked for, a hold that nears its cap, and a server that does not
+// that was ended here, or cannot be looked for, a hold that nears its cap, a new primary, and a server that does not
 // answer waiters. When many locks are lost at once, ten a second are logged and the rest counted.
 func WithLogger(logger *slog.Logger) Option {
 	return optionFunc(func(c *config) error {
@@ -471,16 +499,18 @@ const (
 	maxLabels          = 4 << 10 // bytes of all labels together, as JSON
 	maxAnnouncement    = 1 << 10
 	leastDeadlockAfter = 10 * time.Millisecond
+	minGrace           = 200 * time.Millisecond
 	minRenewal         = time.Millisecond
 
 	defaultTTL           = 30 * time.Second
+	defaultGrace         = 3 * time.Second
 	defaultDeadlockAfter = time.Second
 	defaultMaxHold       = 10 * time.Minute
 )
 
 // Option changes a setting. Those given to New are the defaults of the Locker;
 // those given to a call override them for that call. But Reentrant, WithFencing, WithInspect,
-// WithLabels, WithLimit, Shared, WithoutCancel, WithoutQueue, WithDeadlockBreak and the ticks no call can switch off: make a second Locker on the same client
+// WithLabels, WithLimit, Shared, WithoutCancel, WithoutQueue, WithAcknowledgedRenewals, WithDeadlockBreak and the ticks no call can switch off: make a second Locker on the same client
 // for those that go without. An Option may be used any number of times and by any number of
 // goroutines.
 type Option interface{ apply(*config) error }

@@ -248,7 +248,7 @@ func (k *Lock) interpret(err error) error {
 		k.release.unsure = k.release.unsure || refusal.MayHaveRun(err)
 		return err
 	}
-	if k.releasedByEarlierTry(lost) {
+	if k.releasedByEarlierTry(lost) || k.releasedBeforeRestored(lost) {
 		return nil
 	}
 	return k.notOurs(lost)

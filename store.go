@@ -92,6 +92,7 @@ type features struct {
 	breakListener contract.BreakListener
 	leaderFeed    contract.LeaderFeed
 	connections   contract.Connections
+	restorer      contract.Restorer
 	deadlocks     deadlock.Store
 }
 
@@ -124,6 +125,7 @@ func featuresOf(s Store) (f features) {
 	f.breakListener, _ = s.(contract.BreakListener)
 	f.leaderFeed, _ = s.(contract.LeaderFeed)
 	f.connections, _ = s.(contract.Connections)
+	f.restorer, _ = s.(contract.Restorer)
 	f.deadlocks, _ = s.(deadlock.Store)
 	return f
 }
@@ -143,6 +145,9 @@ func (c *config) callSettings(ttl time.Duration) CallSettings {
 func (l *Locker) checkCall(cfg *config) error {
 	if len(cfg.forStore) > len(l.config.forStore) {
 		return invalid("an option that is for the constructor only")
+	}
+	if cfg.grace != l.config.grace {
+		return invalid("WithGrace is for the constructor only")
 	}
 	return l.checkStore(cfg, cfg.ttl)
 }
@@ -315,9 +320,9 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 		case c.op == opRelease:
 			err = l.store.Release(ctx, r.Lease)
 		case c.op == opExtend:
-			err = l.store.Extend(ctx, r.Lease)
+			err = l.store.Extend(c.lock.config.acknowledged(ctx), r.Lease)
 		case c.op == opRenew:
-			results, _ := l.askRenew(ctx, []Lease{r.Lease})
+			results, _ := l.askRenew(c.lock.config.acknowledged(ctx), []Lease{r.Lease})
 			err = results[0]
 		case c.op == opDetach:
 			err = l.features.attacher.Detach(ctx, r.Lease, c.lock.Claim().Owner)

@@ -233,9 +233,21 @@ func (d *watchdog) maySend(k *Lock, now clock.Instant) bool {
 	return slices.Contains(k.flights[:], nil)
 }
 
-// renewAll sends one batch, in as many calls as its keys have servers.
+// renewAll sends one batch, in a call for each server and each number of replicas that must acknowledge it.
 func (l *Locker) renewAll(batch []renewing) {
-	parts := byServer(l, batch, func(r renewing) string { return r.k.key })
+	var parts [][]renewing
+	for len(batch) > 0 {
+		ack := batch[0].k.config.acknowledgement()
+		differs := func(r renewing) bool { return r.k.config.acknowledgement() != ack }
+		var rest []renewing
+		for _, r := range batch {
+			if differs(r) {
+				rest = append(rest, r)
+			}
+		}
+		parts = append(parts, byServer(l, slices.DeleteFunc(batch, differs), func(r renewing) string { return r.k.key })...)
+		batch = rest
+	}
 	l.mu.Lock()
 	l.watch.calls += len(parts) - 1
 	l.mu.Unlock()
@@ -266,7 +278,7 @@ func (l *Locker) renew(batch []renewing) {
 	if context.AfterFunc(ctx, l.freeCall); len(batch) == 0 {
 		return
 	}
-	results, overlong := l.askRenew(ctx, leases)
+	results, overlong := l.askRenew(batch[0].k.config.acknowledged(ctx), leases)
 
 	l.mu.Lock()
 	now, share := clock.Now(), rand.Float64() // one share for all, so that they go on sharing calls

@@ -83,7 +83,7 @@ func foundation(nodes func(*testing.T) []node, defaults ...holdfast.Option) hold
 			for _, n := range nodes(t) {
 				keys = append(keys, n.Admin().Keys(t.Context(), "*").Val()...)
 			}
-			return slices.DeleteFunc(keys, isCounter)
+			return slices.DeleteFunc(keys, func(key string) bool { return isCounter(key) || strings.Contains(key, "holdfast:primary") })
 		},
 	}
 }

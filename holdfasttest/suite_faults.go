@@ -72,11 +72,12 @@ func failover(s *suite) {
 	if l.Guarantees().Failover < holdfast.KeptInFailover {
 		k := s.hold(l)
 		s.Failover(s.t)
-		n := s.hold(other, s.lasting())
-		if k.Err() == nil {
+		if s.held(other) == nil {
 			s.loses("after a failover in which another got the lock", k)
+		} else {
+			_ = k.Release() // it was kept, which is more than was promised, or is lost and has yet to expire
 		}
-		s.release(n)
+		s.release(s.hold(other, s.lasting()))
 		return
 	}
 	k := s.hold(l, s.lasting())

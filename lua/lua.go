@@ -57,6 +57,17 @@ var (
 	// Forget deletes the latest tick of a job.
 	Forget = join("read", "others", "forget")
 
+	// Primary records which primary a server is, and begins the grace period of a new one.
+	Primary = join("place", "server", "primary")
+	// Restore puts exclusive locks back on a new primary.
+	Restore = join("read", "place", "others", "server", "restore")
+	// Readmit puts readers and holders of places back there.
+	Readmit = join("read", "steps", "place", "others", "server", "group", "readmit")
+	// Withdraw repeats releases there.
+	Withdraw = join("read", "others", "withdraw")
+	// Counter raises a fence counter there.
+	Counter = join("read", "others", "counter")
+
 	// Take takes a lock without a token, on one instance of a majority.
 	Take = join("read", "take")
 	// Accept takes a lock for a proposed token, on one instance of a majority.

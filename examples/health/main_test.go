@@ -49,5 +49,5 @@ func TestThreeProcesses(t *testing.T) {
 
 	require.NoError(t, server.Admin().Do(t.Context(), "replicaof", "no", "one").Err())
 	allReady()
-	redistest.Eventually(t, time.Minute, "no key is left", func() bool { return server.Admin().DBSize(t.Context()).Val() == 0 })
+	redistest.Eventually(t, time.Minute, "no key is left", func() bool { return len(server.Keys()) == 0 })
 }

@@ -2,6 +2,7 @@ package redistest
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -29,6 +30,12 @@ func (s *Server) Admin() *redis.Client {
 		s.admin = s.Client(func(o *redis.Options) { o.Password = s.config.password })
 	}
 	return s.admin
+}
+
+// Keys returns the server's keys, but not the records of its primary, which stay for a day.
+func (s *Server) Keys() []string {
+	keys := s.Admin().Keys(context.Background(), "*").Val()
+	return slices.DeleteFunc(keys, func(key string) bool { return strings.Contains(key, "holdfast:primary") })
 }
 
 // CommandStats returns how often each command ran since ResetStats, by its name in

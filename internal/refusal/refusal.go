@@ -111,6 +111,12 @@ func Migrating(err error) bool {
 	return Says(text, "TRYAGAIN") && strings.Contains(text, "rehashing")
 }
 
+// Redirected reports whether err is the MOVED or ASK of a Cluster.
+func Redirected(err error) bool {
+	text, _ := Text(err)
+	return saysAny(text, redirects)
+}
+
 // Has reports whether err is a server's error with this code.
 func Has(err error, code string) bool {
 	text, _ := Text(err)

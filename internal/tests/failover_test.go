@@ -35,7 +35,7 @@ func TestManagedFailovers(t *testing.T) {
 		require.NoError(t, s.Admin().Do(ctx, "replicaof", host, port).Err())
 	}
 	process := func() *Locker {
-		return newTestLocker(t, pair[0].Client(func(o *redis.Options) { o.Addr = address.Addr() }), WithRenewEvery(50*time.Millisecond))
+		return newTestLocker(t, pair[0].Client(func(o *redis.Options) { o.Addr = address.Addr() }), WithRenewEvery(50*time.Millisecond), WithGrace(200*time.Millisecond))
 	}
 	a, b := process(), process()
 	lasting := held(t, a, 15)
@@ -155,7 +155,7 @@ func failOverUnderLoad(t *testing.T, client redis.UniversalClient, successor *re
 	l := renewingLocker(t, client)
 	lasting := held(t, l, 20)
 	redistest.Eventually(t, patience, "the replica has the locks", func() bool {
-		return successor.Admin().DBSize(t.Context()).Val() == int64(len(lasting))
+		return len(successor.Keys()) == len(lasting)
 	})
 	var cycles atomic.Int64
 	ctx, stop := context.WithCancel(t.Context())
@@ -229,7 +229,7 @@ func TestReplicasAcknowledge(t *testing.T) {
 func TestReplicaDoesNotTellOfLoss(t *testing.T) {
 	s := parallelServer(t)
 	admin := s.Admin()
-	l := newTestLocker(t, s.Client())
+	l := newTestLocker(t, s.Client(), WithGrace(0)) // which would put the lock back in the end
 	k := hold(t, l, "k")
 	theirs := hold(t, l, "theirs")
 

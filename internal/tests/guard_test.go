@@ -154,8 +154,8 @@ func TestScripts(t *testing.T) {
 		}
 		// All keys come from KEYS, or a cluster cannot route the script.
 		for _, call := range regexp.MustCompile(`redis\.p?call\('\w+', *([^,)]+)`).FindAllStringSubmatch(code, -1) {
-			if strings.Contains(call[0], "'PUBSUB'") || strings.Contains(call[0], "'PUBLISH'") {
-				continue // channels are no keys
+			if strings.Contains(call[0], "'PUBSUB'") || strings.Contains(call[0], "'PUBLISH'") || strings.Contains(call[0], "'INFO'") {
+				continue // channels and sections are no keys
 			}
 			// Capitals are what queue.lua and group.lua put KEYS into, M the mark of admit.lua.
 			ok := strings.HasPrefix(call[1], "KEYS[") || slices.Contains([]string{"K", "Q", "W", "F", "H", "P", "R", "M"}, call[1])

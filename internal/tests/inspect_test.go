@@ -277,6 +277,7 @@ func TestListWithoutRights(t *testing.T) {
 		requireError(t, err, ErrUnavailable, "NOPERM")
 		require.Empty(t, keys)
 	}
+	require.NoError(t, s.Admin().Del(t.Context(), "holdfast:primary").Err())
 	keys, err = list("~a:*", "+scan", "+getrange", "+pttl")
 	require.ErrorContains(t, err, "b:1")
 	require.Equal(t, []string{"a:1"}, keys, "the others come all the same")

@@ -43,7 +43,7 @@ func nothingLeft(t *testing.T, s *redistest.Server, but ...string) {
 	t.Helper()
 	var keys []string
 	redistest.Eventually(t, patience, fmt.Sprintf("no key is left but %q", but), func() bool {
-		keys = s.Admin().Keys(context.Background(), "*").Val()
+		keys = s.Keys()
 		return len(keys) == len(but)
 	})
 	require.ElementsMatch(t, but, keys)

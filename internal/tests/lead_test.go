@@ -465,11 +465,11 @@ func TestFollowersThroughClusterFailover(t *testing.T) {
 // moves their keys to another server.
 func followMove(t *testing.T, client func() redis.UniversalClient, from, to *redistest.Server, move func()) {
 	const otherKey = "{k}other"
-	process := func() *Locker { return newTestLocker(t, client(), WithTTL(time.Hour)) }
+	process := func() *Locker { return newTestLocker(t, client(), WithTTL(time.Hour), WithGrace(0)) } // it puts nothing back
 	leader, leads := leadOnce(t, process()), make(chan int, 1)
 	campaign(t, process(), 1, leads)
 	owner := watchLeaders(t, process())
-	holder, waiter := newTestLocker(t, client(), WithTTL(time.Hour), unsubscribed), newTestLocker(t, client(), unsubscribed)
+	holder, waiter := newTestLocker(t, client(), WithTTL(time.Hour), WithGrace(0), unsubscribed), newTestLocker(t, client(), unsubscribed)
 	k := hold(t, holder, otherKey)
 	got := acquiring(t.Context(), waiter, otherKey)
 	queued(t, from.Admin(), otherKey, 1)

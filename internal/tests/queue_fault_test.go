@@ -183,7 +183,7 @@ func TestQueueHangingServer(t *testing.T) {
 // and all are served.
 func TestQueueServerRestarts(t *testing.T) {
 	s := parallelServer(t)
-	k := hold(t, newTestLocker(t, s.Client(), WithRenewEvery(100*time.Millisecond)), "k")
+	k := hold(t, newTestLocker(t, s.Client(), WithRenewEvery(100*time.Millisecond), WithGrace(0)), "k")
 	waiting := acquiringMany(t, s.Admin(), 15, "k", newTestLocker(t, s.Client()), newTestLocker(t, s.Client()), newTestLocker(t, s.Client()))
 	s.Kill()
 	s.Restart()

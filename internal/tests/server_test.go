@@ -31,7 +31,7 @@ func TestNames(t *testing.T) {
 		require.NoError(t, k.Extend(t.Context(), time.Minute))
 		require.NoError(t, k.Release())
 	}
-	require.Zero(t, s.Admin().DBSize(t.Context()).Val())
+	require.Empty(t, s.Keys())
 }
 
 // Data under the lock's name is never changed or deleted.
@@ -95,11 +95,11 @@ func renewedOnServer(t *testing.T, s *redistest.Server, k *Lock) {
 	})
 }
 
-// A server that restarted without the key: the holder is told at the next renewal
+// A server that restarted without the key, and no grace period: the holder is told at the next renewal
 // and does not re-create it. The next lock on the key is renewed.
 func TestServerRestartsEmpty(t *testing.T) {
 	s := parallelServer(t)
-	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond))
+	l := newTestLocker(t, s.Client(), WithTTL(time.Hour), WithRenewEvery(100*time.Millisecond), WithGrace(0))
 	k := hold(t, l, "k")
 	s.Kill()
 	s.Restart()

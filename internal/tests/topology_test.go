@@ -88,7 +88,7 @@ func TestPlainClientOfACluster(t *testing.T) {
 	requireError(t, err, ErrUnavailable, "NewClusterClient")
 }
 
-// A failover that has the lock is not noticed by its holder; one that lost
+// A failover that has the lock is not noticed by its holder. Without a grace period, one that lost
 // it is told at the next renewal, and the key is not re-created.
 func TestFailover(t *testing.T) {
 	t.Parallel()
@@ -103,7 +103,7 @@ func TestFailover(t *testing.T) {
 	})
 	t.Run("lost", func(t *testing.T) {
 		set := redistest.StartSentinel(t)
-		l := newTestLocker(t, set.Client(), often...)
+		l := newTestLocker(t, set.Client(), append(often, WithGrace(0))...)
 		failOver := cutOffReplica(t, set)
 		k := hold(t, l, "k")
 		failOver()
@@ -131,7 +131,7 @@ func cutOffReplica(t *testing.T, set *redistest.SentinelSet) (failOver func()) {
 func TestTokensAfterFailover(t *testing.T) {
 	t.Parallel()
 	set := redistest.StartSentinel(t)
-	l := newTestLocker(t, set.Client(), WithWait(patience))
+	l := newTestLocker(t, set.Client(), WithWait(patience), WithGrace(0)) // which would restore the counters
 	token := func(key string, opts ...Option) fencing.Token {
 		var token fencing.Token
 		require.NoError(t, l.Do(t.Context(), key, func(ctx context.Context) error {

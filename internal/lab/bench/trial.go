@@ -114,7 +114,7 @@ func (t *trial) keys() (sum int64) {
 		if s.PID() != 0 {
 			n, err := s.Admin().DBSize(t.Context()).Result()
 			harness.Must(t, err)
-			sum += n
+			sum += n - int64(len(s.Admin().Keys(t.Context(), "*holdfast:primary*").Val())) // which does not grow with the locks
 		}
 	}
 	return sum

@@ -77,7 +77,7 @@ func listed(d *holdfast.Diagnosis) string {
 // requireNothingLeft makes sure that a diagnosis has left no key and no subscription.
 func requireNothingLeft(t *testing.T, s *redistest.Server) {
 	t.Helper()
-	require.Empty(t, s.Admin().Keys(t.Context(), "*").Val())
+	require.Empty(t, s.Keys())
 	redistest.Eventually(t, patience, "no subscription", func() bool {
 		c := s.Admin()
 		return len(c.PubSubChannels(t.Context(), "holdfast:*").Val())+len(c.PubSubShardChannels(t.Context(), "*").Val()) == 0

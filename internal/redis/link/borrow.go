@@ -37,14 +37,17 @@ func (s *Sender) exchangeOrBorrow(ctx context.Context, cmds []redis.Cmder, pool 
 	for i, cmd := range cmds {
 		single[i] = &script.Single{Cmd: redis.NewCmd(ctx, cmd.Args()...)}
 	}
-	err := detach(ctx, l.group, single, func(copies []redis.Cmder) error { return pool(ctx, copies) })
+	l.throughPool(ctx, single, func(admitted []redis.Cmder) {
+		_ = detach(ctx, l.group, admitted, func(copies []redis.Cmder) error { return pool(ctx, copies) }) // each has its error
+	})
 	for i, cmd := range cmds {
 		copyReply(cmd, single[i])
 	}
+	err := clients.Spread(nil, cmds...)
 	if err != nil && ctx.Err() != nil {
 		return errAbandoned
 	}
-	return clients.Spread(nil, cmds...)
+	return err
 }
 
 // recentlyRefused reports whether the client's pool should be used without another attempt to connect.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // defaultTimeout is the read timeout of go-redis.
@@ -34,8 +35,10 @@ type conn struct {
 
 	// What follows belongs to the goroutine that sends.
 	batch   []redis.Cmder
-	noDial  bool     // it is the caller's, which a handshake might keep beyond its deadline
-	session *session // nil: not connected
+	noDial  bool          // it is the caller's, which a handshake might keep beyond its deadline
+	session *session      // nil: not connected
+	dialed  clock.Instant // when the dial of the session began
+	replica bool          // the Guard has found that the session leads to a replica
 }
 
 func (l *Link) newConn() *conn {
@@ -80,7 +83,7 @@ var errUnfit = errors.New("the connection is no longer fit for use")
 // prepare gives the conn a session that can be used, or returns errUnfit if it may not dial. Dialers and hooks
 // get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
-	fit := c.connected() && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx)
+	fit := c.connected() && !c.replica && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx)
 	inBurst := fit && c.session.burst > probeEvery && c.session.burst%probeEvery != 0
 	if !inBurst && c.link.clientClosed() {
 		return redis.ErrClosed
@@ -101,12 +104,13 @@ func (c *conn) prepare(caller context.Context) error {
 		return &connectError{error: err}
 	}
 	c.epoch.Store(epoch)
+	c.dialed = clock.Now()
 	socket, err := c.link.dial(ctx)
 	if err != nil {
 		return &connectError{error: err, inDial: true}
 	}
 	c.session = c.newSession(newSocket(socket))
-	return nil
+	return c.identify(ctx)
 }
 
 // dial connects through the user's hooks and dialer. It returns when ctx is canceled, even if they do not.
@@ -170,6 +174,12 @@ func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
 	if !c.connected() { // the handshake is yet to come
 		ctx = valuesFrom{c.ctx, caller}
 	}
+	if broken == nil {
+		cmds = c.link.admit(cmds)
+		if c.replica {
+			defer c.verifyReplica(ctx, cmds)
+		}
+	}
 	for len(cmds) > 0 {
 		part, err := cmds, broken
 		if err == nil {
@@ -198,7 +208,7 @@ func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
 // breaksConn reports whether a connection is of no more use after err. One that leads to a replica is
 // not, because after a failover only a new one reaches the primary.
 func breaksConn(err error) bool {
-	if err == nil || errors.Is(err, redis.Nil) {
+	if err == nil || errors.Is(err, redis.Nil) || isRefused(err) {
 		return false
 	}
 	text, answered := refusal.Text(err)

@@ -4,7 +4,7 @@
 // A command passes the hooks of the user's client (sender.go). If a connection is free, the caller's
 // goroutine writes it and reads the reply. Otherwise it waits for the next batch, which shares one
 // write (lane.go). A call returns when its context ends, whatever the server and the network do
-// (monitor.go).
+// (monitor.go). A [Guard] is told which server each connection leads to (guard.go).
 package link
 
 import (
@@ -47,6 +47,11 @@ type Link struct {
 	pinned    chan struct{} // one element for each connection that Pin has lent
 	needed    *atomic.Bool  // the last connection stays, however long it is idle; see [Router.Keep]
 	refusedAt atomic.Int64  // a clock.Instant: when the client's pool last had to stand in
+
+	guard     Guard         // nil: all commands are sent to any server
+	pooled    bool          // all commands go through the client's pool, see shared.go
+	switches  atomic.Uint32 // how often all connections were given up; part of the epoch
+	poolDials atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
 
 	probeMu sync.Mutex
 	probe   *clients.ClosedProbe // nil until it is needed

@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -54,6 +55,9 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 		case failure == nil:
 			failure = c.session.broken
 		}
+		if failure == nil && c.replica { // it may have been promoted meanwhile
+			failure = refusal.Contain(func() error { return c.identify(c.ctx) })
+		}
 		l.putPinned(c, failure)
 		<-l.pinned
 		if limiter != nil {
@@ -94,6 +98,7 @@ type Pinned struct {
 	link  *Link // nil before the first command
 	conn  *redis.Conn
 	unpin func() bool
+	wrote bool // a command may have run
 }
 
 // Pin calls fn with a connection as [Link.Pin] does. If the server accepts no new one, it calls fn
@@ -124,6 +129,38 @@ func (p *Pinned) Process(ctx context.Context, cmd redis.Cmder) error {
 	return err
 }
 
+// ProcessAll sends commands in one round trip, and returns the first error. It follows redirects only for a
+// single command, and only if none has run before: Wait would not cover a write on another connection.
+func (p *Pinned) ProcessAll(ctx context.Context, cmds []redis.Cmder) error {
+	if len(cmds) == 1 && !p.wrote {
+		return p.Process(ctx, cmds[0])
+	}
+	return clients.Spread(chain(p.router.outerHooks(), redis.Hook.ProcessPipelineHook, p.sendAll)(ctx, cmds), cmds...)
+}
+
+func (p *Pinned) sendAll(ctx context.Context, cmds []redis.Cmder) error {
+	if err := p.connect(ctx, cmds[0]); err != nil {
+		return err
+	}
+	pipe := p.conn.Pipeline()
+	_ = pipe.BatchProcess(ctx, p.link.admit(cmds)...) // it only collects them
+	_, err := pipe.Exec(ctx)
+	p.wrote = true
+	return err
+}
+
+// connect makes sure that there is a connection, to the primary of cmd's key if it is the first.
+func (p *Pinned) connect(ctx context.Context, cmd redis.Cmder) error {
+	if p.conn != nil {
+		return nil
+	}
+	l, err := p.router.LinkFor(ctx, firstKey(cmd))
+	if err != nil {
+		return err
+	}
+	return p.moveTo(ctx, l)
+}
+
 // Wait sends WAIT, and returns how many replicas have acknowledged the writes of this connection.
 func (p *Pinned) Wait(ctx context.Context, replicas int, timeout time.Duration) (int64, error) {
 	// Only go-redis can make a command that has a read timeout of its own. A pipeline does so without sending it.
@@ -134,16 +171,10 @@ func (p *Pinned) Wait(ctx context.Context, replicas int, timeout time.Duration) 
 
 func (p *Pinned) send(ctx context.Context, cmd redis.Cmder) error {
 	r := p.router
-	if p.conn == nil {
-		l, err := r.linkFor(ctx, firstKey(cmd))
-		if err != nil {
-			return err
-		}
-		if err := p.moveTo(ctx, l); err != nil {
-			return err
-		}
+	if err := p.connect(ctx, cmd); err != nil {
+		return err
 	}
-	err := p.conn.Process(ctx, cmd)
+	err := p.process(ctx, cmd)
 	for range r.retries {
 		to, ok := r.redirect(p.link, err)
 		if !ok {
@@ -156,9 +187,18 @@ func (p *Pinned) send(ctx context.Context, cmd redis.Cmder) error {
 			_ = p.conn.Process(ctx, redis.NewCmd(ctx, "asking")) // if it fails, so does cmd
 		}
 		cmd.SetErr(nil)
-		err = p.conn.Process(ctx, cmd)
+		err = p.process(ctx, cmd)
 	}
+	p.wrote = p.wrote || err == nil
 	return err
+}
+
+// process sends a command on the present connection, if its server's Guard admits it.
+func (p *Pinned) process(ctx context.Context, cmd redis.Cmder) error {
+	if len(p.link.admit([]redis.Cmder{cmd})) == 0 {
+		return cmd.Err()
+	}
+	return p.conn.Process(ctx, cmd)
 }
 
 func (p *Pinned) moveTo(ctx context.Context, l *Link) (err error) {
@@ -166,6 +206,9 @@ func (p *Pinned) moveTo(ctx context.Context, l *Link) (err error) {
 	p.link = l
 	if !p.borrow {
 		p.conn, p.unpin, err = l.pin(ctx)
+		return err
+	}
+	if err := l.identifyPoolIfChanged(ctx); err != nil && !errors.Is(err, ErrReplica) {
 		return err
 	}
 	conn := l.client.Conn()

@@ -61,7 +61,7 @@ type delivery struct {
 
 // sendOne is sendMany for one command. It allocates nothing if the first attempt succeeds.
 func (rt *route) sendOne(ctx context.Context, cmd redis.Cmder) error {
-	l, err := rt.router.linkFor(ctx, firstKey(cmd))
+	l, err := rt.router.LinkFor(ctx, firstKey(cmd))
 	if err == nil {
 		err = rt.sender(l).Process(ctx, cmd)
 	}
@@ -133,7 +133,7 @@ func (rt *route) attempt(ctx context.Context, all []delivery) {
 		d := &all[i]
 		err := unroutable
 		if d.to.link == nil && err == nil {
-			d.to.link, err = rt.router.linkFor(ctx, firstKey(d.cmd))
+			d.to.link, err = rt.router.LinkFor(ctx, firstKey(d.cmd))
 		}
 		if d.to.link == nil {
 			if !rt.router.loaded.Load() {

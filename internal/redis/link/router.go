@@ -29,6 +29,8 @@ type Router struct {
 	group  *group.Group
 	only   *Link // of a client that has one primary
 
+	newGuard func(*Link) Guard // nil: the Links have none
+
 	// The retry settings of a Cluster or Ring client.
 	retries                int
 	minBackoff, maxBackoff time.Duration
@@ -42,11 +44,16 @@ type Router struct {
 	closed   bool
 }
 
-// NewRouter returns a Router for client. Its goroutines are counted in g.
-func NewRouter(client clients.Client, g *group.Group) *Router {
-	r := &Router{client: client, group: g}
+// NewRouter returns a Router for client. Its goroutines are counted in g. newGuard, unless nil, makes the Guard of
+// each Link.
+func NewRouter(client clients.Client, g *group.Group, newGuard func(*Link) Guard) *Router {
+	r := &Router{client: client, group: g, newGuard: newGuard}
 	if client.Pooled() {
 		pool := shared{client: client, group: g}
+		switch client.Inner.(type) {
+		case *redis.Client, *redis.ClusterClient, *redis.Ring:
+			pool.router = r
+		}
 		r.Ordinary, r.Joining, r.Urgent, r.Renewals = pool, pool, pool, pool
 		return r
 	}
@@ -98,8 +105,8 @@ func (r *Router) outerHooks() []redis.Hook {
 	return r.client.Hooks.List()
 }
 
-// linkFor returns the Link to the primary of key.
-func (r *Router) linkFor(ctx context.Context, key string) (*Link, error) {
+// LinkFor returns the Link to the primary of key.
+func (r *Router) LinkFor(ctx context.Context, key string) (*Link, error) {
 	if r.only != nil {
 		return r.only, nil
 	}
@@ -154,7 +161,10 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 // newLink returns a Link that is closed if the Router is; mu is held.
 func (r *Router) newLink(server *redis.Client) *Link {
 	l := New(server, r.group)
-	l.onStall = r.client.Reload
+	l.onStall, l.pooled = r.client.Reload, r.client.Pooled()
+	if r.newGuard != nil {
+		l.guard = r.newGuard(l)
+	}
 	if r.closed {
 		l.Close()
 	}

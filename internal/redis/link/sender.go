@@ -120,9 +120,12 @@ func (s *Sender) try(ctx context.Context, cmds []redis.Cmder, pool redis.Process
 		return fail(cmds, &limitedError{err})
 	}
 	err := s.exchangeOrBorrow(ctx, cmds, pool, first)
-	if errors.Is(err, errAbandoned) {
+	switch {
+	case errors.Is(err, errAbandoned):
 		limiter.ReportResult(ctx.Err())
-	} else {
+	case isRefused(err):
+		limiter.ReportResult(nil)
+	default:
 		limiter.ReportResult(err)
 	}
 	return err
@@ -134,7 +137,7 @@ func repeatable(err error) bool {
 		return refusal.Passing(err) && !refusal.Has(err, "OOM") && !refusal.Has(err, "MISCONF") && !refusal.Has(err, "BUSY")
 	}
 	_, limited := errors.AsType[*limitedError](err)
-	return !limited && !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
+	return !limited && !isRefused(err) && !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
 }
 
 // unanswered is the error of a command whose context has ended. It tells what an earlier try has met,

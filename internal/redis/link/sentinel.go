@@ -22,19 +22,19 @@ var errSwitched = errors.New("no reply, and the Sentinels may have named another
 // epoch returns a number that changes when the primary may have changed.
 func (l *Link) epoch() uint32 {
 	if !l.sentinel {
-		return 0
+		return l.switches.Load()
 	}
 	_, removed := poolCounts(l.client)
-	return removed
+	return l.switches.Load() + removed
 }
 
 // watchPrimary returns the epoch for a connection that is about to be dialed.
 func (l *Link) watchPrimary(ctx context.Context) (uint32, error) {
 	if !l.sentinel {
-		return 0, nil
+		return l.epoch(), nil
 	}
 	if open, removed := poolCounts(l.client); open > 0 {
-		return removed, nil
+		return l.switches.Load() + removed, nil
 	}
 	// HELLO needs no permission, and any reply leaves the connection in the pool.
 	hello := redis.NewCmd(ctx, "hello", l.client.Options().Protocol)
@@ -46,7 +46,7 @@ func (l *Link) watchPrimary(ctx context.Context) (uint32, error) {
 	if open == 0 && err != nil {
 		return 0, err
 	}
-	return removed, nil
+	return l.switches.Load() + removed, nil
 }
 
 // poolCounts returns how many connections the pools of client have, and how many they have ever removed.

@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -16,6 +17,7 @@ import (
 type shared struct {
 	client clients.Client
 	group  *group.Group
+	router *Router // nil: the servers are not known, or have no Guard
 }
 
 func (s shared) Process(ctx context.Context, cmd redis.Cmder) error {
@@ -23,7 +25,34 @@ func (s shared) Process(ctx context.Context, cmd redis.Cmder) error {
 }
 
 func (s shared) ProcessAll(ctx context.Context, cmds []redis.Cmder) error {
-	return detach(ctx, s.group, cmds, func(copies []redis.Cmder) error { return s.send(ctx, copies) })
+	send := func(cmds []redis.Cmder) {
+		_ = detach(ctx, s.group, cmds, func(copies []redis.Cmder) error { return s.send(ctx, copies) }) // each has its error
+	}
+	byLink := make(map[*Link][]redis.Cmder, 1)
+	for _, cmd := range cmds {
+		var l *Link
+		if s.router != nil {
+			l, _ = s.router.LinkFor(ctx, firstKey(cmd)) // without the layout the command fails too
+		}
+		byLink[l] = append(byLink[l], cmd)
+	}
+	var wg sync.WaitGroup
+	for l, cmds := range byLink {
+		guarded := func() {
+			if l == nil {
+				send(cmds)
+			} else {
+				l.throughPool(ctx, cmds, send)
+			}
+		}
+		if len(byLink) == 1 {
+			guarded()
+		} else {
+			wg.Go(guarded) // ends with ctx at the latest
+		}
+	}
+	wg.Wait()
+	return clients.Spread(nil, cmds...)
 }
 
 // send makes a Cluster client reload the layout when a server fails or is silent. By itself it does

@@ -96,7 +96,7 @@ func (p *Place) Await(ctx context.Context, _ error) error {
 func (p *Place) Handed() (g store.Grant, sent clock.Instant, ok bool) {
 	p.q.mu.Lock()
 	defer p.q.mu.Unlock()
-	if sent, p.handed = p.handed, 0; sent == 0 {
+	if sent, p.handed = p.handed, 0; sent <= p.q.trustFrom {
 		return g, 0, false
 	}
 	p.setQueued(false)

@@ -98,6 +98,7 @@ type Queue struct {
 	timer     *time.Timer
 	timerAt   clock.Instant // 0: it is not set
 	contended [32]contention
+	trustFrom clock.Instant // see DistrustBefore
 }
 
 // keyQueue is the waiters of this process for one key. It is in Queue.beats as long as it has any.

@@ -30,6 +30,14 @@ func (q *Queue) Handed(owner string, n int, g store.Grant) {
 	p.wakeUp()
 }
 
+// DistrustBefore makes waiters ask the server before they believe a hand-over that follows a call from before a moment.
+// Such a call may have run on a former primary, or during the grace period of a new one.
+func (q *Queue) DistrustBefore(moment clock.Instant) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.trustFrom = max(q.trustFrom, moment)
+}
+
 // Recheck sends a heartbeat for key now, because the message of a hand-over may have been lost.
 func (q *Queue) Recheck(key string) {
 	q.mu.Lock()

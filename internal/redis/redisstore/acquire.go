@@ -115,7 +115,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r store.Request, refused 
 				return s.awaitReplicas(ctx, conn, r, earlier)
 			})
 		})
-		if err != nil && !errors.Is(err, store.ErrNotAcquired) {
+		if err != nil && !errors.Is(err, store.ErrNotAcquired) && !inGrace(err) {
 			s.Client.Reload() // the primary may have gone
 		}
 		return g, err
@@ -152,8 +152,12 @@ func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g sto
 		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
 		args = append(args, fence, claimKey(r.Key))
 	}
+	switches := s.switches.Load()
 	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
 	g, err = grant(r.Key, r.Fencing, reply, err)
+	if err == nil && s.switches.Load() == switches { // else the Locker attaches again
+		s.remember(write{kind: attached, key: r.Key, owner: from}, switches)
+	}
 	return g, cmp.Or(script.Field[string](reply, 3), from), err
 }
 

@@ -28,14 +28,17 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if len(groups) > 1 && slices.ContainsFunc(leases, func(l store.Lease) bool { return s.Queue.Contended(l.Key) }) {
 		return nil, false, nil // the others would most likely have to be released again
 	}
-	if err := s.prepare(ctx, leases[0]); err != nil {
+	switch err := s.prepare(ctx, leases[0]); {
+	case inGrace(err):
+		return nil, false, nil
+	case err != nil:
 		return nil, false, err
 	}
 	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
 	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
-	if isSplit(err) {
+	if isSplit(err) || inGrace(err) {
 		err = nil
 	}
 	if tokens != nil && s.Client.Kind == clients.Ring && !slices.EqualFunc(groups, s.scriptGroups(ctx, leases), slices.Equal) {
@@ -85,7 +88,7 @@ func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lea
 	var taken []store.Lease
 	var split error
 	for g, run := range runs {
-		if isSplit(run.err) {
+		if isSplit(run.err) || inGrace(run.err) {
 			split = run.err
 			continue
 		}
@@ -137,11 +140,15 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
 		}
 	}
+	switches := s.switches.Load()
 	s.runEach(ctx, s.urgent, freeAllScript, once, runs)
 	for g, run := range runs {
 		for j, i := range groups[g] {
 			if run.err != nil || script.Field[int64](run.reply, j) == 1 {
 				results[i] = run.err
+			}
+			if results[i] == nil {
+				s.remember(releaseWrite(leases[i]), switches)
 			}
 		}
 	}

@@ -184,7 +184,9 @@ func (f *Follower) dropHeartbeat() {
 func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 	return refusal.Contain(func() error {
 		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
-		return s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))
+		sent := clock.Early()
+		err := s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))
+		return s.unlessRestoring(l.Owner, sent, err)
 	})
 }
 

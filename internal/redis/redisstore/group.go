@@ -66,22 +66,20 @@ func (s *Store) enter(ctx context.Context, to script.Processor, r store.Request,
 // Share turns the owner's exclusive lock into a shared one with the same lease. It is idempotent.
 func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error) {
 	r.TTL = time.Millisecond
+	sent := clock.Early()
 	g, err := s.enter(ctx, s.urgent, r, onlyConvert)
 	if held, ok := errors.AsType[*store.HeldError](err); ok {
 		if err = (&store.LostError{Reason: store.LostTaken}); held.Holder == "" {
 			err = &store.LostError{Reason: store.LostGone}
 		}
 	}
-	return g, err
+	return g, s.unlessRestoring(r.Owner, sent, err)
 }
 
 // leave is Release for a holder in a group, or a waiter for one.
 func (s *Store) leave(ctx context.Context, l store.Lease) error {
 	owner := &ownerArg{owner: l.Owner}
 	reply, err := s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, owner, s.channelOf(l.Key), keepArg(l))
-	if isSplit(err) { // nobody is handed the place: waiters find it free by their calls
-		reply, err = s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
-	}
 	s.deliver(reply)
 	s.finishAdmission(ctx, l, reply)
 	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))

@@ -2,10 +2,15 @@ package redisstore
 
 import (
 	"context"
+	"errors"
 	"strconv"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -13,15 +18,56 @@ import (
 // Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
 // gives up the owner's place in the queue.
 func (s *Store) Release(ctx context.Context, l store.Lease) error {
-	if !l.Exclusive() {
-		return s.leave(ctx, l)
+	switches, sent := s.switches.Load(), clock.Early()
+	var err error
+	if l.Exclusive() {
+		err = s.releaseExclusive(ctx, l)
+	} else {
+		err = s.leave(ctx, l)
 	}
+	if isSplit(err) || inGrace(err) {
+		err = s.releaseWithoutHandOver(ctx, l)
+	}
+	return s.afterRelease(ctx, l, switches, sent, err)
+}
+
+// afterRelease remembers a release that the server has replied to, and returns its result.
+func (s *Store) afterRelease(ctx context.Context, l store.Lease, switches uint32, sent clock.Instant, err error) error {
+	if err != nil {
+		lost, ok := errors.AsType[*store.LostError](err)
+		if !ok {
+			return err
+		}
+		if s.mayBeUnrestored(ctx, l, sent) {
+			lost.Err = contract.ErrNotRestored
+		}
+	}
+	s.remember(releaseWrite(l), switches)
+	return err
+}
+
+// releaseWithoutHandOver is Release in a hash slot that is moving, where no script can name a queue that does not
+// exist, and during a grace period. Waiters find the lock free by their calls.
+func (s *Store) releaseWithoutHandOver(ctx context.Context, l store.Lease) error {
+	if c, ok := s.companions(l.Key); ok { // first, so that the owner is not handed the lock afterwards
+		err := s.urgent.ProcessAll(ctx, []redis.Cmder{redis.NewCmd(ctx, "zrem", c.Queue, l.Owner), redis.NewCmd(ctx, "hdel", c.Waiters, l.Owner)})
+		if err = s.grade(err); err != nil && !refusal.IsFinal(err) {
+			return refusal.Unsent(err)
+		}
+	}
+	owner := &ownerArg{owner: l.Owner}
+	if l.Exclusive() {
+		reply, err := s.run(ctx, s.urgent, releaseScript, once, 1, l.Key, owner, "", keepArg(l))
+		return s.ownership(reply, owner.markUnsent(ctx, err))
+	}
+	reply, err := s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
+	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+}
+
+func (s *Store) releaseExclusive(ctx context.Context, l store.Lease) error {
 	reply, err := s.handOver(ctx, l)
 	if s.learnBraces(l.Key, err) {
 		reply, err = s.handOver(ctx, l)
-	}
-	if isSplit(err) { // nobody is handed the lock: waiters find it free by their calls
-		reply, err = s.run(ctx, s.urgent, releaseScript, once, 1, l.Key, l.Owner, "", keepArg(l))
 	}
 	next := script.Field[string](reply, 1)
 	if err != nil || next == "" {
@@ -43,12 +89,12 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
 	}
-	owner := &ownerArg{owner: l.Owner}
+	owner, switches, sent := &ownerArg{owner: l.Owner}, s.switches.Load(), clock.Early()
 	reply, err := s.run(ctx, s.urgent, releaseScript, once, 2, l.Key, c.Queue, owner)
 	if reply == int64(2) || isSplit(err) {
 		return s.Release(ctx, l)
 	}
-	return s.ownership(reply, owner.markUnsent(ctx, err))
+	return s.afterRelease(ctx, l, switches, sent, s.ownership(reply, owner.markUnsent(ctx, err)))
 }
 
 // handOver runs the release script with all keys.
@@ -87,5 +133,10 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 	if claimant != "" && claimant != l.Owner {
 		args = append(args, claimKey(l.Key))
 	}
-	return s.ownership(s.run(ctx, s.urgent, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
+	switches, sent := s.switches.Load(), clock.Early()
+	err := s.ownership(s.run(ctx, s.urgent, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
+	if err == nil {
+		s.remember(write{kind: detached, key: l.Key, owner: l.Owner, value: int64(sent.Add(l.TTL))}, switches)
+	}
+	return err
 }

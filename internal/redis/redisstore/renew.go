@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -21,26 +23,47 @@ func (s *Store) Renew(ctx context.Context, leases []store.Lease) []error {
 // knows nothing of the others: so a loss is believed only of a script's first key. The others are
 // asked for again, each alone.
 func (s *Store) RenewAndMeasure(ctx context.Context, leases []store.Lease) (results []error, overlong []int) {
-	results = make([]error, len(leases))
+	var r renewal
+	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
+		r = s.renewAcknowledged(ctx, leases, ack)
+	} else {
+		r = s.renew(ctx, s.renewals, leases)
+	}
+	return r.results, r.overlong
+}
+
+// renewal is the result of renewing some leases.
+type renewal struct {
+	results  []error
+	overlong []int
+}
+
+func (s *Store) renew(ctx context.Context, to link.Processor, leases []store.Lease) renewal {
+	results, sent := make([]error, len(leases)), clock.Early()
+	var overlong []int
+	s.runBatch(ctx, batch{
+		to:   to,
+		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
+		answer: func(item int, reply any, err error, shared bool) bool {
+			long, err := s.renewed(reply, err)
+			if results[item] = s.unlessRestoring(leases[item].Owner, sent, err); long {
+				overlong = append(overlong, item)
+			}
+			return shared && errors.Is(err, store.ErrLost)
+		},
+	}, s.renewalGroups(leases), false)
+	return renewal{results, overlong}
+}
+
+// renewalGroups returns the indexes of the leases, those together that may share a script.
+func (s *Store) renewalGroups(leases []store.Lease) [][]int {
 	type together struct{ slot, group string }
-	scripts := groupBy(len(leases), func(i int) together {
+	return groupBy(len(leases), func(i int) together {
 		if leases[i].Exclusive() {
 			return together{slot: s.Client.Slot(leases[i].Key)}
 		}
 		return together{group: leases[i].Key}
 	})
-	s.runBatch(ctx, batch{
-		to:   s.renewals,
-		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
-		answer: func(item int, reply any, err error, shared bool) bool {
-			long, err := s.renewed(reply, err)
-			if results[item] = err; long {
-				overlong = append(overlong, item)
-			}
-			return shared && errors.Is(err, store.ErrLost)
-		},
-	}, scripts, false)
-	return results, overlong
 }
 
 // renewArgs returns the script that renews some leases: exclusive ones, or those of one group.
@@ -70,11 +93,19 @@ func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
 
 // Extend sets what is left of the lease.
 func (s *Store) Extend(ctx context.Context, l store.Lease) error {
+	sent := clock.Early()
+	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
+		return s.unlessRestoring(l.Owner, sent, s.extendAcknowledged(ctx, l, ack))
+	}
+	return s.unlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
+}
+
+func (s *Store) extend(ctx context.Context, to script.Processor, l store.Lease) error {
 	owner, ttl := &ownerArg{owner: l.Owner}, clock.Millis(l.TTL)
 	if !l.Exclusive() {
-		reply, err := s.run(ctx, s.renewals, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)
+		reply, err := s.run(ctx, to, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)
 		return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
 	}
-	reply, err := s.run(ctx, s.renewals, extendScript, once, 1, l.Key, owner, ttl)
+	reply, err := s.run(ctx, to, extendScript, once, 1, l.Key, owner, ttl)
 	return s.ownership(reply, owner.markUnsent(ctx, err))
 }

@@ -36,6 +36,11 @@ var (
 	forgetScript    = script.New(lua.Forget)
 	noteScript      = script.New(lua.Note)
 	timeScript      = script.New(lua.Time)
+	primaryScript   = script.New(lua.Primary)
+	restoreScript   = script.New(lua.Restore)
+	readmitScript   = script.New(lua.Readmit)
+	withdrawScript  = script.New(lua.Withdraw)
+	counterScript   = script.New(lua.Counter)
 )
 
 // repetition says whether a command may be sent again when its connection fails.

@@ -29,6 +29,11 @@ type Events struct {
 	Broken     func(owner string)                               // a message says that this lock was broken
 	Subscribed func(channel string)                             // messages of a channel come from now on
 	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
+
+	// Switched says that a new primary was found, and returns the live locks. The Locker must accept no grant any more that
+	// it has asked for before. Restored follows when the fate of those locks is known.
+	Switched func() []contract.HeldLock
+	Restored func(contract.PrimaryChange)
 }
 
 // Store is the foundation on one Redis. It never closes the client, which is the caller's.
@@ -36,6 +41,7 @@ type Store struct {
 	Client clients.Client
 	Queue  *queue.Queue
 
+	ctx                                 context.Context // ends with the Locker
 	router                              *link.Router
 	ordinary, joining, urgent, renewals link.Processor
 	group                               *group.Group
@@ -44,6 +50,7 @@ type Store struct {
 	channel                             string // of this Locker, where one serves all keys
 	probe                               probe
 	followers                           followers
+	failover
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
 	plainChannels atomic.Bool          // the cluster has no sharded ones
@@ -75,14 +82,16 @@ var (
 	_ contract.BreakListener = (*Store)(nil)
 	_ contract.LeaderFeed    = (*Store)(nil)
 	_ contract.Connections   = (*Store)(nil)
+	_ contract.Restorer      = (*Store)(nil)
 	_ deadlock.Store         = (*Store)(nil)
 )
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
 func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
-	s := &Store{Client: client, group: g, events: events, channel: channelPrefix + identity.Random(8)}
-	s.router = link.NewRouter(client, g)
+	s := &Store{Client: client, ctx: ctx, group: g, events: events, channel: channelPrefix + identity.Random(8)}
+	s.innerKind = clients.Of(client.Inner).Kind
+	s.router = link.NewRouter(client, g, s.newGuard)
 	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)
@@ -118,7 +127,10 @@ func (s *Store) Drain(time.Duration) {
 }
 
 // Holding says whether locks are held, for which a connection is kept.
-func (s *Store) Holding(locks bool) { s.router.Keep(locks) }
+func (s *Store) Holding(locks bool) {
+	s.router.Keep(locks)
+	s.holding.Store(locks)
+}
 
 // OneServer implements [contract.Connections].
 func (s *Store) OneServer() bool { return !s.Client.Sharded() }

@@ -15,6 +15,9 @@ import (
 // LastTick returns the latest tick of a job that has succeeded, or the zero time, and the server's time.
 func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	reply, err := s.run(ctx, s.ordinary, tickScript, repeatable, 1, keyspace.Tick(key))
+	for awaitGrace(ctx, err) { // in which others repeat their records
+		reply, err = s.run(ctx, s.ordinary, tickScript, repeatable, 1, keyspace.Tick(key))
+	}
 	if ms, bad := strconv.ParseInt(script.Field[string](reply, 0), 10, 64); bad == nil {
 		last = time.UnixMilli(ms)
 	}
@@ -23,13 +26,18 @@ func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 
 // RecordTick remembers for keep that a tick has succeeded, unless a later one has.
 func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+	switches := s.switches.Load()
 	_, err := s.run(ctx, s.urgent, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
+	if err == nil {
+		s.remember(write{kind: recordedTick, key: key, value: tick.UnixMilli(), keep: keep}, switches)
+	}
 	return err
 }
 
 // ForgetTick implements [store.TickForgetter].
 func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) error {
 	_, err := s.run(ctx, s.ordinary, forgetScript, repeatable, 1, keyspace.Tick(key), from.UnixMilli())
+	s.remember(write{kind: forgotTick, key: key, value: from.UnixMilli()}, s.switches.Load())
 	return err
 }
 

@@ -83,6 +83,11 @@ func (s *Script) Command(ctx context.Context, text bool, keys int, args ...any) 
 	return cmd
 }
 
+// RunBy reports whether args are those of a [Script.Command] of s.
+func (s *Script) RunBy(args []any) bool {
+	return len(args) > 2 && (args[1] == s.shaArg || args[1] == s.textArg) && (args[0] == "evalsha" || args[0] == "eval")
+}
+
 // Single is a command that go-redis does not repeat by itself, whatever MaxRetries says.
 // Redirects of a cluster are still followed; what they answer did not run.
 type Single struct{ *redis.Cmd }

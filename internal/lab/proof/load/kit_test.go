@@ -129,6 +129,6 @@ func connections(s *redistest.Server) int {
 func nothingLeft(t *testing.T, s *redistest.Server) {
 	t.Helper()
 	redistest.Eventually(t, 30*time.Second, "no key and no connection is left", func() bool {
-		return s.Admin().DBSize(context.Background()).Val() == 0 && connections(s) == 0
+		return len(s.Keys()) == 0 && connections(s) == 0
 	})
 }

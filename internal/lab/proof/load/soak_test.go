@@ -138,7 +138,7 @@ func (s *soak) rest() int64 {
 
 // left tells what is there that should not be when nothing goes on.
 func (s *soak) left() string {
-	keys := slices.DeleteFunc(s.server.Admin().Keys(context.Background(), "*").Val(), func(key string) bool {
+	keys := slices.DeleteFunc(s.server.Keys(), func(key string) bool {
 		return strings.HasPrefix(key, "{fenced:") && strings.HasSuffix(key, "}:fence")
 	})
 	if n := connections(s.server); n > 0 || len(keys) > 0 {

@@ -1,0 +1,128 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file is the Locker's part when one Redis has a new primary. The protocol is in package redisstore.
+
+// PrimaryChange describes what a failover or a restart of Redis has meant for a Locker, see [WithGrace].
+type PrimaryChange struct {
+	Locker *Locker
+	Server string        // the address of the new primary
+	Grace  time.Duration // what was left of its grace period when the Locker got there; 0: it had ended, or there was none
+	Kept   int           // locks of this Locker that go on there
+	Lost   int           // locks that do not; their holders have been notified
+}
+
+// errPrimaryChanged refuses a grant that may have come from a former primary.
+var errPrimaryChanged = errors.New("the primary changed while the lock was being acquired")
+
+// primaryChanged returns the live locks, for the store to restore. No grant that was asked for until now becomes live any more.
+func (l *Locker) primaryChanged() []contract.HeldLock {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.primaries.Add(1)
+	held := make([]contract.HeldLock, l.watch.expiries.Len())
+	for i, k := range l.watch.expiries.All() {
+		held[i] = (*heldLock)(k)
+	}
+	return held
+}
+
+// locksRestored notifies the log and the observers.
+func (l *Locker) locksRestored(c contract.PrimaryChange) {
+	cfg, e := l.config, PrimaryChange{Locker: l, Server: c.Server, Grace: c.Grace, Kept: c.Kept, Lost: c.Lost}
+	l.notify.Add(func() {
+		cfg.guard("", func() {
+			cfg.log().LogAttrs(context.Background(), slog.LevelWarn, "holdfast: Redis has a new primary, after a failover or a restart",
+				slog.String("server", e.Server), slog.Duration("grace", e.Grace.Round(time.Millisecond)), slog.Int("kept", e.Kept), slog.Int("lost", e.Lost))
+		})
+		for _, o := range cfg.observers {
+			if o.PrimaryChanged != nil {
+				cfg.guard("", func() { o.PrimaryChanged(e) })
+			}
+		}
+	})
+}
+
+// awaitGrace reports whether an attempt that a new primary has foiled is to be repeated, and waits for the end of the grace
+// period, or at most until end.
+func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
+	until := clock.Now()
+	if grace, ok := errors.AsType[*contract.GraceError](err); ok {
+		until = grace.Until
+	} else if !errors.Is(err, errPrimaryChanged) {
+		return false
+	}
+	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	defer done()
+	return bound.Sleep(ctx, min(until, end).Sub(clock.Now())) && clock.Now() < end
+}
+
+// heldLock is a Lock as a [contract.HeldLock].
+type heldLock Lock
+
+func (h *heldLock) Holding() (contract.Holding, bool) {
+	k, cfg := (*Lock)(h), h.config
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	left := k.validUntil().Sub(clock.Now())
+	if k.stage != live || left <= 0 {
+		return contract.Holding{}, false
+	}
+	holding := contract.Holding{
+		Lease: k.lease(), Slots: k.Slots(), CounterExpires: cfg.counterExpires, Since: k.since, Restorable: !cfg.withoutQueue && !k.broken,
+	}
+	if k.extraForRead().epoch == 0 { // else the primary may have missed an Extend
+		holding.LeastLeft = cfg.validity(k.ttl) - k.renewEvery()
+	}
+	switch {
+	case k.extraForRead().extending: // the former primary may yet confirm it
+		holding.Lease = k.longestLease()
+	case cfg.noRenewal:
+		holding.TTL = left + k.ttl - cfg.validity(k.ttl)
+	}
+	sharing := holding.Shared && !cfg.kind.Shared && k.membership().claim.Token == 0 // it has no readers' token yet
+	if cfg.fencing && !sharing {
+		holding.Token = k.Token()
+	}
+	return holding, true
+}
+
+func (h *heldLock) Restored(confirmed bool) {
+	k, l := (*Lock)(h), h.l
+	l.mu.Lock()
+	isLive := k.stage == live
+	switch {
+	case isLive && confirmed:
+		l.renewBy(k, clock.Now()) // its validity may be nearly used up
+		l.wakeWatchdog()
+	case k.stage != gone:
+		k.attemptMayRun = true // so that a release checks again
+	case k.loss.Load() != nil:
+		l.settleLost(k)
+	default:
+		l.settler.Add(settle.Entry{Lease: k.longestLease(), KeepUntil: k.keepUntil()})
+	}
+	l.mu.Unlock()
+	if isLive && confirmed && k.config.noRenewal && k.config.description != "" { // else the renewal writes them
+		l.writeLabels(k)
+	}
+}
+
+func (h *heldLock) Lose(lost *LostError) { _ = h.l.loseIfLive((*Lock)(h), lost) }
+
+// releasedBeforeRestored reports whether a release has found its lock missing only because a new primary has not got it
+// yet. That primary has granted nothing, so nobody else has had the lock. l.mu is held.
+func (k *Lock) releasedBeforeRestored(lost *LostError) bool {
+	return errors.Is(lost.Err, contract.ErrNotRestored) && !k.config.withoutQueue && !k.broken && clock.Now() < k.validUntil()
+}

@@ -1,0 +1,86 @@
+package contract
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// MaxGrace is the longest grace period of a new primary.
+const MaxGrace = time.Minute
+
+// Restorer is a store that restores its Locker's locks on a new primary, which may have missed the latest writes.
+type Restorer interface {
+	// RememberToken notes a token that was drawn from the counter of key, so that later ones are greater there too.
+	RememberToken(key string, token fencing.Token, counterExpires bool)
+}
+
+// HeldLock is a lock that was live when its store found a new primary.
+type HeldLock interface {
+	// Holding describes the lock as it is now. It reports false if the lock has ended.
+	Holding() (Holding, bool)
+	// Restored says that the new primary has the lock or, unless confirmed, that it may get it yet.
+	Restored(confirmed bool)
+	// Lose ends the lock.
+	Lose(*store.LostError)
+}
+
+// Holding is what a new primary must know of a lock.
+type Holding struct {
+	store.Lease
+	Token          fencing.Token // 0 unless it comes from the counter beside the lock
+	CounterExpires bool
+	Slots          []int
+	Since          clock.Instant // when it was granted
+	LeastLeft      time.Duration // what its lease has left at any time, as long as renewals succeed
+	Restorable     bool          // it may be put back if it is missing
+}
+
+// PrimaryChange tells how a Locker's locks have fared on a new primary.
+type PrimaryChange struct {
+	Server     string
+	Grace      time.Duration
+	Kept, Lost int
+}
+
+// GraceError refuses an acquisition during the grace period of a new primary. Nothing was taken.
+type GraceError struct {
+	Server string
+	Until  clock.Instant
+}
+
+func (e *GraceError) Error() string {
+	return fmt.Sprintf("%s is a new primary, and grants no locks during its grace period, in which holders restore theirs (see WithGrace)", e.Server)
+}
+
+// Is makes the error match [ErrLogged].
+func (e *GraceError) Is(target error) bool { return target == ErrLogged }
+
+// ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
+// got that lock.
+var ErrNotRestored = errors.New("the new primary had not got it")
+
+// Acknowledgement says how many replicas must acknowledge a write, and how long to wait for them.
+type Acknowledgement struct {
+	Replicas int
+	Limit    time.Duration
+}
+
+type acknowledgementKey struct{}
+
+// WithAcknowledgement returns a context for [store.Store.Renew] or [store.Store.Extend], which then succeed only
+// if the replicas have acknowledged them.
+func WithAcknowledgement(ctx context.Context, ack Acknowledgement) context.Context {
+	return context.WithValue(ctx, acknowledgementKey{}, ack)
+}
+
+// AcknowledgementFrom returns the value given to [WithAcknowledgement].
+func AcknowledgementFrom(ctx context.Context) (ack Acknowledgement, ok bool) {
+	ack, ok = ctx.Value(acknowledgementKey{}).(Acknowledgement)
+	return ack, ok
+}

@@ -1,0 +1,62 @@
+package keyspace
+
+import (
+	"strconv"
+	"strings"
+)
+
+// Record returns the key in which a server records which primary it is, for the locks with a prefix.
+func Record(prefix string) string { return prefix + "holdfast:primary" }
+
+// RecordOnNode is Record for the member of a Cluster that has given this reply to CLUSTER NODES. The key is in its lowest
+// hash slot that is not moving, so all processes choose the same. It returns "" if the member can have no such key.
+func RecordOnNode(prefix, nodes string) string {
+	owned := ownSlots(nodes)
+	if key := Record(prefix); Tag(key) != key { // all locks are in the slot of the prefix
+		if owned[Slot(key)] {
+			return key
+		}
+		return ""
+	}
+	for slot, mine := range owned {
+		if !mine {
+			continue
+		}
+		if key := Record(prefix) + ":{" + tagFor(slot) + "}"; Slot(key) == slot {
+			return key
+		}
+		break // the prefix has an odd brace
+	}
+	return ""
+}
+
+// ownSlots returns which slots the line "myself" of CLUSTER NODES names, without those that are being migrated.
+func ownSlots(nodes string) (owned *[Slots]bool) {
+	const flagsField, firstSlotField = 2, 8
+	owned = new([Slots]bool)
+	for line := range strings.Lines(nodes) {
+		fields := strings.Fields(line)
+		if len(fields) <= firstSlotField || !strings.Contains(fields[flagsField], "myself") {
+			continue
+		}
+		for _, field := range fields[firstSlotField:] { // "7", "9-12", and last "[7->-ID]"
+			field, moving := strings.CutPrefix(field, "[")
+			from, to, _ := strings.Cut(field, "-")
+			first, err := strconv.Atoi(from)
+			last, _ := strconv.Atoi(to)
+			for slot := max(first, 0); err == nil && slot <= min(max(first, last), Slots-1); slot++ {
+				owned[slot] = !moving
+			}
+		}
+	}
+	return owned
+}
+
+// tagFor returns the smallest number whose digits hash to slot. Each slot has one below 110,000.
+func tagFor(slot int) string {
+	for n := 0; ; n++ {
+		if tag := strconv.Itoa(n); Slot(tag) == slot {
+			return tag
+		}
+	}
+}

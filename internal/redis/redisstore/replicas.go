@@ -1,0 +1,76 @@
+package redisstore
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// This file has the renewals that count only when replicas have acknowledged them.
+
+// renewAcknowledged renews leases of one server, and sends one WAIT for all.
+func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack contract.Acknowledgement) renewal {
+	r, err := s.acknowledge(ctx, ack, func(conn *link.Pinned) renewal { return s.renew(ctx, conn, leases) })
+	if r.results == nil {
+		r.results = make([]error, len(leases))
+	}
+	for i, result := range r.results {
+		switch {
+		case len(leases) > 1 && refusal.Redirected(result): // alone, it takes the connection along
+			r.results[i] = s.renewAcknowledged(ctx, leases[i:i+1], ack).results[0]
+		case result == nil:
+			r.results[i] = err
+		}
+	}
+	return r
+}
+
+// extendAcknowledged is renewAcknowledged for Extend.
+func (s *Store) extendAcknowledged(ctx context.Context, l store.Lease, ack contract.Acknowledgement) error {
+	r, err := s.acknowledge(ctx, ack, func(conn *link.Pinned) renewal {
+		return renewal{results: []error{s.extend(ctx, conn, l)}}
+	})
+	return cmp.Or(append(r.results, err)...)
+}
+
+// acknowledge calls write on one connection. If that has renewed a lease, it waits for the replicas, and returns an
+// error unless enough have acknowledged it.
+func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, write func(*link.Pinned) renewal) (renewal, error) {
+	type outcome struct {
+		result renewal
+		err    error
+	}
+	s.group.Add()
+	o, err := bound.Call(ctx, func() (o outcome, _ error) {
+		defer s.group.Done()
+		err := s.router.Pin(ctx, func(conn *link.Pinned) error {
+			o.result = write(conn)
+			if !slices.Contains(o.result.results, nil) {
+				return nil
+			}
+			acked, err := conn.Wait(ctx, ack.Replicas, ack.Limit)
+			if err == nil && acked < int64(ack.Replicas) {
+				err = &store.ReplicaError{Acked: int(acked), Wanted: ack.Replicas}
+			}
+			if err != nil {
+				s.Client.Reload() // the primary may have been replaced
+				o.err = &unacknowledgedError{s.grade(err)}
+			}
+			return nil
+		})
+		return o, err
+	})
+	return o.result, cmp.Or(err, o.err)
+}
+
+// unacknowledgedError is the error of a write that has run on the primary, whatever WAIT has replied.
+type unacknowledgedError struct{ error }
+
+func (e *unacknowledgedError) Unwrap() error    { return e.error }
+func (e *unacknowledgedError) MayHaveRun() bool { return true }

@@ -1,0 +1,15 @@
+-- Raises a fence counter to a token that a new primary may have missed.
+-- KEYS[1] fence counter
+-- ARGV[1] token; ARGV[2] 1 the counter expires after 604800000 ms, see token.lua
+-- Returns 1, or an error.
+local counter = read(KEYS[1])
+if type(counter) == 'table' then return counter end
+local lower = not counter or #counter < #ARGV[1] or (#counter == #ARGV[1] and counter < ARGV[1]) -- numbers would lose digits
+if not lower then
+  others(KEYS[1], counter)
+elseif ARGV[2] == '1' then
+  redis.call('SET', KEYS[1], ARGV[1], 'PX', '604800000')
+else
+  redis.call('SET', KEYS[1], ARGV[1])
+end
+return 1
