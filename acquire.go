@@ -149,7 +149,7 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 		if a.attempts, a.primaries, err = 1, a.taken.primaries, a.taken.err; err == nil {
 			err = a.grant(Grant{Token: a.taken.token}, a.taken.sent)
 		}
-		if errors.Is(err, errPrimaryChanged) {
+		if errors.Is(err, contract.ErrPrimaryChanged) {
 			a.unknown = true
 			err = a.askStore(wait)
 		}
@@ -423,7 +423,7 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 		err = ErrClosed
 	case err != nil:
 	case a.primaries != l.primaries.Load():
-		err = errPrimaryChanged
+		err = contract.ErrPrimaryChanged
 	case now >= k.validUntil():
 		err = errTooLate
 	default:

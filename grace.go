@@ -23,9 +23,6 @@ type PrimaryChange struct {
 	Lost   int           // locks that do not; their holders have been notified
 }
 
-// errPrimaryChanged refuses a grant that may have come from a former primary.
-var errPrimaryChanged = errors.New("the primary changed while the lock was being acquired")
-
 // primaryChanged returns the live locks, for the store to restore. No grant that was asked for until now becomes live any more.
 func (l *Locker) primaryChanged() []contract.HeldLock {
 	l.mu.Lock()
@@ -60,7 +57,7 @@ func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
 	until := clock.Now()
 	if grace, ok := errors.AsType[*contract.GraceError](err); ok {
 		until = grace.Until
-	} else if !errors.Is(err, errPrimaryChanged) {
+	} else if !errors.Is(err, contract.ErrPrimaryChanged) || isFinal(err) {
 		return false
 	}
 	ctx, _, done := a.l.waitContext(a.ctx, a.end)

@@ -61,6 +61,9 @@ func (e *GraceError) Error() string {
 // Is makes the error match [ErrLogged].
 func (e *GraceError) Is(target error) bool { return target == ErrLogged }
 
+// ErrPrimaryChanged refuses a grant that may have come from a former primary.
+var ErrPrimaryChanged = errors.New("the primary changed while the lock was being acquired")
+
 // ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
 // got that lock.
 var ErrNotRestored = errors.New("the new primary had not got it")

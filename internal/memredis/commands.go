@@ -71,8 +71,14 @@ func (s *Server) do(name string, args ...string) any {
 		name += "|" + strings.ToUpper(args[0])
 	}
 	s.calls[name]++
+	if s.replication != nil && name != "INFO" {
+		s.replication.offset++
+	}
 	switch name {
 	case "INFO":
+		if s.replication != nil && slices.Equal(args, []string{"replication"}) {
+			return s.replication.info()
+		}
 		return fmt.Sprintf("# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\n",
 			s.id, s.now().Unix()-s.start.Unix())
 	case "PING":

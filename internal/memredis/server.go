@@ -31,6 +31,8 @@ type Server struct {
 	id        string
 	start     time.Time // by its clock
 
+	replication *replication // nil: it says nothing of that
+
 	hook func(name string, args []string, run func() any) any
 	home *home // nil: it is on no network
 }
@@ -88,6 +90,9 @@ func (s *Server) Forget() {
 	defer s.mu.Unlock()
 	s.keys, s.scripts, s.calls = Keyspace{}, map[string]string{}, map[string]int64{}
 	s.id, s.start = rand.Text(), s.now()
+	if s.replication != nil {
+		s.replication = &replication{id: rand.Text()}
+	}
 }
 
 // Started returns who the server is since its latest restart, and since when it is that, by its clock.

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
@@ -35,14 +37,34 @@ const (
 	leaveHolderToQueue onRefusal = true // the caller joins the queue, and learns there who has the lock
 )
 
-func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal) (store.Grant, error) {
+func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal) (g store.Grant, err error) {
 	if err := s.prepare(ctx, r.Lease); err != nil {
 		return store.Grant{}, err
 	}
+	switches := s.switches.Load()
 	if r.Replicas > 0 {
-		return s.acquireReplicated(ctx, r, refused)
+		g, err = s.acquireReplicated(ctx, r, refused)
+	} else {
+		g, err = s.take(ctx, s.ordinary, r, refused)
 	}
-	return s.take(ctx, s.ordinary, r, refused)
+	if err == nil {
+		err = s.giveBackIfSwitched(ctx, r.Lease, switches)
+	}
+	return g, err
+}
+
+// giveBackIfSwitched releases a lock that has just been granted, if a new primary was found since s.switches was read.
+// The Locker would not accept it. And if that primary has granted it, on a connection that could not be identified
+// beforehand, it is in the way of its holder.
+func (s *Store) giveBackIfSwitched(ctx context.Context, l store.Lease, switches uint32) error {
+	if s.switches.Load() == switches {
+		return nil
+	}
+	err := s.releaseWithoutHandOver(ctx, l)
+	if err != nil && !errors.Is(err, store.ErrLost) && refusal.MayHaveRun(err) { // it may run late, so the owner must not try again
+		return refusal.Final(fmt.Errorf("%w: giving it back: %w", contract.ErrPrimaryChanged, err))
+	}
+	return contract.ErrPrimaryChanged
 }
 
 // take sends SET NX PX. Only if that is refused, or was a moment ago, a script tells who has the

@@ -37,7 +37,12 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
+	switches := s.switches.Load()
 	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
+	if tokens != nil && s.switches.Load() != switches { // see giveBackIfSwitched
+		s.ReleaseAll(ctx, leases)
+		return nil, true, nil
+	}
 	if isSplit(err) || inGrace(err) {
 		err = nil
 	}

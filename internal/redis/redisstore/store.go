@@ -1,6 +1,6 @@
 // Package redisstore keeps locks on one Redis: a server, a Sentinel set, a Cluster or a Ring. It runs
-// the scripts of package lua and reads their answers. The methods for locks return when their
-// contexts end; those for operators use the client as it is.
+// the scripts of package lua and reads their answers. Its methods return when their contexts end; those for
+// operators use the client's pool.
 package redisstore
 
 import (

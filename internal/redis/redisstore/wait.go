@@ -51,7 +51,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	if a.Err = s.prepare(ctx, c.Lease); a.Err != nil {
 		return a
 	}
-	owner := &ownerArg{owner: c.Owner}
+	owner, switches := &ownerArg{owner: c.Owner}, s.switches.Load()
 	reply, err := s.wait(ctx, c, owner)
 	if s.learnBraces(c.Key, err) {
 		owner.refused()
@@ -72,6 +72,9 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Queued, a.Ticket = err == nil && code == int64(0), script.Field[int64](reply, 4)
 		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
 		a.Foreign = a.First && !identity.IsOwner(script.Field[string](reply, 1))
+	}
+	if a.Err == nil {
+		a.Err = s.giveBackIfSwitched(ctx, c.Lease, switches)
 	}
 	return a
 }
