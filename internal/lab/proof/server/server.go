@@ -21,6 +21,12 @@ type State int32
 // Call is a script with its keys and arguments.
 type Call int32
 
+// RunID tells servers apart, for scripts that ask INFO. It is no part of a State, because a replica does not inherit it.
+type RunID uint8
+
+// String returns the run_id that INFO reports.
+func (id RunID) String() string { return fmt.Sprintf("run%03d", uint8(id)) }
+
 // Outcome is what came of a call.
 type Outcome struct {
 	After State
@@ -50,6 +56,7 @@ type question struct {
 	at   State
 	call Call
 	now  time.Duration
+	id   RunID
 }
 
 type aging struct {
@@ -77,8 +84,11 @@ func (m *Machine) Call(script string, keys, args []string) Call {
 }
 
 // Run makes a call on a server that is at a state, when its clock shows now, as Unix time.
-func (m *Machine) Run(at State, now time.Duration, c Call) Outcome {
-	q := question{at, c, now}
+func (m *Machine) Run(at State, now time.Duration, c Call) Outcome { return m.RunOn(0, at, now, c) }
+
+// RunOn is Run on the server with a run_id.
+func (m *Machine) RunOn(id RunID, at State, now time.Duration, c Call) Outcome {
+	q := question{at, c, now, id}
 	if o, ok := m.outcomes[q]; ok {
 		return o
 	}
@@ -95,6 +105,8 @@ func (m *Machine) Run(at State, now time.Duration, c Call) Outcome {
 				return int64(1)
 			}
 			return int64(0)
+		case "INFO":
+			return "# Server\r\nrun_id:" + id.String() + "\r\n"
 		case "PUBSUB":
 			return []any{args[1], int64(0)}
 		}
