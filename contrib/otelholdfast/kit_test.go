@@ -94,7 +94,7 @@ func attributeOf(span sdktrace.ReadOnlySpan, key attribute.Key) string {
 }
 
 // values returns the points of a metric by the values of their attributes, which are sorted by key: kind, name,
-// and outcome or reason. The value of a histogram is its sum.
+// outcome or reason, and the server's address and port. The value of a histogram is its sum.
 func (m *telemetry) values(name string) map[string]float64 {
 	m.t.Helper()
 	var all metricdata.ResourceMetrics
@@ -132,7 +132,7 @@ func addPoints(values map[string]float64, data metricdata.Aggregation) {
 func joinValues(set attribute.Set) string {
 	var values []string
 	for _, kv := range set.ToSlice() {
-		values = append(values, kv.Value.AsString())
+		values = append(values, kv.Value.String())
 	}
 	return strings.Join(values, " ")
 }

@@ -3,6 +3,8 @@ package otelholdfast
 import (
 	"context"
 	"errors"
+	"net"
+	"strconv"
 	"sync"
 	"time"
 
@@ -21,6 +23,8 @@ type metrics struct {
 	leaseLeft, shareLeft  metric.Float64Histogram
 	jobs                  jobs
 
+	primaryChanges, primaryLocks metric.Int64Counter
+
 	series sync.Map // seriesID to *series
 }
 
@@ -28,6 +32,11 @@ func newMetrics(meter metric.Meter) *metrics {
 	var errs []error
 	gauge := func(name, unit, description string) metric.Int64UpDownCounter {
 		instrument, err := meter.Int64UpDownCounter(name, metric.WithUnit(unit), metric.WithDescription(description))
+		errs = append(errs, err)
+		return instrument
+	}
+	counter := func(name, unit, description string) metric.Int64Counter {
+		instrument, err := meter.Int64Counter(name, metric.WithUnit(unit), metric.WithDescription(description))
 		errs = append(errs, err)
 		return instrument
 	}
@@ -48,14 +57,14 @@ func newMetrics(meter metric.Meter) *metrics {
 			[]float64{0.1, 0.25, 0.5, 1, 2.5, 5, 10, 15, 30, 60}),
 		shareLeft: histogram("holdfast.lease.left_share", "{ttl}", "Validity that was left when a renewal was confirmed, as a share of the TTL.",
 			[]float64{0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.75}),
+		losses:         counter("holdfast.lock.losses", "{loss}", "Locks that ended without their holder's doing."),
+		primaryChanges: counter("holdfast.primary.changes", "{change}", "New Redis primaries that a Locker found, after a failover or a restart."),
+		primaryLocks:   counter("holdfast.primary.locks", "{lock}", "Locks that were kept or lost when Redis got a new primary."),
 	}
-	var lossesErr error
-	m.losses, lossesErr = meter.Int64Counter("holdfast.lock.losses", metric.WithUnit("{loss}"),
-		metric.WithDescription("Locks that ended without their holder's doing."))
 	_, jobsErr := meter.Float64ObservableGauge("holdfast.job.last_success", metric.WithUnit("s"),
 		metric.WithDescription("Planned time of a job's latest success, since the Unix epoch; 0 if there is none."),
 		metric.WithFloat64Callback(m.jobs.observe))
-	if err := errors.Join(append(errs, lossesErr, jobsErr)...); err != nil {
+	if err := errors.Join(append(errs, jobsErr)...); err != nil {
 		otel.Handle(err)
 	}
 	return m
@@ -124,6 +133,26 @@ func (m *metrics) renewed(ctx context.Context, s *series, e holdfast.Renewal) {
 	m.leaseLeft.Record(ctx, e.Left.Seconds(), s.attributes)
 	m.shareLeft.Record(ctx, e.Left.Seconds()/e.TTL.Seconds(), s.attributes)
 }
+
+func (m *metrics) primaryChanged(e holdfast.PrimaryChange) {
+	ctx, server := context.Background(), metric.WithAttributes(serverAttributes(e.Server)...)
+	m.primaryChanges.Add(ctx, 1, server)
+	m.primaryLocks.Add(ctx, int64(e.Kept), server, metric.WithAttributes(outcomeKey.String(string(kept))))
+	m.primaryLocks.Add(ctx, int64(e.Lost), server, metric.WithAttributes(outcomeKey.String(string(lost))))
+}
+
+// serverAttributes splits an address into host and port. Any other, such as the path of a Unix socket, stays whole.
+func serverAttributes(addr string) []attribute.KeyValue {
+	host, portText, splitErr := net.SplitHostPort(addr)
+	port, portErr := strconv.Atoi(portText)
+	if splitErr != nil || portErr != nil {
+		return []attribute.KeyValue{serverAddressKey.String(validText(addr, maxAddressLength))}
+	}
+	return []attribute.KeyValue{serverAddressKey.String(validText(host, maxAddressLength)), serverPortKey.Int(port)}
+}
+
+// maxAddressLength is enough for any DNS name.
+const maxAddressLength = 255
 
 // maxJobs bounds the memory of a process that makes up keys of jobs without end.
 const maxJobs = 10_000

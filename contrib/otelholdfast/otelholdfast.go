@@ -30,6 +30,10 @@ const (
 	kindKey    = attribute.Key("holdfast.kind")
 	outcomeKey = attribute.Key("holdfast.outcome")
 	reasonKey  = attribute.Key("holdfast.reason")
+
+	// From the semantic conventions of OpenTelemetry.
+	serverAddressKey = attribute.Key("server.address")
+	serverPortKey    = attribute.Key("server.port")
 )
 
 // Option configures [Instrument].
@@ -85,13 +89,14 @@ func Instrument(opts ...Option) holdfast.Option {
 		linker:  newLinker(),
 	}
 	return holdfast.AddObserver(holdfast.Observer{
-		WaitStarted:  o.waitStarted,
-		WaitEnded:    o.waitEnded,
-		HoldStarted:  o.holdStarted,
-		HoldEnded:    o.holdEnded,
-		Labels:       o.labels,
-		RenewalEnded: o.renewalEnded,
-		JobChecked:   o.jobChecked,
+		WaitStarted:    o.waitStarted,
+		WaitEnded:      o.waitEnded,
+		HoldStarted:    o.holdStarted,
+		HoldEnded:      o.holdEnded,
+		Labels:         o.labels,
+		RenewalEnded:   o.renewalEnded,
+		JobChecked:     o.jobChecked,
+		PrimaryChanged: o.metrics.primaryChanged,
 	})
 }
 
@@ -204,6 +209,7 @@ const (
 	deadlock    outcome = "deadlock"
 	invalid     outcome = "invalid"
 	released    outcome = "released"
+	kept        outcome = "kept"
 	lost        outcome = "lost"
 	closed      outcome = "closed"
 	unavailable outcome = "unavailable"
