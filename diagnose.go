@@ -93,6 +93,9 @@ func (d *Diagnosis) Err() error {
 // whether this client's user may do what locks do. What a server does not tell is a
 // finding as well. It never waits for a lock, and is over after 10 seconds at most.
 //
+// The check "failover" warns if a new primary would have no grace period (see [WithGrace]).
+// Otherwise it says when the server last replaced another, and how many locks were kept and lost.
+//
 // It also finds what only looks like one server, and calls it bad: an address that leads to
 // several, a proxy that runs scripts away from their keys, Active-Active replication, and a
 // redis.MultiDBClient. For that it briefly opens 12 connections with the client's options,
@@ -142,7 +145,7 @@ func diagnose(ctx context.Context, client redis.UniversalClient, cfg *config) (*
 		return nil, err
 	}
 	findings, err := diagnosis.Run(ctx, client, diagnosis.Settings{
-		Prefix: cfg.prefix, TTL: cfg.ttl, Drift: cfg.driftOf(cfg.ttl),
+		Prefix: cfg.prefix, TTL: cfg.ttl, Drift: cfg.driftOf(cfg.ttl), Grace: cfg.grace,
 		Replicas: cfg.replicas, Fencing: cfg.fencing,
 	})
 	if err != nil {

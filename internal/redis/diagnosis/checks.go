@@ -135,24 +135,22 @@ func (s *server) checkPersistence(ctx context.Context) {
 		case fsync == "always":
 			s.add(check, OK, "Each write is on disk before its answer (appendfsync always). A restart forgets no lock.")
 		case fsync == "everysec":
-			s.add(check, Warning, "appendfsync is everysec. A crash of the machine forgets the locks of the last second or two, "+
-				"and they can be taken twice.")
+			s.add(check, Warning, "appendfsync is everysec. A crash of the machine forgets the locks of the last second or two. %s",
+				unlessPutBack)
 		default:
 			s.add(check, Warning, "appendfsync is %s. A crash of the machine forgets the locks that the system has not "+
-				"written yet, and they can be taken twice.", fsync)
+				"written yet. %s", fsync, unlessPutBack)
 		}
 		return
 	}
 	switch save, why := s.setting(ctx, "", "save"); {
 	case why != "":
-		s.add(check, Warning, "appendonly is off. A restart forgets the locks since the last snapshot, if there are any: "+
-			"they can be taken twice. (Not known: %s.)", why)
+		s.add(check, Warning, "appendonly is off. A restart forgets the locks since the last snapshot, if there are any. "+
+			"%s (Not known: %s.)", unlessPutBack, why)
 	case save == "none":
-		s.add(check, Warning, "Nothing is kept on disk. A restart forgets all locks: each can be taken again "+
-			"while its holder still works, until that holder's next renewal.")
+		s.add(check, Warning, "Nothing is kept on disk. A restart forgets all locks. %s", unlessPutBack)
 	default:
-		s.add(check, Warning, "There are only snapshots (save %s). A restart forgets the locks since the last one, "+
-			"and they can be taken twice.", save)
+		s.add(check, Warning, "There are only snapshots (save %s). A restart forgets the locks since the last one. %s", save, unlessPutBack)
 	}
 }
 
@@ -241,10 +239,10 @@ func (s *server) checkReplicas(ctx context.Context) {
 		s.add(check, OK, "No replica is connected. No failover can lose locks, but nobody gets one while this server is down.")
 		return
 	case wanted == 0:
-		s.add(check, Warning, "Replicas connected: %d. A failover loses the locks that the new primary has not seen yet: "+
-			"WithReplicas makes that rarer. %s", count, replicaClocks)
+		s.add(check, Warning, "Replicas connected: %d. After a failover the new primary may lack the latest locks. %s "+
+			"WithReplicas also protects the locks of holders that are paused or cut off. %s", count, unlessPutBack, replicaClocks)
 	default:
-		s.add(check, OK, "Replicas connected: %d. WithReplicas waits for %d, so a failover loses few locks. %s", count, wanted, replicaClocks)
+		s.add(check, OK, "Replicas connected: %d. WithReplicas waits for %d, so a new primary lacks few locks. %s", count, wanted, replicaClocks)
 	}
 	s.checkMinReplicas(ctx)
 }

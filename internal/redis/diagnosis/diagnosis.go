@@ -3,8 +3,8 @@
 //
 // diagnosis.go finds the servers, server.go queries one, checks.go judges its settings,
 // rights.go tries what locks do with the calls in scripts.go, remedy.go names missing
-// permissions, and topology.go finds several
-// servers behind one address. text.go cleans what servers say.
+// permissions, failover.go checks the grace period of a new primary, and topology.go finds
+// several servers behind one address. text.go cleans what servers say.
 package diagnosis
 
 import (
@@ -41,6 +41,7 @@ type Settings struct {
 	Prefix   string
 	TTL      time.Duration
 	Drift    time.Duration // allowed for over one TTL
+	Grace    time.Duration // of a new primary; 0: none
 	Replicas int
 	Fencing  bool
 }

@@ -42,7 +42,7 @@ func TestDiagnoseASoundServer(t *testing.T) {
 	}
 	require.Equal(t, []string{
 		"reachable", "version", "role", "loading", "memory", "persistence", "replicas", "uptime", "clock", "scripts", "rights",
-		"address", "routing",
+		"failover", "address", "routing",
 	}, checks)
 	requireFinding(t, d, "uptime", holdfast.DiagnosisWarning, "has no vote before 32.3s")
 	requireNothingLeft(t, s)

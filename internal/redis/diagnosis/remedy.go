@@ -18,12 +18,13 @@ const (
 	stepRelease = "The script that releases locks"
 	stepFence   = "INCR in a script"
 	stepNote    = "The script that records who waits"
+	stepRecord  = "The script that records the primary"
 )
 
 // stepScripts has the script of each such step. Older servers do not say which command of a script they have refused.
 var stepScripts = map[string]string{
 	"EVAL": lua.Release, stepAcquire: lua.Acquire, stepRenew: lua.Renew, stepWait: lua.Wait, stepRelease: lua.Release,
-	stepFence: fenceSource, stepNote: lua.Note,
+	stepFence: fenceSource, stepNote: lua.Note, stepRecord: lua.Primary,
 }
 
 var scriptCall = regexp.MustCompile(`call\('([A-Z]+)'`)

@@ -135,7 +135,7 @@ func (s *server) examine(ctx context.Context) {
 	s.findAddress(ctx)
 	for _, check := range []func(context.Context){
 		s.checkClient, s.checkVersion, s.checkRole, s.checkWriters, s.checkLoading, s.checkCluster, s.checkMemory, s.checkPersistence,
-		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkTopology,
+		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkGrace, s.checkTopology,
 	} {
 		if s.silent {
 			return

@@ -1,0 +1,166 @@
+package diagnosis
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/lua"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file checks whether locks outlast a failover or a restart. It needs what redisstore needs to identify a primary.
+// No finding is bad, because locks work without that.
+
+const (
+	checkFailover = "failover"
+
+	// withoutIdentity is what a Locker lacks if it does not notice a new primary.
+	withoutIdentity = "After a failover or a restart there is no grace period: a lock that the new primary lacks can be taken " +
+		"twice until its holder's next renewal, and one whose release it has missed stays taken until its TTL ends."
+
+	// withoutRecord is what a Locker lacks if it notices a new primary, but cannot keep the record there.
+	withoutRecord = "After a failover or a restart there is no grace period: a lock that the new primary lacks is lost, and can " +
+		"be taken twice until its holder gets there. Releases are still repeated."
+
+	// unlessPutBack follows the findings that say which locks a server can forget.
+	unlessPutBack = `They can be taken twice, unless their holders put them back within the grace period: see the check "failover".`
+)
+
+var (
+	primaryScript = script.New(lua.Primary)
+
+	// readRecordScript only reads. But EVAL demands the permission to write its keys, so it tests that too.
+	readRecordScript = script.New(`local t = redis.call('TIME')
+local out = {t[1] .. string.format('%03d', math.floor(t[2] / 1000))}
+for i, field in ipairs(ARGV) do out[i + 1] = redis.call('HGET', KEYS[1], field) or '' end
+return out`)
+)
+
+// checkGrace says whether a new primary has a grace period, and what the latest change of the primary has cost.
+func (s *server) checkGrace(ctx context.Context) {
+	isReplica := s.info["role"] == "slave" || s.info["role"] == "replica"
+	switch {
+	case isReplica || s.mode() == "sentinel":
+	case s.key == "":
+		s.add(checkFailover, OK, "No lock with this prefix lives here.")
+	case s.x.Grace == 0:
+		s.add(checkFailover, Warning, "The options have WithGrace(0). %s Remove that option.", withoutIdentity)
+	case s.infoForbidden:
+		s.add(checkFailover, Warning, "The user may not run INFO. %s The user needs the permission +info.", withoutIdentity)
+	case s.info["master_replid"] == "" || s.info["run_id"] == "":
+		s.add(checkFailover, Warning, "The server does not report master_replid and run_id in INFO. %s "+
+			"Connect without a proxy, or to a server that reports them.", withoutIdentity)
+	case !s.writable || !s.scriptable:
+		s.unknown(checkFailover, "no lock can be taken here now")
+	default:
+		s.checkRecord(ctx)
+	}
+}
+
+func (s *server) checkRecord(ctx context.Context) {
+	key, ok := s.recordKey(ctx)
+	if !ok {
+		return
+	}
+	r, err := s.readRecord(ctx, key)
+	identified := false
+	if err == nil {
+		identified, err = s.tryRecord(ctx, key)
+	}
+	switch {
+	case err != nil:
+		s.recordFailed("Writing the key "+oneLine(key), err, s.remedy(stepRecord, err))
+	case !identified:
+		s.add(checkFailover, Warning, "Scripts may not run INFO, or they run on another server. %s "+
+			"Allow INFO in scripts, and use the address of one primary.", withoutIdentity)
+	default:
+		s.add(checkFailover, OK, "The grace period is on: a new primary grants nothing for %v, while holders put their locks back. %s",
+			s.x.Grace, s.history(r))
+	}
+}
+
+// recordKey returns the key of the server's record. If it has none, it adds the finding.
+func (s *server) recordKey(ctx context.Context) (key string, ok bool) {
+	if s.mode() != "cluster" {
+		return keyspace.Record(s.x.Prefix), true
+	}
+	nodes, err := s.c.ClusterNodes(ctx).Result()
+	if err != nil {
+		s.recordFailed("CLUSTER NODES", err, s.remedy("cluster|nodes", err))
+		return "", false
+	}
+	if key = keyspace.RecordOnNode(s.x.Prefix, nodes); key == "" {
+		s.add(checkFailover, Warning, "No key with this prefix can record the primary in one of this member's hash slots. %s "+
+			"Use a prefix without empty or unmatched braces, or wait until the slots have moved.", withoutRecord)
+	}
+	return key, key != ""
+}
+
+// recordFailed adds the finding for a command without which a Locker has no record.
+func (s *server) recordFailed(what string, err error, remedy string) {
+	switch _, refused := refusal.Text(err); {
+	case !refused:
+		s.fail(err)
+	case refusal.Passing(err) || refusal.Redirected(err):
+		s.unknown(checkFailover, s.why(err))
+	default:
+		s.add(checkFailover, Warning, "%s is refused (%s). %s%s", what, s.why(err), withoutRecord, remedy)
+	}
+}
+
+// tryRecord runs primary.lua on a key of its own in the record's hash slot, and reports whether the script has recognized
+// the server. On the record itself it could begin a grace period, or use one up.
+func (s *server) tryRecord(ctx context.Context, record string) (identified bool, err error) {
+	key := record + ":" + s.x.keyName(0)
+	defer deleteKeys(ctx, s.c, key)
+	reply, err := primaryScript.ByText(ctx, s.c, []string{key}, s.info["run_id"], "", clock.Millis(s.x.Grace), 0, "", 0, trialMillis, 0, 0).Result()
+	return script.Field[string](reply, 0) != "", err
+}
+
+// record has fields of the hash that primary.lua writes, and the server's time.
+type record struct {
+	id, previous     string
+	now, began, ends time.Time
+	kept, lost       int64
+}
+
+func (s *server) readRecord(ctx context.Context, key string) (record, error) {
+	reply, err := readRecordScript.ByText(ctx, s.c, []string{key}, "id", "previous", "began", "ends", "kept", "lost").Result()
+	number := func(i int) int64 {
+		n, _ := strconv.ParseInt(script.Field[string](reply, i), 10, 64) // a missing field is 0, as in the script
+		return n
+	}
+	return record{
+		now: time.UnixMilli(number(0)), id: script.Field[string](reply, 1), previous: script.Field[string](reply, 2),
+		began: time.UnixMilli(number(3)), ends: time.UnixMilli(number(4)), kept: number(5), lost: number(6),
+	}, err
+}
+
+// history says what the record shows of the latest change of the primary.
+func (s *server) history(r record) string {
+	runID, promotion, _ := strings.Cut(r.id, " ")
+	promotedSince := strings.Trim(s.info["master_replid2"], "0") != "" && promotion != s.info["master_replid"]
+	hadGrace := r.ends.After(r.began)
+	switch {
+	case r.id == "":
+		return "No Locker with this prefix has left a record here."
+	case runID != s.info["run_id"] || promotedSince:
+		return "This server has replaced another primary. Its grace period begins when the first Locker with this prefix gets here."
+	case !hadGrace && r.previous == "":
+		return "This server is not known to have replaced another primary."
+	}
+	grace := "Its grace period has ended."
+	if !hadGrace {
+		grace = "It had no grace period, because the first Locker to get here could not tell that from a first start."
+	} else if r.now.Before(r.ends) {
+		grace = fmt.Sprintf("Its grace period is running, for another %v.", r.ends.Sub(r.now))
+	}
+	return fmt.Sprintf("This server replaced another primary at %s, %v ago. %s Locks kept: %d, lost: %d.",
+		r.began.UTC().Format(time.RFC3339), max(r.now.Sub(r.began), 0).Round(time.Second), grace, r.kept, r.lost)
+}
