@@ -114,9 +114,12 @@ func (b *batch) run() {
 		b.Servers = startServers(b.t, b.Kind, b.TTL, *b.fault)
 	}
 	b.resource = openResource(b.t, b.Trials)
-	if b.fault.handed {
+	switch {
+	case b.fault.handed:
 		b.startHanded()
-	} else {
+	case b.fault.graced:
+		b.startTaking()
+	default:
 		b.holder = b.start("holder")
 		await(takeLimit, b.hasAll("holder"))
 		b.rival = b.start("rival")
@@ -158,7 +161,7 @@ func (b *batch) finish() {
 func (b *batch) start(role string) *party {
 	p := &party{orders: orders{
 		Role: role, Seed: b.rnd.Uint64(), Kind: b.Kind, Servers: b.Servers.addrs(), Master: b.Servers.Master, Routes: map[string]string{},
-		Resource: b.resource.socket, TTL: b.TTL, Pace: b.Pace, Trials: b.Trials,
+		Resource: b.resource.socket, TTL: b.TTL, Pace: b.Pace, Trials: b.Trials, InTurn: b.fault.graced,
 	}}
 	if b.fault.proxied {
 		for _, addr := range b.Servers.all() {

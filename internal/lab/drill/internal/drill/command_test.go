@@ -69,6 +69,25 @@ func TestQuick(t *testing.T) {
 	require.Empty(t, left)
 }
 
+// With the grace period no holder loses its lock to a planned failover or a quick restart, and without it two
+// hold one lock. With acknowledged renewals a holder that is cut off with the old primary stops in time.
+func TestGrace(t *testing.T) {
+	redistest.Need(t)
+	redistest.Long(t)
+	play := func(names string) error {
+		var out bytes.Buffer
+		err := Run(t.Context(), []string{"-quick", "-run", names, "-markdown", "", "-json", "", "-svg", ""}, &out)
+		t.Log(out.String())
+		return err
+	}
+	const controls = "^sentinel/control-planned$|^single/control-restart-quick$"
+	err := play("^sentinel/(planned|split-acknowledged)$|^single/restart-quick$|" + controls)
+	for try := 0; try < 3 && errors.Is(err, ErrBlind); try++ { // an overlap is a race, which the holders may all win
+		err = play(controls)
+	}
+	require.NoError(t, err)
+}
+
 // One trial, by its name.
 func TestReplay(t *testing.T) {
 	redistest.Need(t)

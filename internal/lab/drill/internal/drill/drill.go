@@ -136,12 +136,17 @@ func (d *drill) prepare(t testing.TB) {
 
 // variants are the set-ups that share a batch.
 func (j job) variants() (all []trial) {
-	for _, replicas := range []bool{false, true} {
-		if replicas && j.kind != sentinel {
-			continue
-		}
+	setups := []trial{{}}
+	switch {
+	case j.fault.acknowledged:
+		setups = []trial{{Replicas: true, Acknowledged: true}}
+	case j.kind == sentinel && j.fault.control == complete: // WithReplicas would hide what a control has to show
+		setups = append(setups, trial{Replicas: true})
+	}
+	for _, t := range setups {
 		for _, fenced := range []bool{false, true} {
-			all = append(all, trial{Fenced: fenced, Replicas: replicas, Control: j.fault.control, Use: j.fault.use})
+			t.Fenced, t.Control, t.Use = fenced, j.fault.control, j.fault.use
+			all = append(all, t)
 		}
 	}
 	return all
@@ -167,6 +172,9 @@ func (d *drill) programOf(j job, seed uint64, count int) program {
 		TTL: d.ttl * time.Duration(max(1, j.fault.slow)), Pace: d.ttl, Partition: d.partition, Show: -1,
 	}
 	d.mu.Unlock()
+	if j.fault.graced {
+		p.TTL = defaultTTL
+	}
 	for range count {
 		for _, t := range j.variants() {
 			t.Key = fmt.Sprintf("%s:%d", p.ID, len(p.Trials))

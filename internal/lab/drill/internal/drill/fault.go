@@ -30,6 +30,9 @@ type fault struct {
 	failover bool // the Sentinels are to act
 	handed   bool // it comes just after the holder was handed the lock
 	harmless bool // the holder must keep the lock
+	graced   bool // holders must keep their locks, which have the default TTL, by the grace period; see startTaking
+
+	acknowledged bool // all its locks have WithReplicas and WithAcknowledgedRenewals
 
 	// forgets are the kinds on which the lock itself is lost by it, while its holder knows nothing:
 	// then two may hold it for a moment, which no lock on such servers can prevent.
@@ -50,7 +53,8 @@ var (
 )
 
 // faults are all of them. T is the TTL.
-var faults = slices.Concat(networkFaults, processFaults, handOverFaults, serverFaults, memberFaults, clockFaults, useFaults(), controls)
+var faults = slices.Concat(networkFaults, processFaults, handOverFaults, serverFaults, graceFaults, memberFaults, clockFaults,
+	useFaults(), controls, graceControls())
 
 var networkFaults = []fault{
 	jitter(50*time.Millisecond, true), jitter(500*time.Millisecond, false), jitter(5*time.Second, true),
@@ -74,6 +78,8 @@ var networkFaults = []fault{
 	{name: "split", text: "primary and holder are cut off from all others", kinds: []Kind{sentinel}, proxied: true, long: true,
 		own: true, failover: true,
 		forgets: []Kind{sentinel}, do: (*batch).split},
+	{name: "split-acknowledged", text: "the same with WithAcknowledgedRenewals", kinds: []Kind{sentinel}, proxied: true, long: true,
+		own: true, failover: true, acknowledged: true, do: (*batch).split},
 }
 
 // faultOf returns the fault of a name, nil if there is none.
@@ -147,11 +153,9 @@ var serverFaults = []fault{
 			b.restart(0)
 		}},
 	{name: "failover", text: "the primary is killed, the replica takes over", kinds: []Kind{sentinel}, own: true, failover: true,
-		forgets: []Kind{sentinel},
-		do:      (*batch).failover},
+		do: (*batch).failover},
 	{name: "failover-behind", text: "the same with a replica that is 1.5 TTL behind", kinds: []Kind{sentinel},
-		own: true, failover: true, full: true,
-		forgets: []Kind{sentinel}, do: (*batch).failoverBehind},
+		own: true, failover: true, full: true, do: (*batch).failoverBehind},
 }
 
 var clockFaults = []fault{

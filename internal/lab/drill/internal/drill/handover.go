@@ -28,9 +28,7 @@ var handOverFaults = []fault{
 // returns as soon as the holder has them.
 func (b *batch) startHanded() {
 	ctx := context.Background()
-	first := worker{orders: orders{Role: "first", Kind: b.Kind, Servers: b.Servers.addrs(), Master: b.Servers.Master}}
-	locker, err := first.open(b.t, []holdfast.Option{holdfast.WithTTL(b.TTL)})
-	b.must(err)
+	locker := b.ownLocker()
 	defer locker.Close()
 	var locks []*holdfast.Lock
 	for _, t := range b.Trials {

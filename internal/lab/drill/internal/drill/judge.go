@@ -63,7 +63,12 @@ func (b *batch) judge(i int, events []history.Event) outcome {
 		if b.fault.rate != 0 {
 			least = 0 // the margin is what such clocks use up
 		}
-		o.Broken = o.broken(!slices.Contains(b.fault.forgets, b.Kind), least)
+		forgets := slices.Contains(b.fault.forgets, b.Kind)
+		missed := b.missedGrace(rival.Got) || b.missedGrace(holder.Heard)
+		o.Broken = o.broken(!forgets && !missed, least)
+		if b.fault.graced && o.Lost && !missed {
+			o.Broken = append(o.Broken, "the holder lost the lock in spite of the grace period")
+		}
 		if b.fault.harmless && o.Lost {
 			o.Broken = append(o.Broken, "the holder lost the lock to a fault of less than half a TTL")
 		}

@@ -110,13 +110,34 @@ func TestJudgeBeliefs(t *testing.T) {
 		fault  string
 		kind   Kind
 		broken int
-	}{{"cut-holder", single, 1}, {"restart", single, 0}, {"restart", majority, 1}, {"control-unchecked", single, 0}} {
+	}{{"cut-holder", single, 1}, {"restart", single, 0}, {"restart", majority, 1}, {"control-unchecked", single, 0},
+		{"failover-behind", sentinel, 1}, {"split", sentinel, 0}, {"split-acknowledged", sentinel, 1}, {"control-planned", sentinel, 0}} {
 		s := handOver(0, 0)
 		s.believe("holder", 350)
 		o := s.judge(test.fault, test.kind, false, nil)
 		require.True(t, o.Believed, test)
 		require.Len(t, o.Broken, test.broken, test)
 	}
+}
+
+// Within the grace a holder must keep its lock, unless its process stood still for most of it. An overlap is
+// counted even then.
+func TestJudgeGrace(t *testing.T) {
+	overlap := func(heard time.Duration, gaps ...gap) outcome {
+		s := handOver(0, 0)
+		s.believe("holder", 350)
+		o := s.judge("planned", sentinel, false, func(b *batch) {
+			b.holder.report.Holds[0].Heard, b.rival.report.Holds[0].Got = heard, 8*time.Second
+			b.holder.report.Gaps = gaps
+		})
+		require.True(t, o.Believed)
+		return o
+	}
+	require.Len(t, overlap(0).Broken, 1)
+	require.Len(t, overlap(7*time.Second).Broken, 2, "and it has lost the lock")
+	require.Len(t, overlap(0, gap{time.Second, 5 * time.Second}).Broken, 1, "that was before the grace")
+	require.Len(t, overlap(0, gap{6 * time.Second, 7 * time.Second}).Broken, 1, "that left it time")
+	require.Empty(t, overlap(9*time.Second, gap{5 * time.Second, 9 * time.Second}).Broken)
 }
 
 // A holder that hears too late is excused only by a process that did not run.

@@ -29,6 +29,7 @@ const (
 	sharedTokens control = "shared tokens" // a plain counter, and a resource that does not compare owners
 	forgetful    control = "forgetful"     // servers are called durable that are not
 	tooFast      control = "too fast"      // servers' clocks are faster than drift and margin allow for
+	graceless    control = "no grace"      // WithGrace(0)
 )
 
 // replicaLimit is how long a replica may take to acknowledge a lock.
@@ -37,15 +38,21 @@ const replicaLimit = 200 * time.Millisecond
 // perLocker is how many trials share a Locker and its clients, as locks of a service do.
 const perLocker = 5
 
+// lockersFor returns how many Lockers a worker has. They take the trials in rotation.
+func lockersFor(trials []trial) int { return (len(trials) + perLocker - 1) / perLocker }
+
 // lockers returns a Locker for each few trials, closed at the end of t.
 func (w *worker) lockers(t testing.TB) (all []*holdfast.Locker) {
 	options := []holdfast.Option{
 		holdfast.WithTTL(w.TTL), holdfast.WithHolder(w.Role), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
 	}
-	if w.Trials[0].Control == forgetful {
+	switch w.Trials[0].Control {
+	case forgetful:
 		options = append(options, redlock.WithDurableInstances())
+	case graceless, sharedTokens: // the latter has no time to lose while its holder is stopped
+		options = append(options, holdfast.WithGrace(0))
 	}
-	for range (len(w.Trials) + perLocker - 1) / perLocker {
+	for range lockersFor(w.Trials) {
 		l, err := w.open(t, options)
 		harness.Must(t, err)
 		all = append(all, l)
@@ -92,6 +99,9 @@ func (w *worker) options(t trial) (options []holdfast.Option) {
 	}
 	if t.Replicas {
 		options = append(options, holdfast.WithReplicas(1, replicaLimit))
+	}
+	if t.Acknowledged {
+		options = append(options, holdfast.WithAcknowledgedRenewals())
 	}
 	return options
 }

@@ -10,6 +10,7 @@ import (
 	"net/rpc"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	_ "modernc.org/sqlite" // the driver
@@ -26,9 +27,15 @@ type Resource struct {
 	fence  *sqlfence.Fence
 	socket string
 
+	rivalHeldBack atomic.Bool // its turn does not come when the holder has the lock, but only by giveTurn
+
 	mu     sync.Mutex
 	inside map[string]map[string]bool // the locks that each worker has taken, by its role
+	turns  map[turn]chan struct{}     // closed when the turn has come; the map itself does not change
 }
+
+// turn is the moment from which a worker may ask for a lock. That of the rival comes when the holder has it.
+type turn struct{ role, key string }
 
 // Claim is what a holder shows to the resource, and what it writes.
 type Claim struct {
@@ -63,6 +70,12 @@ func openResource(t testing.TB, trials []trial) *Resource {
 		harness.Must(t, err)
 	}
 	r := &Resource{db: db, fence: fence, socket: filepath.Join(dir, "resource"), inside: map[string]map[string]bool{"holder": {}, "rival": {}}}
+	r.turns = map[turn]chan struct{}{}
+	for role := range r.inside {
+		for _, trial := range trials {
+			r.turns[turn{role, trial.Key}] = make(chan struct{})
+		}
+	}
 	r.serve(t)
 	return r
 }
@@ -85,6 +98,9 @@ func (r *Resource) serve(t testing.TB) {
 	})
 	t.Cleanup(func() {
 		_ = listener.Close()
+		for turn := range r.turns { // ServeConn waits for calls in flight
+			r.giveTurn(turn.role, turn.key)
+		}
 		all.Wait()
 	})
 }
@@ -98,9 +114,29 @@ func (r *Resource) entered(role string) int {
 
 // enters notes that a holder has taken its lock.
 func (r *Resource) enters(c Claim) {
+	if !r.rivalHeldBack.Load() {
+		r.giveTurn("rival", c.Key)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.inside[c.Role][c.Key] = true
+}
+
+// giveTurn lets a worker ask for a lock. It may be called again.
+func (r *Resource) giveTurn(role, key string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	select {
+	case <-r.turns[turn{role, key}]:
+	default:
+		close(r.turns[turn{role, key}])
+	}
+}
+
+// AwaitTurn returns when the worker may ask for the lock.
+func (r *Resource) AwaitTurn(c Claim, _ *Answer) error {
+	<-r.turns[turn{c.Role, c.Key}]
+	return nil
 }
 
 // Enter makes the resource refuse all older tokens.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // Clients of a Sentinel set log in, though anybody may come in without. When the primary begins to want
@@ -21,6 +23,8 @@ const (
 func (b *batch) split() {
 	set := b.Servers.set
 	admin := b.admin()
+	// The new primary needs a replica of its own, or it would refuse all locks with WithReplicas until the end.
+	b.awaitReplica(redistest.Start(b.t, redistest.ReplicaOf(set.Replica)))
 	b.begin()
 	for i, addr := range b.Servers.all() {
 		proxy := b.holder.proxies[i]
@@ -32,6 +36,7 @@ func (b *batch) split() {
 	}
 	b.shutOut(admin, isReplica, isSentinel)
 	time.Sleep(b.Partition)
+	await(takeLimit, b.hasAll("rival")) // a short partition would end within the grace period
 	b.must(admin.ConfigSet(b.t.Context(), "requirepass", "").Err())
 }
 

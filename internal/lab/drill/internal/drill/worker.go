@@ -44,6 +44,7 @@ type orders struct {
 	TTL      time.Duration
 	Pace     time.Duration // see program
 	Trials   []trial
+	InTurn   bool // it asks for a lock only when Resource.AwaitTurn has returned
 }
 
 // trial is one lock, for which two workers compete.
@@ -53,6 +54,8 @@ type trial struct {
 	Fenced   bool
 	Replicas bool    // WithReplicas
 	Control  control // what is left out, so that the drill has something to see
+
+	Acknowledged bool // WithAcknowledgedRenewals
 }
 
 // hold is what became of a worker's part in a trial, beside its history. Times are those of the
@@ -128,7 +131,12 @@ func (w *worker) run(t testing.TB) {
 // take takes the lock of one trial.
 func (w *worker) take(i int, t trial, locker *holdfast.Locker, h *hold) {
 	rnd := rand.New(rand.NewPCG(w.Seed, uint64(i)))
-	w.sleep(context.Background(), share(rnd, 0, w.Pace/3)) // renewals shall not come all at once
+	if !w.InTurn {
+		w.sleep(context.Background(), share(rnd, 0, w.Pace/3)) // renewals shall not come all at once
+	} else if err := w.awaitTurn(t); err != nil {
+		h.Failed = err.Error()
+		return
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	detach := context.AfterFunc(w.ctx, cancel) // which ends the wait, but not the lock
@@ -139,6 +147,16 @@ func (w *worker) take(i int, t trial, locker *holdfast.Locker, h *hold) {
 	}
 	if err := w.hold(t, taken, h, rnd); err != nil {
 		h.Failed = err.Error()
+	}
+}
+
+// awaitTurn waits until the worker may ask for the lock of a trial.
+func (w *worker) awaitTurn(t trial) error {
+	select {
+	case call := <-w.resource.Go("Resource.AwaitTurn", Claim{Role: w.Role, Key: t.Key}, new(Answer), nil).Done:
+		return call.Error
+	case <-w.ctx.Done():
+		return errors.New("its turn has never come")
 	}
 }
 
