@@ -21,17 +21,19 @@ const defaultTimeout = 5 * time.Second
 // conn is one connection, used by one goroutine at a time. It dials when it is first used, and again
 // when its session is no longer fit for use.
 type conn struct {
-	link   *Link
-	ctx    context.Context // canceling it interrupts a command, which fails with the cause
-	cancel context.CancelCauseFunc
-	epoch  atomic.Uint32 // [Link.epoch] when it dialed
+	link     *Link
+	ctx      context.Context // canceling it interrupts a command, which fails with the cause
+	cancel   context.CancelCauseFunc
+	epoch    atomic.Uint32 // [Link.epoch] when it dialed
+	switches atomic.Uint32 // Link.switches then
 
 	// What follows is guarded by Link.mu.
-	requests []*request // under way
-	used     time.Time  // when the latest were sent
-	proven   bool       // it has been answered on
-	looks    int        // of the monitor, since then
-	endTest  func()     // ends the test of a slow connection
+	requests  []*request // under way
+	used      time.Time  // when the latest were sent
+	preparing bool       // it will take the requests of its lane when it is ready
+	proven    bool       // it has been answered on
+	looks     int        // of the monitor, since then
+	endTest   func()     // ends the test of a slow connection
 
 	// What follows belongs to the goroutine that sends.
 	batch   []redis.Cmder
@@ -39,12 +41,17 @@ type conn struct {
 	session *session      // nil: not connected
 	dialed  clock.Instant // when the dial of the session began
 	replica bool          // the Guard has found that the session leads to a replica
+
+	outdated       bool      // it works, but is to be replaced
+	reprievedUntil time.Time // it is used although it is outdated, see [Link.unpark]
+	successors     uint32    // Link.connects at that time
 }
 
 func (l *Link) newConn() *conn {
 	c := &conn{link: l}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.epoch.Store(l.epoch())
+	c.switches.Store(l.switches.Load())
 	return c
 }
 
@@ -80,15 +87,22 @@ const probeEvery = 64
 // errUnfit says that nothing was sent, because the connection would have to be replaced first.
 var errUnfit = errors.New("the connection is no longer fit for use")
 
-// prepare gives the conn a session that can be used, or returns errUnfit if it may not dial. Dialers and hooks
-// get the values of caller.
+// prepare gives the conn a session that can be used. It returns errUnfit if it may not dial, or if its session is
+// outdated. Dialers and hooks get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
-	fit := c.connected() && !c.replica && c.epoch.Load() == c.link.epoch() && c.session.reuse(c.ctx)
+	l := c.link
+	reprieved := !c.reprievedUntil.IsZero()
+	superseded := c.switches.Load() != l.switches.Load() || (reprieved && c.successors != l.connects.Load())
+	fit := c.connected() && !c.replica && !superseded && c.session.reuse(c.ctx)
 	inBurst := fit && c.session.burst > probeEvery && c.session.burst%probeEvery != 0
-	if !inBurst && c.link.clientClosed() {
+	if !inBurst && l.clientClosed() {
 		return redis.ErrClosed
 	}
 	if fit {
+		c.outdated = (c.epoch.Load() != l.epoch() || c.session.expired()) && !c.session.lastUsed.Before(c.reprievedUntil)
+		if c.outdated {
+			return errUnfit
+		}
 		return nil
 	}
 	c.disconnect()
@@ -98,19 +112,26 @@ func (c *conn) prepare(caller context.Context) error {
 	if c.noDial {
 		return errUnfit
 	}
-	ctx := valuesFrom{c.ctx, caller}
-	epoch, err := c.link.watchPrimary(ctx)
-	if err != nil {
-		return &connectError{error: err}
-	}
-	c.epoch.Store(epoch)
-	c.dialed = clock.Now()
-	socket, err := c.link.dial(ctx)
+	return c.connect(valuesFrom{c.ctx, caller})
+}
+
+// connect gives the conn a new session.
+func (c *conn) connect(ctx context.Context) error {
+	l := c.link
+	c.epoch.Store(l.epoch())
+	c.switches.Store(l.switches.Load())
+	c.dialed, c.reprievedUntil = clock.Now(), time.Time{}
+	socket, err := l.dial(ctx)
 	if err != nil {
 		return &connectError{error: err, inDial: true}
 	}
 	c.session = c.newSession(newSocket(socket))
-	return c.identify(ctx)
+	if err := c.identify(ctx); err != nil {
+		return err
+	}
+	l.connects.Add(1)
+	l.watchPrimary(ctx)
+	return nil
 }
 
 // dial connects through the user's hooks and dialer. It returns when ctx is canceled, even if they do not.
@@ -119,7 +140,7 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 		conn net.Conn
 		err  error
 	}
-	o, done := l.client.Options(), make(chan result)
+	done := make(chan result)
 	go func() { // ends with the dialer
 		r := result{err: errExited}
 		defer func() {
@@ -131,12 +152,10 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 				}
 			}
 		}()
-		limited, cancel := context.WithTimeout(ctx, cmp.Or(o.DialTimeout, defaultTimeout))
-		defer cancel()
-		r.err = refusal.Contain(func() (err error) {
-			r.conn, err = chain(l.hooks.List(), redis.Hook.DialHook, o.Dialer)(limited, o.Network, o.Addr)
-			return err
-		})
+		if l.sentinel {
+			defer time.AfterFunc(maxPatience, l.leaveSilentSentinel).Stop()
+		}
+		r.conn, r.err = l.dialWithin(ctx)
 	}()
 	select {
 	case r := <-done:
@@ -144,6 +163,18 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// dialWithin calls the user's hooks and dialer, with the client's timeout.
+func (l *Link) dialWithin(ctx context.Context) (conn net.Conn, err error) {
+	o := l.client.Options()
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.DialTimeout, defaultTimeout))
+	defer cancel()
+	err = refusal.Contain(func() (err error) {
+		conn, err = chain(l.hooks.List(), redis.Hook.DialHook, o.Dialer)(ctx, o.Network, o.Addr)
+		return err
+	})
+	return conn, err
 }
 
 // fitPipe returns how many commands may be written at a time to a net.Pipe, as tests use it. Replies are
@@ -170,6 +201,11 @@ func (c *conn) send(caller context.Context, cmds []redis.Cmder) (broken error) {
 	if errors.Is(broken, errUnfit) {
 		return broken
 	}
+	return c.write(caller, cmds, broken)
+}
+
+// write is send for a connection whose preparation has ended with broken.
+func (c *conn) write(caller context.Context, cmds []redis.Cmder, broken error) error {
 	ctx := c.ctx
 	if !c.connected() { // the handshake is yet to come
 		ctx = valuesFrom{c.ctx, caller}

@@ -105,19 +105,29 @@ func (l *Link) Check(ctx context.Context, fresh bool) error {
 		err = ErrReplica
 	}
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err != nil || (fresh && l.hasCurrentConn()) {
+	if (err != nil && !c.outdated) || (fresh && l.hasCurrentConn()) {
 		l.discard(c)
 	} else {
 		c.used = time.Now()
 		l.put(c, nil)
+	}
+	for i := range l.lanes {
+		l.dispatch(&l.lanes[i])
+	}
+	l.mu.Unlock()
+	if errors.Is(err, errUnfit) {
+		return l.Check(ctx, true)
 	}
 	return err
 }
 
 // hasCurrentConn reports whether an idle connection leads to the present primary; mu is held.
 func (l *Link) hasCurrentConn() bool {
-	return len(l.idle) > 0 && l.idle[len(l.idle)-1].epoch.Load() == l.epoch()
+	if len(l.idle) == 0 {
+		return false
+	}
+	c := l.idle[len(l.idle)-1]
+	return c.epoch.Load() == l.epoch() && c.switches.Load() == l.switches.Load() && c.reprievedUntil.IsZero()
 }
 
 // Any returns a way to send commands to this Link's server, whichever server their keys belong to.
@@ -134,6 +144,7 @@ func (l *Link) Disconnect() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.discardIdle()
+	l.discardParked()
 }
 
 // identify shows the connection to the Guard. After an error it is no longer connected.
@@ -214,8 +225,7 @@ func (c ownConn) Addr() string {
 func (c ownConn) Dialed() clock.Instant { return c.dialed }
 
 func (c ownConn) Adopt() {
-	c.link.switches.Add(1)
-	c.epoch.Add(1)
+	c.switches.Store(c.link.switches.Add(1))
 }
 
 // The client's pool does not show its connections. So the Guard sees the pool as one, whenever that has dialed.

@@ -10,6 +10,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 const (
@@ -28,7 +29,7 @@ const (
 
 // lane is a queue of requests, and the connections that serve it. It is guarded by Link.mu.
 //
-// Invariant: while a request waits, the lane has no room for another connection. A request that is
+// Invariant: while a request waits, the lane has no room for another connection, or one is being made. A request that is
 // abandoned while it waits is never sent.
 type lane struct {
 	urgent, ordinary []*request
@@ -38,6 +39,20 @@ type lane struct {
 }
 
 func (ln *lane) waiting() bool { return len(ln.urgent)+len(ln.ordinary) > 0 }
+
+// first returns the request that is next.
+func (ln *lane) first() *request {
+	if len(ln.urgent) > 0 {
+		return ln.urgent[0]
+	}
+	return ln.ordinary[0]
+}
+
+// dropEnded removes the requests that nobody waits for any more.
+func (ln *lane) dropEnded() {
+	ended := func(r *request) bool { return r.ended }
+	ln.urgent, ln.ordinary = slices.DeleteFunc(ln.urgent, ended), slices.DeleteFunc(ln.ordinary, ended)
+}
 
 func (ln *lane) hasRoom(urgent bool) bool {
 	return ln.prompt < width && (len(ln.busy) < maxConns || urgent && len(ln.busy) < maxConns+urgentConns)
@@ -51,7 +66,7 @@ type request struct {
 	conn    *conn         // nil: it waits
 	wake    chan struct{} // one element: it has ended
 	ended   bool
-	gaveUp  bool
+	failure error       // why it has ended before its replies came
 	looks   int         // of the monitor
 	unwatch func() bool // nil: nobody watches ctx yet
 }
@@ -123,8 +138,12 @@ func (l *Link) sendDirect(ln *lane, r *request) error {
 
 // awaitBatch waits until r has ended, and copies its replies to cmds.
 func (l *Link) awaitBatch(r *request, cmds []redis.Cmder) error {
-	if <-r.wake; r.gaveUp {
+	<-r.wake
+	switch {
+	case errors.Is(r.failure, errAbandoned):
 		return errAbandoned
+	case r.failure != nil:
+		return fail(cmds, r.failure)
 	}
 	for i, cmd := range cmds {
 		copyReply(cmd, r.cmds[i])
@@ -137,7 +156,7 @@ func (l *Link) awaitBatch(r *request, cmds []redis.Cmder) error {
 
 // dispatch starts a goroutine for the requests that wait, if there is room; mu is held.
 func (l *Link) dispatch(ln *lane) {
-	if ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) {
+	if l.needsSender(ln) {
 		ln.prompt++
 		ln.gathering++
 		l.group.Start(func() { // ends when no request waits
@@ -148,31 +167,37 @@ func (l *Link) dispatch(ln *lane) {
 	}
 }
 
+// needsSender reports whether requests wait that a further connection could take; mu is held.
+func (l *Link) needsSender(ln *lane) bool {
+	return ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) && !l.awaitsConn(ln)
+}
+
 // sendBatch sends what waits. It reports whether this goroutine still counts in ln.prompt, and so
 // must go on.
 func (l *Link) sendBatch(ln *lane) (more bool) {
 	l.mu.Lock()
 	ln.gathering--
-	if ln.prompt--; !ln.waiting() || !ln.hasRoom(len(ln.urgent) > 0) {
+	ln.prompt--
+	if len(l.idle) == 0 { // no connection is made for requests that have ended
+		ln.dropEnded()
+	}
+	if !l.needsSender(ln) {
 		l.mu.Unlock()
 		return false
 	}
 	ln.prompt++
 	c := l.begin(ln, time.Now())
-	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
-		c.fill(&ln.ordinary, room)
-	}
-	ctx := context.Background()
-	if len(c.requests) > 0 {
-		ctx = c.requests[0].ctx // for the handshake, if there is one
-	}
+	c.preparing = true
+	ctx := ln.first().ctx // for the handshake, if there is one
 	l.monitor.set(lookEvery)
-	l.dispatch(ln)
 	l.mu.Unlock()
 
 	broken := errExited
 	defer func() {
 		exited := errors.Is(broken, errExited)
+		if exited && c.preparing {
+			l.takeWaiting(ln, c, errExited)
+		}
 		if exited {
 			_ = fail(c.batch, errExited)
 		}
@@ -187,8 +212,30 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 			ln.gathering++
 		}
 	}()
-	broken = c.send(ctx, c.batch)
+	err := refusal.Contain(func() error { return c.prepare(ctx) })
+	if l.takeWaiting(ln, c, err) {
+		broken = c.write(ctx, c.batch, err)
+	} else {
+		broken = err
+	}
 	return
+}
+
+// takeWaiting gives the requests that wait to a connection whose preparation has ended with err, and reports whether
+// there are any. They fail with that error, unless another connection can serve them.
+func (l *Link) takeWaiting(ln *lane, c *conn, err error) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.preparing = false
+	if err != nil && (errors.Is(err, errUnfit) || c.ctx.Err() != nil || (isConnectError(err) && l.unpark())) {
+		return false
+	}
+	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
+		c.fill(&ln.ordinary, room)
+	}
+	l.monitor.set(lookEvery)
+	l.dispatch(ln)
+	return len(c.batch) > 0
 }
 
 var errExited = errors.New("a hook of the client has ended its goroutine")

@@ -4,10 +4,11 @@
 // A command passes the hooks of the user's client (sender.go). If a connection is free, the caller's
 // goroutine writes it and reads the reply. Otherwise it waits for the next batch, which shares one
 // write (lane.go). A call returns when its context ends, whatever the server and the network do
-// (monitor.go). A [Guard] is told which server each connection leads to (guard.go).
+// (monitor.go). It does not depend on a new connection (fallback.go). A [Guard] is told which server each connection leads to (guard.go).
 package link
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -38,10 +39,12 @@ type Link struct {
 	// connection to itself, makes one try, and writes nothing after it has returned.
 	Direct Sender
 
+	ctx       context.Context // ends what no caller waits for
 	client    *redis.Client
 	hooks     clients.Hooks
-	sentinel  bool   // see sentinel.go
-	onStall   func() // if not nil, it is called again and again while a reply is overdue
+	sentinel  bool                  // see sentinel.go
+	onStall   func()                // if not nil, it is called again and again while a reply is overdue
+	hasMoved  func(key string) bool // if not nil, it reports whether key belongs to another Link by now
 	connector connector
 	group     *group.Group
 	pinned    chan struct{} // one element for each connection that Pin has lent
@@ -50,8 +53,11 @@ type Link struct {
 
 	guard     Guard         // nil: all commands are sent to any server
 	pooled    bool          // all commands go through the client's pool, see shared.go
-	switches  atomic.Uint32 // how often all connections were given up; part of the epoch
+	switches  atomic.Uint32 // how often all connections were given up
+	connects  atomic.Uint32 // how many have been made
 	poolDials atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
+
+	testingPool, leavingSentinel atomic.Bool
 
 	probeMu sync.Mutex
 	probe   *clients.ClosedProbe // nil until it is needed
@@ -59,6 +65,7 @@ type Link struct {
 	mu        sync.Mutex
 	lanes     [2]lane
 	idle      []*conn // the one that was used last is last
+	parked    *conn   // an outdated one, see fallback.go
 	spare     []*request
 	monitor   alarm
 	stall     alarm
@@ -71,7 +78,7 @@ type Link struct {
 func New(client *redis.Client, g *group.Group) *Link {
 	known := clients.Of(client)
 	l := &Link{
-		client: client, hooks: known.Hooks, sentinel: known.Kind == clients.Sentinel,
+		ctx: context.Background(), client: client, hooks: known.Hooks, sentinel: known.Kind == clients.Sentinel,
 		connector: connector{options: client.Options()},
 		needed:    new(atomic.Bool), group: g, pinned: make(chan struct{}, client.Options().PoolSize),
 	}
@@ -91,6 +98,7 @@ func (l *Link) Close() {
 	l.closed = true
 	idle := l.idle
 	l.idle = nil
+	l.discardParked()
 	l.mu.Unlock()
 	for _, c := range idle {
 		c.close()
@@ -113,12 +121,19 @@ func (l *Link) take() *conn {
 // has failed says nothing of the others, which may be the only ones that work; mu is held.
 func (l *Link) put(c *conn, err error) {
 	switch {
-	case c.ctx.Err() != nil, l.closed, !c.connected(), !c.proven && err != nil:
+	case c.ctx.Err() != nil, l.closed, !c.connected():
+		l.discard(c)
+	case c.outdated:
+		l.park(c)
+	case !c.proven && err != nil:
 		l.discard(c)
 	case err != nil:
 		l.discard(c)
 		l.discardIdle()
 	default:
+		if !c.proven {
+			l.discardParked()
+		}
 		c.proven = true
 		l.idle = append(l.idle, c)
 		l.reaper.set(spareTime)
@@ -147,6 +162,12 @@ func (l *Link) reap() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.reaper.armed = false
+	if c := l.parked; c != nil {
+		if clientClosed || (time.Since(c.used) >= restTime && !l.needed.Load()) {
+			l.discardParked()
+		}
+		l.reaper.set(spareTime)
+	}
 	for len(l.idle) > 0 {
 		keep := restTime
 		if len(l.idle) > restConns {

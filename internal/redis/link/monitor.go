@@ -77,7 +77,7 @@ func (l *Link) watch(r *request) {
 		if r.ended {
 			return
 		}
-		r.gaveUp = true
+		r.failure = errAbandoned
 		r.end()
 		if r.conn != nil && !slices.ContainsFunc(r.conn.requests, func(r *request) bool { return !r.ended }) {
 			r.conn.abandon()
@@ -99,7 +99,7 @@ func (l *Link) checkStalled() {
 			l.stall.set(stallTime)
 			silence := time.Since(c.used)
 			stalled = stalled || silence >= stallTime
-			if silence >= maxPatience && c.epoch.Load() != epoch {
+			if silence >= maxPatience && (c.epoch.Load() != epoch || c.switches.Load() != l.switches.Load()) {
 				c.cancel(errSwitched)
 			}
 		}
@@ -108,6 +108,9 @@ func (l *Link) checkStalled() {
 	if stalled && l.onStall != nil {
 		l.onStall()
 	}
+	l.group.Add()
+	defer l.group.Done()
+	l.findAnotherWay()
 }
 
 // testLater has a slow connection tested if it stays silent; mu is held.
@@ -144,6 +147,11 @@ func (l *Link) replace(unanswered context.Context, silent *conn) {
 	c := l.newConn()
 	l.mu.Unlock()
 	stop := context.AfterFunc(unanswered, c.abandon)
+	defer time.AfterFunc(stallTime, func() { // no new connection may be possible
+		if l.poolReplies() && unanswered.Err() == nil {
+			silent.cancel(ErrSilent)
+		}
+	}).Stop()
 	ping := redis.NewCmd(c.ctx, "ping")
 	_ = c.send(context.Background(), []redis.Cmder{ping})
 	if err := ping.Err(); !stop() || err != nil && !refusal.Has(err, "NOPERM") {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -42,11 +43,7 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 			return nil, nil, &limitedError{err}
 		}
 	}
-	l.mu.Lock()
-	c := l.take()
-	l.mu.Unlock()
-	stop := context.AfterFunc(ctx, c.abandon)
-	failure := refusal.Contain(func() error { return c.prepare(ctx) })
+	c, stop, failure := l.preparePinned(ctx)
 	unpin = func() bool {
 		interrupted := !stop()
 		switch {
@@ -75,6 +72,42 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 	return c.session.Conn, unpin, nil
 }
 
+// preparePinned returns a connection that is closed when ctx ends, until stop is called.
+func (l *Link) preparePinned(ctx context.Context) (c *conn, stop func() bool, err error) {
+	for {
+		l.mu.Lock()
+		c = l.take()
+		l.mu.Unlock()
+		c.noDial = false
+		stop = context.AfterFunc(ctx, c.abandon)
+		err = refusal.Contain(func() error { return c.prepare(ctx) })
+		if !errors.Is(err, errUnfit) {
+			return c, stop, err
+		}
+		stop()
+		l.putPinned(c, nil)
+	}
+}
+
+// awaitConn returns an error if the Link has no idle connection and gets none. It lets a harmless command for key wait
+// in a lane, which has the fallbacks for that.
+func (l *Link) awaitConn(ctx context.Context, key string) error {
+	l.mu.Lock()
+	ready := l.hasCurrentConn() || l.closed
+	l.mu.Unlock()
+	if ready {
+		return nil
+	}
+	err := l.Ordinary.exchange(ctx, []redis.Cmder{redis.NewCmd(ctx, "pttl", key)}, false)
+	switch {
+	case errors.Is(err, errAbandoned):
+		return ctx.Err()
+	case isConnectError(err):
+		return err
+	}
+	return nil
+}
+
 // putPinned takes back a pinned connection. That its caller has canceled says nothing about the others.
 func (l *Link) putPinned(c *conn, failure error) {
 	l.mu.Lock()
@@ -101,15 +134,23 @@ type Pinned struct {
 	wrote bool // a command may have run
 }
 
-// Pin calls fn with a connection as [Link.Pin] does. If the server accepts no new one, it calls fn
-// again with one of the client's pool, which ctx does not interrupt. The client must not be Pooled.
+// Pin calls fn with a connection as [Link.Pin] does. If there is none, it calls fn again: with one of the client's
+// pool, which ctx does not interrupt, or with one to the server that has the key by now. The client must not be Pooled.
 func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error {
-	p := &Pinned{router: r}
-	err := p.run(ctx, fn)
-	if p.link != nil && p.link.poolMayWork(err) {
-		return (&Pinned{router: r, borrow: true}).run(ctx, fn)
+	for n := 0; ; n++ {
+		p := &Pinned{router: r}
+		err := p.run(ctx, fn)
+		if p.link != nil && p.link.poolMayWork(err) {
+			return (&Pinned{router: r, borrow: true}).run(ctx, fn)
+		}
+		if !isConnectError(err) || !repeatable(err) || n >= r.retries {
+			return err
+		}
+		r.client.Reload()
+		if !bound.Sleep(ctx, stallTime) {
+			return err
+		}
 	}
-	return err
 }
 
 func (p *Pinned) run(ctx context.Context, fn func(*Pinned) error) (err error) {
@@ -155,6 +196,10 @@ func (p *Pinned) connect(ctx context.Context, cmd redis.Cmder) error {
 		return nil
 	}
 	l, err := p.router.LinkFor(ctx, firstKey(cmd))
+	p.link = l
+	if err == nil && !p.borrow {
+		err = l.awaitConn(ctx, firstKey(cmd))
+	}
 	if err != nil {
 		return err
 	}

@@ -37,6 +37,9 @@ func (r *Router) redirect(from *Link, err error) (to target, ok bool) {
 	ownHost, _, _ := net.SplitHostPort(from.client.Options().Addr)
 	addr := net.JoinHostPort(cmp.Or(host, ownHost), port)
 	link := r.linkAt(cluster, addr, from)
+	if link == from && words[0] == "MOVED" { // another server has its name now
+		from.Disconnect()
+	}
 	return target{link: link, asking: words[0] == "ASK"}, link != nil
 }
 

@@ -118,10 +118,7 @@ func (rt *route) retry(ctx context.Context, attempted []delivery) {
 // mayRetry reports whether a command that has failed may be sent to the primary of its key again.
 func (d delivery) mayRetry() bool {
 	err := d.cmd.Err()
-	if unsent, ok := errors.AsType[*connectError](err); ok && unsent.inDial {
-		return false // the Link has retried the dial; the caller's next call will find a new primary
-	}
-	return repeatable(err) && (d.to.link == nil || !d.cmd.NoRetry())
+	return repeatable(err) && (d.to.link == nil || isConnectError(err) || !d.cmd.NoRetry())
 }
 
 // attempt sends each command once, in one round trip to each server, and sets its target. Servers do

@@ -25,6 +25,7 @@ type Router struct {
 	// These have the meanings that they have in a [Link].
 	Ordinary, Joining, Urgent, Renewals Processor
 
+	ctx    context.Context
 	client clients.Client
 	group  *group.Group
 	only   *Link // of a client that has one primary
@@ -44,10 +45,10 @@ type Router struct {
 	closed   bool
 }
 
-// NewRouter returns a Router for client. Its goroutines are counted in g. newGuard, unless nil, makes the Guard of
-// each Link.
-func NewRouter(client clients.Client, g *group.Group, newGuard func(*Link) Guard) *Router {
-	r := &Router{client: client, group: g, newGuard: newGuard}
+// NewRouter returns a Router for client. Its goroutines are counted in g, and those that no caller waits for end
+// with ctx. newGuard, unless nil, makes the Guard of each Link.
+func NewRouter(ctx context.Context, client clients.Client, g *group.Group, newGuard func(*Link) Guard) *Router {
+	r := &Router{ctx: ctx, client: client, group: g, newGuard: newGuard}
 	if client.Pooled() {
 		pool := shared{client: client, group: g}
 		switch client.Inner.(type) {
@@ -154,6 +155,12 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 	}
 	l := r.newLink(server)
 	l.needed = &r.needed
+	if r.client.Sharded() {
+		l.hasMoved = func(key string) bool {
+			now, err := r.LinkFor(r.ctx, key)
+			return err == nil && now != l
+		}
+	}
 	r.links.Store(server, l)
 	return l
 }
@@ -161,7 +168,7 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 // newLink returns a Link that is closed if the Router is; mu is held.
 func (r *Router) newLink(server *redis.Client) *Link {
 	l := New(server, r.group)
-	l.onStall, l.pooled = r.client.Reload, r.client.Pooled()
+	l.ctx, l.onStall, l.pooled = r.ctx, r.client.Reload, r.client.Pooled()
 	if r.newGuard != nil {
 		l.guard = r.newGuard(l)
 	}

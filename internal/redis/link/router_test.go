@@ -21,7 +21,7 @@ import (
 func newRouter(t *testing.T, client redis.UniversalClient) *link.Router {
 	known := clients.Of(client)
 	require.Empty(t, known.Limitation(), "go-redis stores its hooks differently")
-	r := link.NewRouter(known, new(group.Group), nil)
+	r := link.NewRouter(t.Context(), known, new(group.Group), nil)
 	t.Cleanup(r.Close)
 	return r
 }

@@ -81,6 +81,12 @@ func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder, pool redis.Proc
 		case s.direct:
 			return err
 		case unsent != nil && unsent.inDial && repeatable(err):
+			if s.link.hasMoved != nil {
+				s.link.onStall() // a server that has gone sends no redirect
+				if s.link.hasMoved(firstKey(cmds[len(cmds)-1])) {
+					return err
+				}
+			}
 			if dials++; dials >= o.DialerRetries {
 				return err
 			}

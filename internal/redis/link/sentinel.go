@@ -3,10 +3,14 @@ package link
 import (
 	"context"
 	"errors"
+	"sync"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // A Sentinel client's dialer asks the Sentinels for the primary, so a new connection is always right.
@@ -15,38 +19,31 @@ import (
 // once, and counts them in PoolStats.
 //
 // So a Link makes sure that those pools have a connection, and replaces its own whenever that count
-// changes. The count also changes for other reasons, which costs a needless dial.
+// changes. The count also changes for other reasons, which costs a needless dial. A Guard notices most
+// switches sooner, but not for a user who may not ask the server who it is.
 
 var errSwitched = errors.New("no reply, and the Sentinels may have named another primary")
 
-// epoch returns a number that changes when the primary may have changed.
+// epoch returns a number that changes when the Sentinels may have named another primary.
 func (l *Link) epoch() uint32 {
 	if !l.sentinel {
-		return l.switches.Load()
+		return 0
 	}
 	_, removed := poolCounts(l.client)
-	return l.switches.Load() + removed
+	return removed
 }
 
-// watchPrimary returns the epoch for a connection that is about to be dialed.
-func (l *Link) watchPrimary(ctx context.Context) (uint32, error) {
+// watchPrimary makes sure that the client's pool has a connection, if it can within maxPatience.
+func (l *Link) watchPrimary(ctx context.Context) {
 	if !l.sentinel {
-		return l.epoch(), nil
+		return
 	}
-	if open, removed := poolCounts(l.client); open > 0 {
-		return l.switches.Load() + removed, nil
+	if open, _ := poolCounts(l.client); open == 0 {
+		ctx, cancel := context.WithTimeout(ctx, maxPatience)
+		defer cancel()
+		// HELLO needs no permission, and any reply leaves the connection in the pool.
+		_ = poolConn{link: l}.Process(ctx, &script.Single{Cmd: redis.NewCmd(ctx, "hello", l.client.Options().Protocol)})
 	}
-	// HELLO needs no permission, and any reply leaves the connection in the pool.
-	hello := redis.NewCmd(ctx, "hello", l.client.Options().Protocol)
-	client := withHooks(l.client, divert{})
-	err := detach(ctx, l.group, []redis.Cmder{&script.Single{Cmd: hello}}, func(cmds []redis.Cmder) error {
-		return client.Process(ctx, cmds[0])
-	})
-	open, removed := poolCounts(l.client)
-	if open == 0 && err != nil {
-		return 0, err
-	}
-	return l.switches.Load() + removed, nil
 }
 
 // poolCounts returns how many connections the pools of client have, and how many they have ever removed.
@@ -57,4 +54,53 @@ func poolCounts(client *redis.Client) (open, removed uint32) {
 		open, removed = open+pipelines.TotalConns, removed+pipelines.StaleConns
 	}
 	return open, removed
+}
+
+// leaveSilentSentinel is called when a dial is slow. go-redis asks the Sentinel that it has chosen, and turns to the others
+// only after all its retries, which take minutes if that machine has vanished. A deadline does not help: after an error
+// of package context it keeps the Sentinel. So one dial is ended with an error of our own, and then others are made until
+// a Sentinel has been chosen again.
+func (l *Link) leaveSilentSentinel() {
+	if !l.leavingSentinel.CompareAndSwap(false, true) {
+		return
+	}
+	defer l.leavingSentinel.Store(false)
+	o := l.client.Options()
+	impatient := &impatientContext{Context: context.Background(), done: make(chan struct{})}
+	_ = refusal.Contain(func() error {
+		conn, err := o.Dialer(impatient, o.Network, o.Addr)
+		for end := time.Now().Add(time.Minute); err != nil && time.Now().Before(end) && !l.clientClosed(); {
+			conn, err = l.dialWithin(context.Background())
+			if err != nil && !bound.Sleep(l.ctx, redialEvery) {
+				break
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+}
+
+var errImpatient = errors.New("no reply from the Sentinel or the primary")
+
+// impatientContext ends with errImpatient, maxPatience after somebody has first waited for it.
+type impatientContext struct {
+	context.Context
+	start sync.Once
+	done  chan struct{}
+}
+
+func (c *impatientContext) Done() <-chan struct{} {
+	c.start.Do(func() { time.AfterFunc(maxPatience, func() { close(c.done) }) })
+	return c.done
+}
+
+func (c *impatientContext) Err() error {
+	select {
+	case <-c.done:
+		return errImpatient
+	default:
+		return nil
+	}
 }

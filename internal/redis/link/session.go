@@ -86,8 +86,6 @@ func (s *session) reuse(ctx context.Context) bool {
 	switch {
 	case s.broken != nil:
 		return false
-	case !s.expires.IsZero() && now.After(s.expires):
-		return false
 	case maxIdle > 0 && idle >= maxIdle:
 		return false
 	case idle >= peekAfter && !s.socket.quiet():
@@ -95,6 +93,9 @@ func (s *session) reuse(ctx context.Context) bool {
 	}
 	return s.reauthenticate(ctx) == nil
 }
+
+// expired reports whether the session has reached the lifetime in the client's options. It follows reuse.
+func (s *session) expired() bool { return !s.expires.IsZero() && s.lastUsed.After(s.expires) }
 
 // roundTrip sends commands that have passed the user's hooks.
 func (s *session) roundTrip(ctx context.Context, cmds []redis.Cmder) error {

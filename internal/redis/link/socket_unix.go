@@ -3,15 +3,20 @@
 package link
 
 import (
+	"crypto/tls"
 	"errors"
 	"syscall"
 	"time"
 )
 
-// quiet reports whether an idle socket is open and has nothing to read. Like go-redis, it does not
-// look through TLS and other wrappers.
+// quiet reports whether an idle socket is open and has nothing to read. It looks through TLS, whose
+// goodbye is something to read, but not through other wrappers.
 func (s *socket) quiet() bool {
-	conn, ok := s.Conn.(syscall.Conn)
+	inner := s.Conn
+	if secure, ok := inner.(*tls.Conn); ok {
+		inner = secure.NetConn()
+	}
+	conn, ok := inner.(syscall.Conn)
 	if !ok {
 		return true
 	}

@@ -9,13 +9,13 @@ import (
 
 // Handed wakes a waiter: the lock was given to owner after its call n had run, for g.Left or, if that is 0,
 // for the short lease. Package lease decides whether that can still be believed; if not, the waiter asks.
-// So does one that was given the exclusive lock and wants another kind.
-func (q *Queue) Handed(owner string, n int, g store.Grant) {
+// So does one that was given the exclusive lock and wants another kind. It reports whether owner is waiting.
+func (q *Queue) Handed(owner string, n int, g store.Grant) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p := q.places[owner]
 	if p == nil {
-		return
+		return false
 	}
 	g.Left = max(p.HandOverTTL, min(g.Left, p.FullTTL)) // a message may come from anybody
 	sent, believed := p.Terms.Told(&p.calls, n, g.Left, clock.Early())
@@ -28,6 +28,7 @@ func (q *Queue) Handed(owner string, n int, g store.Grant) {
 		p.keyQueue.lastSeen = contract.LastSeen{Held: seen, Since: sent}
 	}
 	p.wakeUp()
+	return true
 }
 
 // DistrustBefore makes waiters ask the server before they believe a hand-over that follows a call from before a moment.

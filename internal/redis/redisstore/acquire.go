@@ -61,7 +61,7 @@ func (s *Store) giveBackIfSwitched(ctx context.Context, l store.Lease, switches 
 		return nil
 	}
 	err := s.releaseWithoutHandOver(ctx, l)
-	s.Queue.DistrustBefore(clock.Now()) // a message about this grant may still come
+	s.Queue.DistrustBefore(clock.Now())                                          // a message about this grant may still come
 	if err != nil && !errors.Is(err, store.ErrLost) && refusal.MayHaveRun(err) { // it may run late, so the owner must not try again
 		return refusal.Final(fmt.Errorf("%w: giving it back: %w", contract.ErrPrimaryChanged, err))
 	}

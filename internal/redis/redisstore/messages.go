@@ -109,6 +109,6 @@ func (s *Store) handOverMessage(text string) {
 	case n == brokenCall:
 		s.events.Broken(owner)
 	default:
-		s.Queue.Handed(owner, n, store.Grant{Token: fencing.Token(token), Slots: parseSlots(slots), Left: parseMillis(ttl)})
+		s.handed(owner, n, store.Grant{Token: fencing.Token(token), Slots: parseSlots(slots), Left: parseMillis(ttl)})
 	}
 }

@@ -28,6 +28,9 @@ func (s *Store) Release(ctx context.Context, l store.Lease) error {
 	if isSplit(err) || inGrace(err) {
 		err = s.releaseWithoutHandOver(ctx, l)
 	}
+	if err == nil || errors.Is(err, store.ErrLost) {
+		s.formerWaiters.add(l)
+	}
 	return s.afterRelease(ctx, l, switches, sent, err)
 }
 
@@ -49,11 +52,8 @@ func (s *Store) afterRelease(ctx context.Context, l store.Lease, switches uint32
 // releaseWithoutHandOver is Release in a hash slot that is moving, where no script can name a queue that does not
 // exist, and during a grace period. Waiters find the lock free by their calls.
 func (s *Store) releaseWithoutHandOver(ctx context.Context, l store.Lease) error {
-	if c, ok := s.companions(l.Key); ok { // first, so that the owner is not handed the lock afterwards
-		err := s.urgent.ProcessAll(ctx, []redis.Cmder{redis.NewCmd(ctx, "zrem", c.Queue, l.Owner), redis.NewCmd(ctx, "hdel", c.Waiters, l.Owner)})
-		if err = s.grade(err); err != nil && !refusal.IsFinal(err) {
-			return refusal.Unsent(err)
-		}
+	if err := s.dequeue(ctx, l); err != nil && !refusal.IsFinal(err) { // first, so that the owner is not handed the lock afterwards
+		return refusal.Unsent(err)
 	}
 	owner := &ownerArg{owner: l.Owner}
 	if l.Exclusive() {
@@ -62,6 +62,15 @@ func (s *Store) releaseWithoutHandOver(ctx context.Context, l store.Lease) error
 	}
 	reply, err := s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
 	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+}
+
+// dequeue removes an owner from the queue, by commands that a moving hash slot does not refuse.
+func (s *Store) dequeue(ctx context.Context, l store.Lease) error {
+	c, ok := s.companions(l.Key)
+	if !ok {
+		return nil
+	}
+	return s.grade(s.urgent.ProcessAll(ctx, []redis.Cmder{redis.NewCmd(ctx, "zrem", c.Queue, l.Owner), redis.NewCmd(ctx, "hdel", c.Waiters, l.Owner)}))
 }
 
 func (s *Store) releaseExclusive(ctx context.Context, l store.Lease) error {
@@ -73,10 +82,13 @@ func (s *Store) releaseExclusive(ctx context.Context, l store.Lease) error {
 	if err != nil || next == "" {
 		return s.ownership(reply, err)
 	}
+	if next == l.Owner { // its entry had stayed in the queue
+		s.formerWaiters.add(l)
+	}
 	token, _ := strconv.ParseInt(script.Field[string](reply, 3), 10, 64)
 	g := store.Grant{Token: fencing.Token(token), Left: parseMillis(script.Field[string](reply, 4))}
 	s.Queue.Contend(l.Key)
-	s.Queue.Handed(next, int(script.Field[int64](reply, 2)), g) // the server tells only other processes
+	s.handed(next, int(script.Field[int64](reply, 2)), g) // the server tells only other processes
 	return nil
 }
 

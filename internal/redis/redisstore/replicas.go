@@ -52,7 +52,7 @@ func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, w
 		err := s.router.Pin(ctx, func(conn *link.Pinned) error {
 			o.result = write(conn)
 			if !slices.Contains(o.result.results, nil) {
-				return nil
+				return o.result.results[0] // it may be that there was no connection
 			}
 			acked, err := conn.Wait(ctx, ack.Replicas, ack.Limit)
 			if err == nil && acked < int64(ack.Replicas) {

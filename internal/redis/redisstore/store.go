@@ -50,6 +50,7 @@ type Store struct {
 	channel                             string // of this Locker, where one serves all keys
 	probe                               probe
 	followers                           followers
+	formerWaiters                       formerWaiters
 	failover
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
@@ -91,7 +92,7 @@ var (
 func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
 	s := &Store{Client: client, ctx: ctx, group: g, events: events, channel: channelPrefix + identity.Random(8)}
 	s.innerKind = clients.Of(client.Inner).Kind
-	s.router = link.NewRouter(client, g, s.newGuard)
+	s.router = link.NewRouter(ctx, client, g, s.newGuard)
 	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)

@@ -62,6 +62,9 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
 		a.Grant, a.Err = s.take(ctx, s.ordinary, store.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, askHolder)
 		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
+		if a.Err == nil {
+			_ = s.dequeue(ctx, c.Lease) // else it is handed the lock once more, and releases it
+		}
 	case err == nil && code == int64(3):
 		a.Queued, a.Ticket, a.Err = true, script.Field[int64](reply, 1), &store.HeldError{Key: c.Key}
 	case err == nil && code == int64(4):
