@@ -134,42 +134,49 @@ func (c *conn) connect(ctx context.Context) error {
 	return nil
 }
 
-// dial connects through the user's hooks and dialer. It returns when ctx is canceled, even if they do not.
+// dial connects through the user's hooks and dialer. It returns after the client's timeout, or when ctx is canceled, even
+// if they do not.
 func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
 		err  error
 	}
 	done := make(chan result)
+	limited, cancel := context.WithTimeout(ctx, cmp.Or(l.client.Options().DialTimeout, defaultTimeout))
+	defer cancel()
+	returned := make(chan struct{})
+	defer close(returned)
 	go func() { // ends with the dialer
 		r := result{err: errExited}
 		defer func() {
 			select {
 			case done <- r:
-			case <-ctx.Done():
+			case <-returned:
 				if r.err == nil {
 					_ = r.conn.Close()
 				}
 			}
 		}()
 		if l.sentinel {
-			defer time.AfterFunc(maxPatience, l.leaveSilentSentinel).Stop()
+			r.conn, r.err = l.dialBySentinels(limited)
+		} else {
+			r.conn, r.err = l.callDialer(limited)
 		}
-		r.conn, r.err = l.dialWithin(ctx)
 	}()
+	giveUp := ctx.Done() // an ordinary dialer returns after the timeout, and its error names the address
+	if l.sentinel {
+		giveUp = limited.Done()
+	}
 	select {
 	case r := <-done:
 		return r.conn, r.err
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	case <-giveUp:
+		return nil, cmp.Or(ctx.Err(), errSentinelsSilent)
 	}
 }
 
-// dialWithin calls the user's hooks and dialer, with the client's timeout.
-func (l *Link) dialWithin(ctx context.Context) (conn net.Conn, err error) {
+func (l *Link) callDialer(ctx context.Context) (conn net.Conn, err error) {
 	o := l.client.Options()
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.DialTimeout, defaultTimeout))
-	defer cancel()
 	err = refusal.Contain(func() (err error) {
 		conn, err = chain(l.hooks.List(), redis.Hook.DialHook, o.Dialer)(ctx, o.Network, o.Addr)
 		return err

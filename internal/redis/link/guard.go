@@ -101,7 +101,10 @@ func (l *Link) Check(ctx context.Context, fresh bool) error {
 		}
 		return c.identify(c.ctx)
 	})
-	if stop() && err == nil && c.replica {
+	if !stop() {
+		c.abandon() // now, so that the connection is not used again
+	}
+	if err == nil && c.replica {
 		err = ErrReplica
 	}
 	l.mu.Lock()

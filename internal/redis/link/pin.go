@@ -84,7 +84,9 @@ func (l *Link) preparePinned(ctx context.Context) (c *conn, stop func() bool, er
 		if !errors.Is(err, errUnfit) {
 			return c, stop, err
 		}
-		stop()
+		if !stop() {
+			c.abandon() // now, so that the connection is not used again
+		}
 		l.putPinned(c, nil)
 	}
 }

@@ -76,7 +76,7 @@ func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder, pool redis.Proc
 		var pause time.Duration
 		unsent, _ := errors.AsType[*connectError](err)
 		switch {
-		case errors.Is(err, errAbandoned):
+		case errors.Is(err, errAbandoned) && ctx.Err() != nil:
 			return fail(cmds, &unanswered{ctx.Err(), before})
 		case s.direct:
 			return err

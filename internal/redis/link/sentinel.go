@@ -3,6 +3,9 @@ package link
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -10,7 +13,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
-	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // A Sentinel client's dialer asks the Sentinels for the primary, so a new connection is always right.
@@ -56,30 +58,44 @@ func poolCounts(client *redis.Client) (open, removed uint32) {
 	return open, removed
 }
 
-// leaveSilentSentinel is called when a dial is slow. go-redis asks the Sentinel that it has chosen, and turns to the others
-// only after all its retries, which take minutes if that machine has vanished. A deadline does not help: after an error
-// of package context it keeps the Sentinel. So one dial is ended with an error of our own, and then others are made until
-// a Sentinel has been chosen again.
+// go-redis asks the one Sentinel that it has chosen, and turns to the others only after all its retries, which take minutes
+// if that machine has vanished. A deadline does not help, because after an error of package context it keeps the Sentinel.
+// And a dial whose context ends while it waits for another drops the Sentinel that this has just chosen.
+
+// sentinelDialLimit is longer than go-redis needs to choose a Sentinel while one does not reply.
+const sentinelDialLimit = 20 * time.Second
+
+var errSentinelsSilent = fmt.Errorf("no reply from the Sentinels, or from the primary that they name: %w", os.ErrDeadlineExceeded)
+
+// dialBySentinels is callDialer for a Sentinel client. The end of ctx stops it only if the Link's context has ended too.
+func (l *Link) dialBySentinels(ctx context.Context) (net.Conn, error) {
+	patient, cancel := context.WithTimeout(context.WithoutCancel(ctx), sentinelDialLimit)
+	defer cancel()
+	defer context.AfterFunc(l.ctx, func() { context.AfterFunc(ctx, cancel) })()
+	defer time.AfterFunc(maxPatience, l.leaveSilentSentinel).Stop()
+	return l.callDialer(patient)
+}
+
+// leaveSilentSentinel makes go-redis drop its Sentinel unless that replies soon: it ends a dial with an error of our own.
+// The user's client needs a Sentinel to hear of failovers, so further dials follow until one has been chosen.
 func (l *Link) leaveSilentSentinel() {
 	if !l.leavingSentinel.CompareAndSwap(false, true) {
 		return
 	}
 	defer l.leavingSentinel.Store(false)
-	o := l.client.Options()
-	impatient := &impatientContext{Context: context.Background(), done: make(chan struct{})}
-	_ = refusal.Contain(func() error {
-		conn, err := o.Dialer(impatient, o.Network, o.Addr)
-		for end := time.Now().Add(time.Minute); err != nil && time.Now().Before(end) && !l.clientClosed(); {
-			conn, err = l.dialWithin(context.Background())
-			if err != nil && !bound.Sleep(l.ctx, redialEvery) {
-				break
-			}
+	conn, err := l.callDialer(&impatientContext{Context: context.Background(), done: make(chan struct{})})
+	for end := time.Now().Add(time.Minute); err != nil; {
+		if time.Now().After(end) || l.clientClosed() {
+			return
 		}
-		if err != nil {
-			return err
+		ctx, cancel := context.WithTimeout(l.ctx, sentinelDialLimit)
+		conn, err = l.callDialer(ctx)
+		cancel()
+		if err != nil && !bound.Sleep(l.ctx, redialEvery) {
+			return
 		}
-		return conn.Close()
-	})
+	}
+	_ = conn.Close()
 }
 
 var errImpatient = errors.New("no reply from the Sentinel or the primary")
