@@ -64,7 +64,7 @@ var (
 	// Readmit puts readers and holders of places back there.
 	Readmit = join("read", "steps", "place", "others", "server", "group", "readmit")
 	// Withdraw repeats releases there.
-	Withdraw = join("read", "others", "withdraw")
+	Withdraw = join("read", "others", "server", "withdraw")
 	// Counter raises a fence counter there.
 	Counter = join("read", "others", "counter")
 

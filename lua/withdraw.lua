@@ -1,13 +1,15 @@
 -- Repeats releases on a new primary, which may have missed them. It hands no lock over: somebody else may hold it already.
 -- KEYS[3i-2] lock; KEYS[3i-1] its queue; KEYS[3i] its waiters. A single lock may come without these two.
 -- ARGV[4i-3] owner value, which leaves the queue; ARGV[4i-2] the value to remove, or ''; ARGV[4i-1], unless '': the lock
--- stays under this value, for ARGV[4i] ms
+-- stays under this value, for ARGV[4i] ms; ARGV[#ARGV] the primary's run_id: there a lock is kept for WithMinHold even if it is absent
 -- Returns 1 for each.
 local out = {}
 for i = 1, #ARGV / 4 do
   local K, Q, W = KEYS[3 * i - 2], KEYS[3 * i - 1], KEYS[3 * i]
   if Q and redis.pcall('ZREM', Q, ARGV[4 * i - 3]) == 1 then redis.pcall('HDEL', W, ARGV[4 * i - 3]) end
-  if ARGV[4 * i - 2] ~= '' and read(K) == ARGV[4 * i - 2] then
+  local value = read(K)
+  local missed = not value and string.sub(ARGV[4 * i - 1], -5) == '.kept' and isServer(ARGV[#ARGV])
+  if missed or (ARGV[4 * i - 2] ~= '' and value == ARGV[4 * i - 2]) then
     redis.call('DEL', K)
     if ARGV[4 * i - 1] ~= '' then redis.call('SET', K, ARGV[4 * i - 1], 'PX', ARGV[4 * i]) end
   end

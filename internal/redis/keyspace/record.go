@@ -30,23 +30,36 @@ func RecordOnNode(prefix, nodes string) string {
 	return ""
 }
 
-// ownSlots returns which slots the line "myself" of CLUSTER NODES names, without those that are being migrated.
-func ownSlots(nodes string) (owned *[Slots]bool) {
-	const flagsField, firstSlotField = 2, 8
-	owned = new([Slots]bool)
+// NodeID returns the ID of the member that has given this reply to CLUSTER NODES, or "".
+func NodeID(nodes string) string {
+	if fields := ownLine(nodes); len(fields) > 0 {
+		return fields[0]
+	}
+	return ""
+}
+
+// ownLine returns the fields of the line "myself" of CLUSTER NODES.
+func ownLine(nodes string) []string {
+	const flagsField = 2
 	for line := range strings.Lines(nodes) {
-		fields := strings.Fields(line)
-		if len(fields) <= firstSlotField || !strings.Contains(fields[flagsField], "myself") {
-			continue
+		if fields := strings.Fields(line); len(fields) > flagsField && strings.Contains(fields[flagsField], "myself") {
+			return fields
 		}
-		for _, field := range fields[firstSlotField:] { // "7", "9-12", and last "[7->-ID]"
-			field, moving := strings.CutPrefix(field, "[")
-			from, to, _ := strings.Cut(field, "-")
-			first, err := strconv.Atoi(from)
-			last, _ := strconv.Atoi(to)
-			for slot := max(first, 0); err == nil && slot <= min(max(first, last), Slots-1); slot++ {
-				owned[slot] = !moving
-			}
+	}
+	return nil
+}
+
+// ownSlots returns which slots that line names, without those that are being migrated.
+func ownSlots(nodes string) *[Slots]bool {
+	const firstSlotField = 8
+	owned, fields := new([Slots]bool), ownLine(nodes)
+	for _, field := range fields[min(firstSlotField, len(fields)):] { // "7", "9-12", and last "[7->-ID]"
+		field, moving := strings.CutPrefix(field, "[")
+		from, to, _ := strings.Cut(field, "-")
+		first, err := strconv.Atoi(from)
+		last, _ := strconv.Atoi(to)
+		for slot := max(first, 0); err == nil && slot <= min(max(first, last), Slots-1); slot++ {
+			owned[slot] = !moving
 		}
 	}
 	return owned

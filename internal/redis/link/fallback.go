@@ -89,7 +89,7 @@ func (l *Link) findAnotherWay() {
 	}
 	keys := make(map[string]bool) // whether they have moved
 	for _, r := range stuck {
-		keys[firstKey(r.cmds[len(r.cmds)-1])] = false
+		keys[r.key] = false
 	}
 	for i := range l.lanes {
 		l.dispatch(&l.lanes[i])
@@ -102,7 +102,7 @@ func (l *Link) findAnotherWay() {
 		for key := range keys {
 			keys[key] = l.hasMoved(key)
 		}
-		l.turnAway(errKeyHasMoved, func(r *request) bool { return keys[firstKey(r.cmds[len(r.cmds)-1])] })
+		l.turnAway(errKeyHasMoved, func(r *request) bool { return keys[r.key] })
 	}
 	if l.poolReplies() {
 		l.turnAway(errPoolIsFaster, func(*request) bool { return true })

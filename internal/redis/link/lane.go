@@ -48,6 +48,17 @@ func (ln *lane) first() *request {
 	return ln.ordinary[0]
 }
 
+// keyFor returns the key of a request that depends on a busy connection, or "".
+func (ln *lane) keyFor(c *conn) string {
+	switch {
+	case len(c.requests) > 0:
+		return c.requests[0].key
+	case ln.waiting():
+		return ln.first().key
+	}
+	return ""
+}
+
 // dropEnded removes the requests that nobody waits for any more.
 func (ln *lane) dropEnded() {
 	ended := func(r *request) bool { return r.ended }
@@ -62,6 +73,7 @@ func (ln *lane) hasRoom(urgent bool) bool {
 type request struct {
 	ctx     context.Context
 	cmds    []redis.Cmder
+	key     string        // on a Cluster: one of theirs
 	first   bool          // it is not a repetition
 	conn    *conn         // nil: it waits
 	wake    chan struct{} // one element: it has ended
@@ -81,6 +93,9 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 	deadline, limited := ctx.Deadline()
 	l.mu.Lock()
 	r := l.newRequest(ctx, first)
+	if l.onStall != nil {
+		r.key = keyOf(cmds)
+	}
 	if limited && deadline.Sub(now) < slowLooks*lookEvery {
 		l.watch(r)
 	}

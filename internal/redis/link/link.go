@@ -43,7 +43,7 @@ type Link struct {
 	client    *redis.Client
 	hooks     clients.Hooks
 	sentinel  bool                  // see sentinel.go
-	onStall   func()                // if not nil, it is called again and again while a reply is overdue
+	onStall   func(key string)      // if not nil, it is called again and again while the server of key fails; it does not wait
 	hasMoved  func(key string) bool // if not nil, it reports whether key belongs to another Link by now
 	connector connector
 	group     *group.Group
@@ -56,6 +56,9 @@ type Link struct {
 	switches  atomic.Uint32 // how often all connections were given up
 	connects  atomic.Uint32 // how many have been made
 	poolDials atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
+
+	detour      atomic.Pointer[detour] // see detour.go
+	relocations throttle
 
 	testingPool, leavingSentinel atomic.Bool
 

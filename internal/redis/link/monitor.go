@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -88,7 +89,7 @@ func (l *Link) watch(r *request) {
 // checkStalled looks for another primary while a reply is overdue. A server that has vanished
 // sends no redirect.
 func (l *Link) checkStalled() {
-	epoch, stalled := l.epoch(), false
+	epoch, stalled := l.epoch(), ""
 	l.mu.Lock()
 	l.stall.armed = false
 	for i := range l.lanes {
@@ -98,15 +99,18 @@ func (l *Link) checkStalled() {
 			}
 			l.stall.set(stallTime)
 			silence := time.Since(c.used)
-			stalled = stalled || silence >= stallTime
-			if silence >= maxPatience && (c.epoch.Load() != epoch || c.switches.Load() != l.switches.Load()) {
+			if silence >= stallTime {
+				stalled = cmp.Or(l.lanes[i].keyFor(c), stalled)
+			}
+			switched := c.epoch.Load() != epoch || c.switches.Load() != l.switches.Load() || l.current() != l
+			if silence >= maxPatience && switched {
 				c.cancel(errSwitched)
 			}
 		}
 	}
 	l.mu.Unlock()
-	if stalled && l.onStall != nil {
-		l.onStall()
+	if stalled != "" && l.onStall != nil {
+		l.onStall(stalled)
 	}
 	l.group.Add()
 	defer l.group.Done()

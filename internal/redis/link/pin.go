@@ -197,10 +197,10 @@ func (p *Pinned) connect(ctx context.Context, cmd redis.Cmder) error {
 	if p.conn != nil {
 		return nil
 	}
-	l, err := p.router.LinkFor(ctx, firstKey(cmd))
+	l, err := p.router.LinkFor(ctx, FirstKey(cmd))
 	p.link = l
 	if err == nil && !p.borrow {
-		err = l.awaitConn(ctx, firstKey(cmd))
+		err = l.awaitConn(ctx, FirstKey(cmd))
 	}
 	if err != nil {
 		return err

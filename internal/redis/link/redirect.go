@@ -40,6 +40,9 @@ func (r *Router) redirect(from *Link, err error) (to target, ok bool) {
 	if link == from && words[0] == "MOVED" { // another server has its name now
 		from.Disconnect()
 	}
+	if link != nil && words[0] == "MOVED" {
+		link.detour.Store(nil)
+	}
 	return target{link: link, asking: words[0] == "ASK"}, link != nil
 }
 

@@ -61,7 +61,7 @@ type delivery struct {
 
 // sendOne is sendMany for one command. It allocates nothing if the first attempt succeeds.
 func (rt *route) sendOne(ctx context.Context, cmd redis.Cmder) error {
-	l, err := rt.router.LinkFor(ctx, firstKey(cmd))
+	l, err := rt.router.LinkFor(ctx, FirstKey(cmd))
 	if err == nil {
 		err = rt.sender(l).Process(ctx, cmd)
 	}
@@ -130,7 +130,7 @@ func (rt *route) attempt(ctx context.Context, all []delivery) {
 		d := &all[i]
 		err := unroutable
 		if d.to.link == nil && err == nil {
-			d.to.link, err = rt.router.LinkFor(ctx, firstKey(d.cmd))
+			d.to.link, err = rt.router.LinkFor(ctx, FirstKey(d.cmd))
 		}
 		if d.to.link == nil {
 			if !rt.router.loaded.Load() {
@@ -159,8 +159,11 @@ func (rt *route) attempt(ctx context.Context, all []delivery) {
 	wg.Wait()
 }
 
-// firstKey returns the key, or the channel, that decides where a command goes.
-func firstKey(cmd redis.Cmder) string {
+// keyOf returns a key of commands that go to one server. The first may be ASKING.
+func keyOf(cmds []redis.Cmder) string { return FirstKey(cmds[len(cmds)-1]) }
+
+// FirstKey returns the key, or the channel, that decides where a command goes.
+func FirstKey(cmd redis.Cmder) string {
 	at, args := 1, cmd.Args()
 	if name, _ := args[0].(string); strings.HasPrefix(name, "eval") {
 		at = 3

@@ -122,7 +122,7 @@ func (r *Router) LinkFor(ctx context.Context, key string) (*Link, error) {
 		return nil, err
 	}
 	if l, ok := r.links.Load(server); ok {
-		return l.(*Link), nil
+		return l.(*Link).current(), nil
 	}
 	return r.linkOf(server), nil
 }
@@ -155,7 +155,7 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 	}
 	l := r.newLink(server)
 	l.needed = &r.needed
-	if r.client.Sharded() {
+	if r.client.Kind == clients.Cluster {
 		l.hasMoved = func(key string) bool {
 			now, err := r.LinkFor(r.ctx, key)
 			return err == nil && now != l
@@ -168,7 +168,12 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 // newLink returns a Link that is closed if the Router is; mu is held.
 func (r *Router) newLink(server *redis.Client) *Link {
 	l := New(server, r.group)
-	l.ctx, l.onStall, l.pooled = r.ctx, r.client.Reload, r.client.Pooled()
+	l.ctx, l.pooled = r.ctx, r.client.Pooled()
+	if r.client.Kind == clients.Cluster {
+		l.onStall = func(key string) {
+			r.group.Start(func() { r.relocate(r.ctx, key) }) // ends within a second
+		}
+	}
 	if r.newGuard != nil {
 		l.guard = r.newGuard(l)
 	}

@@ -82,8 +82,9 @@ func (s *Sender) repeat(ctx context.Context, cmds []redis.Cmder, pool redis.Proc
 			return err
 		case unsent != nil && unsent.inDial && repeatable(err):
 			if s.link.hasMoved != nil {
-				s.link.onStall() // a server that has gone sends no redirect
-				if s.link.hasMoved(firstKey(cmds[len(cmds)-1])) {
+				key := keyOf(cmds)
+				s.link.onStall(key) // a server that has gone sends no redirect
+				if s.link.hasMoved(key) {
 					return err
 				}
 			}

@@ -24,7 +24,7 @@ import (
 // changes. The count also changes for other reasons, which costs a needless dial. A Guard notices most
 // switches sooner, but not for a user who may not ask the server who it is.
 
-var errSwitched = errors.New("no reply, and the Sentinels may have named another primary")
+var errSwitched = errors.New("no reply, and another server may be the primary by now")
 
 // epoch returns a number that changes when the Sentinels may have named another primary.
 func (l *Link) epoch() uint32 {

@@ -32,7 +32,7 @@ func (s shared) ProcessAll(ctx context.Context, cmds []redis.Cmder) error {
 	for _, cmd := range cmds {
 		var l *Link
 		if s.router != nil {
-			l, _ = s.router.LinkFor(ctx, firstKey(cmd)) // without the layout the command fails too
+			l, _ = s.router.LinkFor(ctx, FirstKey(cmd)) // without the layout the command fails too
 		}
 		byLink[l] = append(byLink[l], cmd)
 	}

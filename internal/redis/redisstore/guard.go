@@ -61,7 +61,7 @@ func (s *Store) newGuard(l *link.Link) link.Guard { return &guard{s: s, link: l}
 
 // Admit implements [link.Guard].
 func (g *guard) Admit(cmd redis.Cmder) error {
-	g.noteUse()
+	g.noteUse(cmd)
 	refusal := g.refusal.Load()
 	switch {
 	case refusal == nil:
@@ -119,7 +119,7 @@ func (g *guard) identify(ctx context.Context, conn link.Conn) error {
 		g.refresh(ctx, conn, known, p)
 		return nil
 	}
-	if known != nil && conn.Dialed() < known.foundAt {
+	if known.supersedes(p, conn) {
 		return errFormerPrimary
 	}
 	previous := g.predecessor(p)
@@ -135,11 +135,18 @@ func (g *guard) identify(ctx context.Context, conn link.Conn) error {
 
 var errFormerPrimary = errors.New("the connection leads to a former primary")
 
+// supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
+// it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
+// failover was called off. p may be nil.
+func (p *primary) supersedes(other *primary, conn link.Conn) bool {
+	return p != nil && (conn.Dialed() < p.foundAt || (other.continues(p.left) && clock.Now().Sub(p.foundAt) < suspectFor))
+}
+
 // refresh keeps the record of a known primary from expiring. A grace period that others may have begun there is not
 // for this Locker, which has seen no change.
 func (g *guard) refresh(ctx context.Context, conn link.Conn, known, p *primary) {
 	_ = p.readRecord(ctx, conn, recordRequest{}) // it is tried again long before the record expires
-	p.foundAt, p.promotion = known.foundAt, known.promotion
+	p.foundAt, p.promotion, p.left = known.foundAt, known.promotion, known.left
 	if p.name == "" {
 		p.name, p.since = known.name, known.since
 	}
@@ -154,7 +161,7 @@ func (g *guard) predecessor(p *primary) (latest *primary) {
 	mayHaveMoved := g.s.innerKind == clients.Cluster && p.former != ""
 	for _, other := range g.s.guards {
 		known := other.primary.Load()
-		related := other == g || (mayHaveMoved && (known.id == p.former || (p.recordKey != "" && known.recordKey == p.recordKey)))
+		related := other == g || (mayHaveMoved && known.id == p.former)
 		if related && !p.continues(known) && (latest == nil || known.foundAt > latest.foundAt) {
 			latest = known
 		}
@@ -175,16 +182,18 @@ func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
 	switch {
 	case p.continues(known):
 		return nil
-	case known != nil && conn.Dialed() < known.foundAt:
+	case known.supersedes(p, conn):
 		return errFormerPrimary
-	case known == nil:
-		s.guards = append(slices.DeleteFunc(s.guards, (*guard).isObsolete), g)
-	default:
+	case known != nil:
 		conn.Adopt()
+		p.left = &primary{runID: known.runID, promotion: known.promotion}
 	}
 	p.foundAt = clock.Now()
 	for _, other := range s.guards {
 		p.completeUntil = max(p.completeUntil, other.watch.replicatedTo(p))
+		if other != g && previous != nil && other.primary.Load() == previous {
+			other.watch.retire()
+		}
 	}
 	if p.opensAt != 0 {
 		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.opensAt})
@@ -195,20 +204,31 @@ func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
 	}
 	g.watch.begin(p.replication, known == nil && s.Client.Kind == clients.Sentinel)
 	g.primary.Store(p) // last: other connections skip all this once they find it
+	if known == nil {
+		s.guards = append(slices.DeleteFunc(s.guards, (*guard).isObsolete), g)
+	}
 	return nil
 }
 
 // runIDOf returns the run_id of the primary of key, or "" if that is not known.
 func (s *Store) runIDOf(ctx context.Context, key string) string {
 	l, _ := s.router.LinkFor(ctx, key)
+	if g := s.guardOf(l); g != nil {
+		return g.primary.Load().runID
+	}
+	return ""
+}
+
+// guardOf returns the guard of a Link, or nil if that knows no primary.
+func (s *Store) guardOf(l *link.Link) *guard {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, g := range s.guards {
 		if g.link == l {
-			return g.primary.Load().runID
+			return g
 		}
 	}
-	return ""
+	return nil
 }
 
 // hasOnePrimary reports whether all keys are on the same server.

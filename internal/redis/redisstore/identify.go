@@ -40,7 +40,9 @@ type replication struct {
 type primary struct {
 	replication
 	runID     string
-	promotion string // the replication ID that it got with its promotion; "": there was none, or long ago
+	promotion string   // the replication ID that it got with its promotion; "": there was none, or long ago
+	node      string   // its ID in a Cluster; "": none, or not known
+	left      *primary // the one at the same address before; only its identity is kept
 	addr      string
 	foundAt   clock.Instant
 	recordKey string // "": this Locker cannot keep a record there
@@ -124,7 +126,7 @@ func (s *Store) readPrimary(ctx context.Context, conn link.Conn, r replication) 
 	if err != nil && !errors.Is(err, errAnonymous) {
 		return nil, err
 	}
-	p.recordKey = keyspace.RecordOnNode(s.prefix, nodes)
+	p.recordKey, p.node = keyspace.RecordOnNode(s.prefix, nodes), keyspace.NodeID(nodes)
 	return p, nil
 }
 
@@ -139,6 +141,7 @@ type recordRequest struct {
 func (p *primary) recordArgs(r recordRequest) []any {
 	return []any{
 		p.recordKey, p.runID, p.promotion, clock.Millis(r.grace), r.replaced, r.previous.name, r.previous.since, clock.Millis(recordTTL), r.kept, r.lost,
+		p.node, p.id, p.former,
 	}
 }
 

@@ -5,12 +5,14 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -55,13 +57,47 @@ func (s *Store) remember(w write, switches uint32) {
 		s.journal.add(w)
 	}
 	if s.switches.Load() != switches {
-		s.group.Start(func() { s.replay([]write{w}) }) // ends within journalTime
+		s.group.Start(func() { s.replay([]write{w}, unknownServer) }) // ends within journalTime
 	}
 }
 
-// replay repeats writes until the server has confirmed them, or for journalTime. After Close it does not retry.
-func (s *Store) replay(writes []write) {
-	writes = compact(writes)
+// unknownServer is no server's run_id.
+const unknownServer = "?"
+
+// replay repeats writes for the new primary with a run_id, until they are confirmed, or for journalTime. After Close it does
+// not retry.
+func (s *Store) replay(writes []write, runID string) {
+	eachServer(s, compact(writes), write.serverKey, func(part []write) { s.replayPart(part, runID) })
+}
+
+// serverKey returns a key that is on the server of the write.
+func (w write) serverKey() string {
+	if w.kind == recordedTick {
+		return keyspace.Tick(w.key)
+	}
+	return w.key
+}
+
+// eachServer calls fn for the items of each server, side by side, so that one that hangs delays no other.
+func eachServer[T any](s *Store, items []T, key func(T) string, fn func([]T)) {
+	parts := make(map[*link.Link][]T)
+	for _, item := range items {
+		var l *link.Link
+		if !s.hasOnePrimary() {
+			l, _ = s.router.LinkFor(s.ctx, key(item)) // those of no known server go together
+		}
+		parts[l] = append(parts[l], item)
+	}
+	var wg sync.WaitGroup
+	for _, part := range parts {
+		wg.Go(func() { // ends with fn
+			_ = refusal.Contain(func() error { fn(part); return nil }) // a hook of the client may panic
+		})
+	}
+	wg.Wait()
+}
+
+func (s *Store) replayPart(writes []write, runID string) {
 	end := clock.Now().Add(journalTime)
 	for n := 1; ; n++ {
 		var failed []write
@@ -69,7 +105,7 @@ func (s *Store) replay(writes []write) {
 			if clock.Now() >= end || (len(failed) > 0 && s.ctx.Err() != nil) {
 				return
 			}
-			failed = append(failed, s.replayBatch(batch)...)
+			failed = append(failed, s.replayBatch(batch, runID)...)
 		}
 		if writes = failed; len(writes) == 0 || !bound.Sleep(s.ctx, schedule.Backoff(n, restorePause, time.Second)) {
 			return
@@ -109,7 +145,7 @@ type withdrawal struct {
 }
 
 // replayBatch makes one attempt, and returns the writes that are worth another.
-func (s *Store) replayBatch(writes []write) (failed []write) {
+func (s *Store) replayBatch(writes []write, runID string) (failed []write) {
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	errs := make([]error, len(writes))
@@ -134,7 +170,7 @@ func (s *Store) replayBatch(writes []write) (failed []write) {
 			others[counterScript] = append(others[counterScript], i)
 		}
 	}
-	s.withdraw(ctx, writes, withdrawals, errs)
+	s.withdraw(ctx, writes, withdrawals, runID, errs)
 	for sc, indexes := range others {
 		runs := make([]*invocation, len(indexes))
 		for j, i := range indexes {
@@ -170,7 +206,7 @@ func (s *Store) invocationFor(w write) *invocation {
 
 // withdraw runs withdraw.lua, and notes failures in errs, by write. A lock that cannot be named together with its queue
 // goes alone.
-func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, errs []error) {
+func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, runID string, errs []error) {
 	withQueue, now := true, clock.Now()
 	var alone [][]int
 	b := batch{
@@ -191,7 +227,7 @@ func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, 
 				}
 				args = append(args, writes[w.write].owner, w.value, w.next, max(clock.Millis(w.until.Sub(now)), 0))
 			}
-			return withdrawScript, keys, args
+			return withdrawScript, keys, append(args, runID)
 		},
 		answer: func(i int, _ any, err error, _ bool) bool {
 			if withQueue && isSplit(err) {

@@ -47,10 +47,10 @@ type restoration struct {
 	s       *Store
 	primary *primary
 	link    *link.Link
-	report  contract.PrimaryChange
 
-	mu    sync.Mutex
-	locks map[string]clock.Instant // by owner: when it was restored; 0: not yet
+	mu     sync.Mutex
+	report contract.PrimaryChange
+	locks  map[string]clock.Instant // by owner: when it was restored; 0: not yet
 }
 
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; failover.mu is held.
@@ -61,14 +61,18 @@ func (s *Store) beginRestoration(p *primary, l *link.Link) {
 	}
 	s.switches.Add(1)
 	writes, held := s.journal.recent(), s.events.Switched()
+	var all []candidate
 	for _, lock := range held {
 		if h, ok := lock.Holding(); ok {
-			r.locks[h.Owner] = 0
+			r.locks[h.Owner], all = 0, append(all, candidate{h, lock})
 		}
 	}
 	s.setRestorations(append(slices.Clip(s.recentRestorations()), r))
-	s.group.Start(func() { s.replay(slices.Collect(writes)) }) // ends within journalTime
-	s.group.Start(func() { r.run(held) })                      // ends within the grace and restoreLimit
+	s.group.Start(func() { s.replay(slices.Collect(writes), p.runID) }) // ends within journalTime
+	s.group.Start(func() {                                              // ends within the grace and restoreLimit
+		eachServer(s, all, func(c candidate) string { return c.Key }, r.run)
+		r.finish()
+	})
 }
 
 func (s *Store) recentRestorations() []*restoration {
@@ -86,30 +90,27 @@ type candidate struct {
 	lock contract.HeldLock
 }
 
-func (r *restoration) run(pending []contract.HeldLock) {
+// run restores locks that are on one server.
+func (r *restoration) run(pending []candidate) {
 	s, p := r.s, r.primary
-	var writes []write
 	for end := max(p.foundAt, p.opensAt).Add(restoreLimit); ; {
-		var again []contract.HeldLock
+		var again []candidate
+		var writes []write
 		for locks := range slices.Chunk(pending, batchSize) {
 			unsettled, kept := r.attempt(locks)
 			again, writes = append(again, unsettled...), append(writes, kept...)
 		}
 		if len(writes) > 0 {
-			kept := writes
-			s.group.Start(func() { s.replay(kept) }) // ends within journalTime
+			s.group.Start(func() { s.replay(writes, p.runID) }) // ends within journalTime
 		}
-		pending, writes = again, nil
+		pending = again
 		if len(pending) == 0 || clock.Now() >= end || !bound.Sleep(s.ctx, restorePause) {
 			break
 		}
 	}
-	for _, lock := range pending {
-		if h, ok := lock.Holding(); ok {
-			r.settle(h.Owner, false)
-		}
+	for _, c := range pending {
+		r.settle(c.Owner, lockUnknown)
 	}
-	r.finish()
 }
 
 // finish reports the result. The restoration is remembered until no reply from its time can come any more.
@@ -130,11 +131,11 @@ func (r *restoration) finish() {
 
 // attempt asks the server once for some locks. It returns those that need another attempt, and what else the server must
 // be told of those that it has.
-func (r *restoration) attempt(locks []contract.HeldLock) (again []contract.HeldLock, writes []write) {
+func (r *restoration) attempt(locks []candidate) (again []candidate, writes []write) {
 	var all []candidate
-	for _, lock := range locks {
-		if h, ok := lock.Holding(); ok {
-			all = append(all, candidate{h, lock})
+	for _, c := range locks {
+		if h, ok := c.lock.Holding(); ok {
+			all = append(all, candidate{h, c.lock})
 		}
 	}
 	for i, err := range r.ask(all) {
@@ -142,8 +143,7 @@ func (r *restoration) attempt(locks []contract.HeldLock) (again []contract.HeldL
 		lost, isLost := errors.AsType[*store.LostError](err)
 		switch {
 		case err == nil:
-			r.settle(c.Owner, true)
-			r.report.Kept++
+			r.settle(c.Owner, lockKept)
 			c.lock.Restored(true)
 			writes = append(writes, write{kind: dequeued, key: c.Key, owner: c.Owner})
 			if c.Token != 0 {
@@ -155,15 +155,14 @@ func (r *restoration) attempt(locks []contract.HeldLock) (again []contract.HeldL
 				lost.Err = errNotPutBack
 			}
 			c.lock.Lose(lost)
-			r.settle(c.Owner, false)
-			r.report.Lost++
+			r.settle(c.Owner, lockLost)
 		case errors.Is(err, errOtherServer) && !r.s.hasOnePrimary(), refusal.IsFinal(err):
-			r.settle(c.Owner, false)
+			r.settle(c.Owner, lockUnknown)
 		default:
 			if !isLost && refusal.MayHaveRun(err) {
 				c.lock.Restored(false)
 			}
-			again = append(again, c.lock)
+			again = append(again, c)
 		}
 	}
 	return again, writes
@@ -172,8 +171,12 @@ func (r *restoration) attempt(locks []contract.HeldLock) (again []contract.HeldL
 // mayPutBack reports whether a lock that is missing can be so only because the primary has missed writes. One that it is
 // known to have got, and that cannot have expired since, was deleted.
 func (r *restoration) mayPutBack(c candidate) bool {
-	p := r.primary
-	replicated := c.Since < p.completeUntil && clock.Now() < p.completeUntil.Add(c.LeastLeft)
+	p, written := r.primary, c.Since
+	for _, earlier := range r.s.recentRestorations() {
+		at, _ := earlier.restoredAt(c.Owner)
+		written = max(written, at)
+	}
+	replicated := written < p.completeUntil && clock.Now() < p.completeUntil.Add(c.LeastLeft)
 	return c.Restorable && p.follows && !replicated
 }
 
@@ -239,14 +242,27 @@ func formatSlots(slots []int) string {
 	return strings.Join(texts, ",")
 }
 
-// settle notes that a lock was restored, or that this restoration has no more to say of it.
-func (r *restoration) settle(owner string, restored bool) {
+// outcome is what a restoration has found of a lock.
+type outcome uint8
+
+const (
+	lockUnknown outcome = iota // it is on another server, or there was no reply
+	lockKept
+	lockLost
+)
+
+// settle notes the outcome for a lock.
+func (r *restoration) settle(owner string, o outcome) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if restored {
+	delete(r.locks, owner)
+	switch o {
+	case lockKept:
 		r.locks[owner] = clock.Now()
-	} else {
-		delete(r.locks, owner)
+		r.report.Kept++
+	case lockLost:
+		r.report.Lost++
+	case lockUnknown:
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -33,13 +34,14 @@ const (
 
 	checkLimit = 5 * time.Second
 
-	// maxOutage is how long a Locker without locks waits for a new primary to repeat its releases on.
+	// maxOutage is how long a server is checked that neither replies nor is sent anything else.
 	maxOutage = 2 * time.Minute
 )
 
 // watch is the state of a guard's checks. They run on a timer, which is set while running is.
 type watch struct {
-	used    atomic.Bool // a command has been sent since the last tick
+	used    atomic.Bool            // a command has been sent since the last tick
+	key     atomic.Pointer[string] // of such a command
 	running atomic.Bool
 
 	mu           sync.Mutex
@@ -93,12 +95,20 @@ func (w *watch) replicatedTo(p *primary) clock.Instant {
 
 func (s *Store) checkEvery() time.Duration { return min(maxCheckEvery, max(s.grace/3, restorePause)) }
 
-// noteUse starts the checks, unless they run or the server is not known.
-func (g *guard) noteUse() {
-	w := &g.watch
-	if !w.used.Load() {
+// noteUse is called for each command.
+func (g *guard) noteUse(cmd redis.Cmder) {
+	if w := &g.watch; !w.used.Load() {
+		if key := link.FirstKey(cmd); key != "" && cmd.Name() != "pttl" { // not that of findSuccessor
+			w.key.Store(&key)
+		}
 		w.used.Store(true)
 	}
+	g.startChecks()
+}
+
+// startChecks does nothing if they run, or the server is not known.
+func (g *guard) startChecks() {
+	w := &g.watch
 	if !w.running.Load() && g.primary.Load() != nil && g.s.ctx.Err() == nil && w.running.CompareAndSwap(false, true) {
 		g.s.watching.Add(1)
 		time.AfterFunc(g.s.checkEvery()/2, g.tick)
@@ -131,7 +141,8 @@ func (g *guard) plan() (due, fresh, goesOn bool) {
 	if busy {
 		w.usedAt = now
 	}
-	needed := g.s.holding.Load() || (w.confirmedAt.Sub(w.usedAt) < journalTime && now.Sub(w.usedAt) < maxOutage)
+	wanted := g.s.holding.Load() || w.confirmedAt.Sub(w.usedAt) < journalTime
+	needed := wanted && now.Sub(max(w.usedAt, w.confirmedAt)) < maxOutage
 	if w.replaced || !needed || g.s.ctx.Err() != nil || now < clock.Instant(g.anonymousUntil.Load()) {
 		w.replaced, w.failing = false, false
 		return false, false, false
@@ -156,7 +167,7 @@ func (g *guard) stopChecks() {
 	}
 	g.watch.running.Store(false)
 	if g.watch.used.Load() {
-		g.noteUse()
+		g.startChecks()
 	}
 }
 
@@ -164,8 +175,12 @@ func (g *guard) stopChecks() {
 func (g *guard) check(failed bool) {
 	ctx, cancel := context.WithTimeout(g.s.ctx, checkLimit)
 	defer cancel()
-	if failed && g.s.innerKind == clients.Cluster && g.primary.Load().recordKey != "" {
-		g.s.group.Start(g.findSuccessor) // ends within checkLimit
+	if failed && g.s.innerKind == clients.Cluster {
+		for _, key := range [...]*string{g.watch.key.Load(), &g.primary.Load().recordKey} { // either may have moved away before
+			if key != nil && *key != "" {
+				g.s.group.Start(func() { g.findSuccessor(*key) }) // ends within a second
+			}
+		}
 	}
 	err := refusal.Contain(func() error { return g.link.Check(ctx, failed) })
 	switch {
@@ -176,17 +191,13 @@ func (g *guard) check(failed bool) {
 	}
 }
 
-// findSuccessor identifies the member of the Cluster that now has this one's hash slots, if that is another.
-func (g *guard) findSuccessor() {
-	ctx, cancel := context.WithTimeout(g.s.ctx, checkLimit)
+// findSuccessor sends a command for a key of this member of the Cluster. If it ends up at another, that one is identified on
+// the way, and adopt retires these checks.
+func (g *guard) findSuccessor(key string) {
+	ctx, cancel := context.WithTimeout(g.s.ctx, maxCheckEvery)
 	defer cancel()
-	g.s.Client.Reload()
 	_ = refusal.Contain(func() error { // the next tick tries again
-		successor, err := g.s.router.LinkFor(ctx, g.primary.Load().recordKey)
-		if err == nil && successor != g.link && successor.Check(ctx, false) == nil {
-			g.watch.retire()
-		}
-		return err
+		return g.s.ordinary.Process(ctx, redis.NewCmd(ctx, "pttl", key))
 	})
 }
 
@@ -194,7 +205,7 @@ func (g *guard) findSuccessor() {
 func (w *watch) retire() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.replaced = true
+	w.replaced = w.running.Load()
 }
 
 // trimJournal forgets the writes that every server has outlived by journalTime. During an outage they do not age.
