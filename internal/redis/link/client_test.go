@@ -61,8 +61,14 @@ func TestTLS(t *testing.T) {
 	l, _ := connect(t, &redis.Options{Addr: server.Addr(), TLSConfig: &tls.Config{RootCAs: roots.Clone()}, DialerRetries: 1})
 	require.ErrorContains(t, send(t.Context(), &l.Ordinary, "ping"), "unknown authority")
 	roots.AddCert(issuer.Certificate())
-	l, _ = connect(t, &redis.Options{Addr: server.Addr(), TLSConfig: &tls.Config{RootCAs: roots}})
+	l, _ = connect(t, &redis.Options{Addr: server.Addr(), TLSConfig: &tls.Config{RootCAs: roots}, MaxRetries: -1})
 	require.NoError(t, send(t.Context(), &l.Ordinary, "ping"))
+
+	// The server closes the idle connection. One that is pinned is not retried, so that must be noticed before.
+	require.NoError(t, send(t.Context(), &l.Ordinary, "quit"))
+	redistest.Eventually(t, time.Minute, "the connection is closed", func() bool { return server.CurrentConnectionCount() == 0 })
+	time.Sleep(2 * time.Millisecond) // only a connection that has been idle is checked
+	require.NoError(t, l.Pin(t.Context(), func(c *redis.Conn) error { return c.Ping(t.Context()).Err() }))
 }
 
 func TestHooks(t *testing.T) {

@@ -49,7 +49,8 @@ func (r *Router) relocate(ctx context.Context, key string) {
 	r.client.Reload()
 	cluster, isCluster := r.client.UniversalClient.(*redis.ClusterClient)
 	unused, ok := keyspace.Companion(key, "unused")
-	if !isCluster || !ok || !r.loaded.Load() {
+	// With ClusterSlots the members may be independent servers, each of which would accept any key.
+	if !isCluster || cluster.Options().ClusterSlots != nil || !ok || !r.loaded.Load() {
 		return
 	}
 	failed, err := r.LinkFor(ctx, key)
