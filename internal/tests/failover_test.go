@@ -297,3 +297,26 @@ func TestReplicasOfUnknownClient(t *testing.T) {
 	stats := s.CommandStats()
 	require.Zero(t, stats["eval"]+stats["evalsha"]+stats["set"])
 }
+
+// One WAIT follows each batch of renewals. When the replicas stop acknowledging, those locks are lost within their validity,
+// and others go on.
+func TestAcknowledgedRenewals(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		acks := n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(1))})
+		l := newTestLocker(t, n.client(t))
+		plain := hold(t, l, "plain")
+		locks := held(t, l, 10, WithReplicas(1, time.Second), WithAcknowledgedRenewals())
+		staysHeld(t, defaultTTL+time.Second, locks...)
+		require.Equal(t, len(locks)+3, acks.Fired())
+
+		acks.Remove()
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(0))})
+		end := locks[0].ValidUntil()
+		requireError(t, locks[0].Extend(timeoutAfter(t, time.Second), time.Hour), ErrUnavailable, context.DeadlineExceeded, "0 of 1 replicas")
+		for _, k := range locks {
+			require.WithinDuration(t, end, ends(k), 0)
+			require.ErrorContains(t, k.Err(), "0 of 1 replicas")
+		}
+		releaseHeld(t, plain)
+	})
+}

@@ -500,3 +500,49 @@ func TestRandomPrimaryChange(t *testing.T) {
 		})
 	}
 }
+
+// The second new primary has missed that the lock was put back on the first.
+func TestLockOutlastsTwoPrimaries(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		a, earlier := e.process(), e.process()
+		first := hold(t, earlier.Locker, "k")
+		replica := e.lag()
+		require.NoError(t, first.Release())
+		k := hold(t, a.Locker, "k")
+		heal := earlier.cutOff() // so its value is in the way for a while
+		e.crashTo(replica)
+		time.Sleep(2 * checkEvery)
+		next := e.lag()
+		heal()
+		time.Sleep(checkEvery)
+		require.Equal(t, k.Owner(), replica.Data()["k"])
+		next.Do("del", "k")
+		e.crashTo(next)
+		staysHeld(t, defaultTTL, k)
+	})
+}
+
+// The address points back to the old primary, which knows nothing of the new one's locks.
+func TestFormerPrimaryIsRefused(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		a, b, old := e.process(), e.process(), e.server()
+		primaryChanges["planned"](e)()
+		time.Sleep(afterGrace)
+		k, promoted := hold(t, a.Locker, "k"), e.server()
+		e.moveTo(old)
+		b.cutOff()()
+		tryAcquire(t.Context(), b.Locker, "k").fails(t, ErrUnavailable, "former primary")
+		releaseHeld(t, k)
+		promoted.Kill()
+		hold(t, b.Locker, "k", WithWait(patience)) // the failover was called off
+	})
+}
+
+func TestMinHoldOutlastsRestart(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		a := e.process()
+		require.NoError(t, hold(t, a.Locker, "k", WithMinHold(time.Minute)).Release())
+		e.server().Restart()
+		requireBetween(t, acquire(t.Context(), a.Locker, "k").took, time.Minute, time.Minute+slack)
+	})
+}

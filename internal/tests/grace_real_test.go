@@ -1,0 +1,174 @@
+package tests
+
+import (
+	"context"
+	"net"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// The grace period on real servers. It is as long as it may be, so that a busy machine does not miss it.
+
+var longGrace = WithGrace(time.Minute)
+
+// restoredOn starts a holder, lets the primary lose some of its writes by loseWrites, and waits until next has them all.
+func restoredOn(t *testing.T, next *redistest.Server, client func() redis.UniversalClient, loseWrites func() (change func())) {
+	l := newTestLocker(t, client(), longGrace, WithPrefix("lock:"), WithTTL(time.Hour), WithFencing())
+	released := hold(t, l, "released")
+	change := loseWrites()
+	require.NoError(t, released.Release())
+	k, place := hold(t, l, "k"), hold(t, l, "limit", WithLimit(2))
+	change()
+	redistest.Eventually(t, patience, "the new primary has what the old one had", func() bool {
+		admin, ctx := next.Admin(), t.Context()
+		return admin.Get(ctx, "lock:k").Val() == k.Owner() && admin.Get(ctx, "lock:limit").Val() == place.Owner()+".group" &&
+			admin.Get(ctx, "lock:released").Err() == redis.Nil //nolint:errorlint // go-redis does not wrap it
+	})
+	newcomer := newTestLocker(t, client(), WithPrefix("lock:"))
+	redistest.Eventually(t, patience, "a new process is told of the grace", func() bool {
+		o := acquire(t.Context(), newcomer, "released", WithWait(200*time.Millisecond))
+		require.ErrorIs(t, o.err, ErrUnavailable)
+		return strings.Contains(o.err.Error(), "grace period")
+	})
+	releaseHeld(t, k, place)
+}
+
+// replicated waits until a replica has a key.
+func replicated(t *testing.T, replica *redistest.Server, key string) {
+	t.Helper()
+	redistest.Eventually(t, patience, "the replica has "+key, func() bool {
+		return len(replica.Admin().Keys(t.Context(), key).Val()) > 0
+	})
+}
+
+func TestGraceAfterRestart(t *testing.T) {
+	t.Run("without data, as the manual's user", func(t *testing.T) {
+		rules := regexp.MustCompile(`(?m)^ACL SETUSER (locks .*)$`).FindStringSubmatch(manualText(t))[1]
+		s := parallelServer(t, redistest.WithConfig("user", rules))
+		client := func() redis.UniversalClient {
+			return s.Client(func(o *redis.Options) { o.Username, o.Password = "locks", "password" })
+		}
+		restoredOn(t, s, client, func() func() { return s.Restart })
+	})
+	t.Run("from a snapshot", func(t *testing.T) {
+		s := parallelServer(t)
+		restoredOn(t, s, func() redis.UniversalClient { return s.Client() }, func() func() {
+			require.NoError(t, s.Admin().Save(t.Context()).Err())
+			return s.Restart
+		})
+	})
+}
+
+func TestGraceWithSentinel(t *testing.T) {
+	t.Parallel()
+	t.Run("crash", func(t *testing.T) {
+		t.Parallel()
+		set := redistest.StartSentinel(t)
+		restoredOn(t, set.Replica, func() redis.UniversalClient { return set.Client() }, func() func() {
+			replicated(t, set.Replica, "lock:released")
+			return cutOffReplica(t, set)
+		})
+	})
+	// The client's pool, whose only connection is lent out, does not show the switch.
+	t.Run("planned", func(t *testing.T) {
+		t.Parallel()
+		set := redistest.StartSentinel(t)
+		client := set.Client()
+		lent := closeAtEnd(t, client.Conn())
+		require.NoError(t, lent.Ping(t.Context()).Err())
+		l := newTestLocker(t, client, longGrace, WithTTL(time.Hour))
+		k := hold(t, l, "k")
+		require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err())
+		redistest.Eventually(t, patience, "the Locker has switched", func() bool {
+			return set.Replica.Admin().HGet(t.Context(), "holdfast:primary", "kept").Val() == "1"
+		})
+		releaseHeld(t, k)
+	})
+}
+
+func TestGraceOnCluster(t *testing.T) {
+	t.Parallel()
+	for name, fail := range map[string]func(*redistest.Server){"killed": (*redistest.Server).Kill, "frozen": (*redistest.Server).Stop} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			set := redistest.StartCluster(t, 1)
+			replica := set.AddReplica(0)
+			client := func() redis.UniversalClient {
+				return set.Client(func(o *redis.ClusterOptions) { o.Addrs = []string{replica.Addr()} })
+			}
+			restoredOn(t, replica, client, func() func() {
+				replicated(t, replica, "lock:released")
+				require.NoError(t, replica.Admin().ConfigSet(t.Context(), "masterauth", "wrong").Err())
+				require.NoError(t, replica.Admin().ConfigSet(t.Context(), "masteruser", "nobody").Err())
+				require.NoError(t, set.Nodes[0].Admin().ClientKillByFilter(t.Context(), "TYPE", "replica").Err())
+				return func() {
+					fail(set.Nodes[0])
+					require.NoError(t, replica.Admin().Do(t.Context(), "cluster", "failover", "takeover").Err())
+				}
+			})
+		})
+	}
+}
+
+// The record of a member moves to another with its hash slot. That is no failover.
+func TestNoGraceAfterResharding(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 2)
+	releaseHeld(t, held(t, newTestLocker(t, set.Client()), 10)...)
+	set.MoveSlot(0, 1)
+	releaseHeld(t, held(t, newTestLocker(t, set.Client(), longGrace, WithWait(0)), 10)...)
+}
+
+// A flush has removed the record of a grace that was over, so a late holder must not begin another.
+func TestNothingIsPutBackAfterFlush(t *testing.T) {
+	s := parallelServer(t)
+	var cut atomic.Bool
+	k := hold(t, newTestLocker(t, s.Client(func(o *redis.Options) {
+		o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if cut.Load() {
+				return nil, net.ErrClosed
+			}
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		}
+	}), WithTTL(time.Hour)), "k")
+	cut.Store(true)
+	s.Restart()
+	hold(t, newTestLocker(t, s.Client()), "k")
+	require.NoError(t, s.Admin().FlushAll(t.Context()).Err())
+	cut.Store(false)
+	redistest.Eventually(t, patience, "the lock is lost", func() bool { return k.Err() != nil })
+	lostBecause(t, k, LostGone)
+}
+
+// A user who may not ask who the server is gets locks as before, and no new key.
+func TestWithoutPermissionForInfo(t *testing.T) {
+	s := parallelServer(t)
+	k := hold(t, newTestLocker(t, aclUser(t, s, "~*", "&*", "+@all", "-info")), "k")
+	require.Equal(t, []string{"k"}, s.Admin().Keys(t.Context(), "*").Val())
+	releaseHeld(t, k)
+}
+
+// Renewals that the replica has acknowledged count, also in a hash slot that is moving.
+func TestAcknowledgedRenewalsOnCluster(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 2)
+	set.AddReplica(0)
+	set.AddReplica(1)
+	l := renewingLocker(t, set.Client(), WithReplicas(1, 20*time.Second), WithAcknowledgedRenewals())
+	locks := append(held(t, l, 5), hold(t, l, "b"), hold(t, l, "{b}2"))
+	set.BeginMove(keyspace.Slot("b"), 1)
+	set.MoveKeys(keyspace.Slot("b"), 1)
+	renewed(t, locks...)
+	require.NoError(t, locks[5].Extend(t.Context(), 2*time.Hour))
+	releaseHeld(t, locks...)
+}
