@@ -53,6 +53,7 @@ type Failover uint8
 const (
 	// LostInFailover: it may be gone, and granted to somebody else, while its holder does not
 	// know yet. The holder hears of it at its next renewal; on a redis.Ring perhaps never, see New.
+	// One Redis promises no more than this, because its grace period relies on the holder, see WithGrace.
 	LostInFailover Failover = iota
 
 	// KeptIfAcknowledged: it is kept if one of the replicas that had acknowledged it takes
