@@ -36,8 +36,8 @@ func (l *Locker) Acquire(ctx context.Context, key string, opts ...Option) (*Lock
 
 // TryAcquire makes one attempt to take the lock of key, without a place in the queue:
 // it gets the lock only if that is free. It takes at most 5 seconds (and the timeout of
-// WithReplicas) or the validity of the lease, whichever is shorter; only the grace period
-// of a new primary (see [WithGrace]) can use up those 5 seconds whatever the lease. Errors are those of Acquire.
+// WithReplicas) or the validity of the lease, whichever is shorter. During a new primary's grace period
+// (see [WithGrace]) it may wait the full 5 seconds, even with a shorter lease. Errors are those of Acquire.
 func (l *Locker) TryAcquire(ctx context.Context, key string, opts ...Option) (*Lock, error) {
 	return l.acquire(ctx, key, opts, false)
 }
@@ -146,7 +146,8 @@ func (a *acquisition) takeLock(wait bool) (*Lock, error) {
 	switch {
 	case err != nil:
 	case a.taken != nil:
-		if a.attempts, a.primaries, err = 1, a.taken.primaries, a.taken.err; err == nil {
+		a.attempts, a.primaryChanges, err = 1, a.taken.primaryChanges, a.taken.err
+		if err == nil {
 			err = a.grant(Grant{Token: a.taken.token}, a.taken.sent)
 		}
 		if errors.Is(err, contract.ErrPrimaryChanged) {
@@ -206,20 +207,20 @@ var errUnconfirmed = errors.New("the lease ended before it could be renewed")
 
 // acquisition is one call of Acquire, TryAcquire or Attach. It belongs to its goroutine.
 type acquisition struct {
-	l         *Locker
-	ctx       context.Context
-	parent    context.Context // of the lock's context, if AcquireAll has made one; see lockParent
-	scoped    bool            // see Lock.scoped
-	k         *Lock
-	start     clock.Instant
-	end       clock.Instant     // of WithWait; 0: none
-	finishing bool              // the Locker is shutting down, and this flow holds one of its locks
-	from      *string           // of Attach, see call.from
-	taken     *takenLock        // of AcquireAll
-	among     *Locks            // of AcquireAll
-	follower  contract.Follower // of Lead, if the store has a leader feed
-	attempts  int
-	primaries uint32 // Locker.primaries when the latest grant was asked for
+	l              *Locker
+	ctx            context.Context
+	parent         context.Context // of the lock's context, if AcquireAll has made one; see lockParent
+	scoped         bool            // see Lock.scoped
+	k              *Lock
+	start          clock.Instant
+	end            clock.Instant     // of WithWait; 0: none
+	finishing      bool              // the Locker is shutting down, and this flow holds one of its locks
+	from           *string           // of Attach, see call.from
+	taken          *takenLock        // of AcquireAll
+	among          *Locks            // of AcquireAll
+	follower       contract.Follower // of Lead, if the store has a leader feed
+	attempts       int
+	primaryChanges uint32 // Locker.primaryChanges when the latest grant was asked for
 
 	lastSeen  contract.LastSeen
 	earlier   error // a failure before the latest refusal
@@ -235,8 +236,8 @@ type takenLock struct {
 	sent  clock.Instant
 	err   error
 
-	primaries uint32 // see acquisition.primaries
-	repeated  bool   // see Grant.Repeated
+	primaryChanges uint32 // see acquisition.primaryChanges
+	repeated       bool   // see Grant.Repeated
 }
 
 // begin starts the time of WithWait, unless it runs already.
@@ -270,7 +271,7 @@ func (a *acquisition) sendAttempt(c call, sent, end clock.Instant) error {
 	}
 	c.limit = min(c.limit, end.Sub(sent))
 	a.attempts++
-	a.primaries = a.l.primaries.Load()
+	a.primaryChanges = a.l.primaryChanges.Load()
 	g, err := a.l.run(&c)
 	a.unknown = a.unknown || g.Repeated
 	switch {
@@ -338,7 +339,7 @@ func (a *acquisition) failed(err error) error {
 		a.earlier = cmp.Or(a.lastSeen.Failure, a.earlier)
 		a.lastSeen.Record(err)
 	case !errors.Is(err, ErrInvalid): // else nothing was sent
-		_, unsent := errors.AsType[*contract.GraceError](err)
+		_, unsent := contract.GraceEnd(err)
 		a.unknown = a.unknown || (!unsent && !a.l.features.selfCleaner)
 		// An attempt that the end of the wait has cut short does not outweigh what was known.
 		if !a.timeIsUp() || a.lastSeen.Failure == nil && (a.lastSeen.Held == nil || a.lastSeen.Outdated()) {
@@ -422,7 +423,7 @@ func (a *acquisition) grant(g Grant, sent clock.Instant) error {
 	case a.barred():
 		err = ErrClosed
 	case err != nil:
-	case a.primaries != l.primaries.Load():
+	case a.primaryChanges != l.primaryChanges.Load():
 		err = contract.ErrPrimaryChanged
 	case now >= k.validUntil():
 		err = errTooLate
@@ -450,16 +451,14 @@ func (a *acquisition) adopt(g Grant, owner string) (context.Context, error) {
 		}
 		k.member.Store(&membership{kind: cfg.kind, slots: *g.Slots})
 	}
+	if r := a.l.features.restorer; r != nil && cfg.fencing && g.Token > 0 {
+		r.RememberToken(k.key, g.Token, cfg.counterExpires)
+	}
 	switch k.token = g.Token; {
 	case !cfg.fencing:
 		return parent, nil
 	case g.Token <= 0:
 		return nil, refusal.Final(errors.New("the store has granted the lock without a fencing token"))
-	}
-	if r := a.l.features.restorer; r != nil {
-		r.RememberToken(k.key, g.Token, cfg.counterExpires)
-	}
-	switch {
 	case cfg.kind.Shared:
 		return fencing.WithClaim(parent, readersClaim(g.Token)), nil
 	case a.from != nil:

@@ -39,8 +39,9 @@
 // no lock can stop a process that is paused between its last check and its write. Only the resource can, by
 // refusing old fencing tokens: see [WithFencing] and package [github.com/holdfast-go/holdfast/fencing].
 //
-// A single Redis can also lose a lock: in a failover whose grace period its holder misses (see [WithGrace]), by eviction or a flush, or when its
-// clock is set. The holder finds out at its next renewal; until then there may be two holders.
+// A single Redis can also lose a lock: in a failover whose grace period its holder misses (see [WithGrace]), by
+// eviction or a flush, or when its clock is set. The holder finds out at its next renewal; until then there may be
+// two holders.
 //
 // # Handle errors
 //

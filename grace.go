@@ -23,11 +23,11 @@ type PrimaryChange struct {
 	Lost   int           // locks that do not; their holders have been notified
 }
 
-// primaryChanged returns the live locks, for the store to restore. No grant that was asked for until now becomes live any more.
+// primaryChanged returns the live locks, for the store to restore. Grants requested before this call are rejected.
 func (l *Locker) primaryChanged() []contract.HeldLock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.primaries.Add(1)
+	l.primaryChanges.Add(1)
 	held := make([]contract.HeldLock, l.watch.expiries.Len())
 	for i, k := range l.watch.expiries.All() {
 		held[i] = (*heldLock)(k)
@@ -51,18 +51,16 @@ func (l *Locker) locksRestored(c contract.PrimaryChange) {
 	})
 }
 
-// awaitGrace reports whether an attempt that a new primary has foiled is to be repeated, and waits for the end of the grace
-// period, or at most until end.
+// awaitGrace reports whether to retry an attempt that has failed with err because of a new primary. It first waits for the
+// grace period, at most until end.
 func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
-	until := clock.Now()
-	if grace, ok := errors.AsType[*contract.GraceError](err); ok {
-		until = grace.Until
-	} else if !errors.Is(err, contract.ErrPrimaryChanged) || isFinal(err) {
+	until, inGrace := contract.GraceEnd(err)
+	if !inGrace && (!errors.Is(err, contract.ErrPrimaryChanged) || isFinal(err)) {
 		return false
 	}
 	ctx, _, done := a.l.waitContext(a.ctx, a.end)
 	defer done()
-	return bound.Sleep(ctx, min(until, end).Sub(clock.Now())) && clock.Now() < end
+	return bound.Sleep(ctx, max(min(until, end).Sub(clock.Now()), 0)) && clock.Now() < end
 }
 
 // heldLock is a Lock as a [contract.HeldLock].

@@ -29,14 +29,14 @@ type Locker struct {
 	resource any     // what the keys live on, to tell nested locks of one key
 	config   *config // defaults; not changed
 
-	group      group.Group
-	notify     notify.Queue
-	warnings   warnings
-	settler    *settle.Settler
-	turns      turns.Turns
-	candidates turns.Turns   // the calls of Lead
-	takingName chan struct{} // one element: a holder's name is being taken
-	primaries  atomic.Uint32 // how often the store has found a new primary; changed under mu
+	group          group.Group
+	notify         notify.Queue
+	warnings       warnings
+	settler        *settle.Settler
+	turns          turns.Turns
+	candidates     turns.Turns   // the calls of Lead
+	takingName     chan struct{} // one element: a holder's name is being taken
+	primaryChanges atomic.Uint32 // how often the store has found a new primary; changed under mu
 
 	// These contexts are ended with mu held.
 	serving     context.Context // until Shutdown or Close: of waits
@@ -90,11 +90,11 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 	}
 	l := newLocker(known.UniversalClient)
 	s := redisstore.New(l.open, known, &l.group, redisstore.Events{
-		Broken:     func(owner string) { l.verifyOwner(owner, true) },
-		Subscribed: l.subscribed,
-		Failing:    func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
-		Switched:   l.primaryChanged,
-		Restored:   l.locksRestored,
+		Broken:         func(owner string) { l.verifyOwner(owner, true) },
+		Subscribed:     l.subscribed,
+		Failing:        func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
+		PrimaryChanged: l.primaryChanged,
+		Restored:       l.locksRestored,
 	})
 	l, err := l.useStore(s, opts)
 	if err != nil {

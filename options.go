@@ -178,7 +178,7 @@ func WithMinHold(d time.Duration) Option {
 // with a *ReplicaError. n = 0 switches it off.
 //
 // After a failover a lock depends on its holder, who restores it within the grace period (see [WithGrace]). An
-// acknowledged one does not, unless a replica without it is promoted: with n below the number of replicas that can happen.
+// acknowledged lock survives without its holder if the promoted replica has it, which is certain only if n is the number of replicas.
 func WithReplicas(n int, timeout time.Duration) Option {
 	return optionFunc(func(c *config) error {
 		if n < 0 {
@@ -200,14 +200,15 @@ func WithAcknowledgedRenewals() Option {
 	return optionFunc(func(c *config) error { c.ackRenewals = true; return nil })
 }
 
-// WithGrace sets the grace period of a new primary, 3 s by default and at most a minute. After a failover or a restart,
-// Redis may lack the latest writes. For this long it then grants nothing, while each Locker puts back the locks that it
+// WithGrace sets the grace period of a new primary, 3 s by default, from 200 ms to a minute. After a failover or a restart,
+// Redis may lack the latest writes. For this long it then grants nothing, while each Locker restores the locks that it
 // holds and repeats its recent releases. Calls wait meanwhile, TryAcquire for at most 5 s; if their wait ends first they
 // return ErrUnavailable. The first process to reach the new primary sets the period for all that have the same prefix.
 //
-// 0 turns all that off: the Locker neither waits nor restores anything. So does a server that refuses INFO.
+// 0 turns all that off: the Locker neither waits nor restores anything. The same holds if the Redis user lacks the
+// permission +info.
 //
-// Only constructors take this option, and it has no effect on other stores than one Redis.
+// Only constructors take this option, and it affects only the single-Redis store.
 func WithGrace(d time.Duration) Option {
 	return optionFunc(func(c *config) error {
 		if d != 0 && (d < minGrace || d > contract.MaxGrace) {

@@ -156,11 +156,11 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	defer l.group.Done()
 	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}, start: start}
 	a.begin(wait)
-	sent, primaries := clock.Early(), l.primaries.Load()
+	sent, primaryChanges := clock.Early(), l.primaryChanges.Load()
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))
 	for i, key := range keys {
 		leases[i] = Lease{Key: cfg.prefix + key, Owner: l.newOwner(cfg), TTL: cfg.ttl}
-		taken[i] = takenLock{Lease: leases[i], sent: sent, primaries: primaries}
+		taken[i] = takenLock{Lease: leases[i], sent: sent, primaryChanges: primaryChanges}
 	}
 	var tokens []fencing.Token
 	var repeated bool

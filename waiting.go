@@ -147,7 +147,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 func (a *acquisition) tryFrom(p contract.Place) error {
 	atServer, _ := p.(contract.HandOverPlace)
 	if atServer != nil {
-		a.primaries = a.l.primaries.Load()
+		a.primaryChanges = a.l.primaryChanges.Load()
 		if g, sent, ok := atServer.Handed(); ok {
 			return a.acceptFromQueue(g, sent)
 		}

@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
@@ -236,17 +237,8 @@ func (d *watchdog) maySend(k *Lock, now clock.Instant) bool {
 // renewAll sends one batch, in a call for each server and each number of replicas that must acknowledge it.
 func (l *Locker) renewAll(batch []renewing) {
 	var parts [][]renewing
-	for len(batch) > 0 {
-		ack := batch[0].k.config.acknowledgement()
-		differs := func(r renewing) bool { return r.k.config.acknowledgement() != ack }
-		var rest []renewing
-		for _, r := range batch {
-			if differs(r) {
-				rest = append(rest, r)
-			}
-		}
-		parts = append(parts, byServer(l, slices.DeleteFunc(batch, differs), func(r renewing) string { return r.k.key })...)
-		batch = rest
+	for _, alike := range byAcknowledgement(batch) {
+		parts = append(parts, byServer(l, alike, func(r renewing) string { return r.k.key })...)
 	}
 	l.mu.Lock()
 	l.watch.calls += len(parts) - 1
@@ -255,6 +247,16 @@ func (l *Locker) renewAll(batch []renewing) {
 		l.group.Start(func() { l.renew(part) }) // ends with the store's answer
 	}
 	l.renew(parts[0])
+}
+
+// byAcknowledgement splits a batch by the replicas that must acknowledge its renewals.
+func byAcknowledgement(batch []renewing) [][]renewing {
+	parts := make(map[contract.Acknowledgement][]renewing, 1)
+	for _, r := range batch {
+		ack := r.k.config.acknowledgement()
+		parts[ack] = append(parts[ack], r)
+	}
+	return slices.Collect(maps.Values(parts))
 }
 
 // renew sends one call and takes in its results. A lock that has been released or

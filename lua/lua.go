@@ -61,8 +61,8 @@ var (
 	Primary = join("place", "server", "primary")
 	// Restore puts exclusive locks back on a new primary.
 	Restore = join("read", "place", "others", "server", "restore")
-	// Readmit puts readers and holders of places back there.
-	Readmit = join("read", "steps", "place", "others", "server", "group", "readmit")
+	// RestoreGroup puts readers and holders of places back there.
+	RestoreGroup = join("read", "steps", "place", "others", "server", "group", "restoregroup")
 	// Withdraw repeats releases there.
 	Withdraw = join("read", "others", "server", "withdraw")
 	// Counter raises a fence counter there.

@@ -6,12 +6,13 @@
 local out = {}
 for i = 1, #ARGV / 4 do
   local K, Q, W = KEYS[3 * i - 2], KEYS[3 * i - 1], KEYS[3 * i]
-  if Q and redis.pcall('ZREM', Q, ARGV[4 * i - 3]) == 1 then redis.pcall('HDEL', W, ARGV[4 * i - 3]) end
+  local owner, old, new, ms = ARGV[4 * i - 3], ARGV[4 * i - 2], ARGV[4 * i - 1], ARGV[4 * i]
+  if Q and redis.pcall('ZREM', Q, owner) == 1 then redis.pcall('HDEL', W, owner) end
   local value = read(K)
-  local missed = not value and string.sub(ARGV[4 * i - 1], -5) == '.kept' and isServer(ARGV[#ARGV])
-  if missed or (ARGV[4 * i - 2] ~= '' and value == ARGV[4 * i - 2]) then
+  local missed = not value and string.sub(new, -5) == '.kept' and isServer(ARGV[#ARGV])
+  if missed or (old ~= '' and value == old) then
     redis.call('DEL', K)
-    if ARGV[4 * i - 1] ~= '' then redis.call('SET', K, ARGV[4 * i - 1], 'PX', ARGV[4 * i]) end
+    if new ~= '' then redis.call('SET', K, new, 'PX', ms) end
   end
   if i == 1 then others(K) end -- which fails on a replica
   out[i] = 1

@@ -61,12 +61,20 @@ func (e *GraceError) Error() string {
 // Is makes the error match [ErrLogged].
 func (e *GraceError) Is(target error) bool { return target == ErrLogged }
 
+// GraceEnd returns the end of the grace period, if err is a [GraceError].
+func GraceEnd(err error) (end clock.Instant, ok bool) {
+	if grace, ok := errors.AsType[*GraceError](err); ok {
+		return grace.Until, true
+	}
+	return 0, false
+}
+
 // ErrPrimaryChanged refuses a grant that may have come from a former primary.
 var ErrPrimaryChanged = errors.New("the primary changed while the lock was being acquired")
 
 // ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
 // got that lock.
-var ErrNotRestored = errors.New("the new primary had not got it")
+var ErrNotRestored = errors.New("the lock had not been restored on the new primary yet")
 
 // Acknowledgement says how many replicas must acknowledge a write, and how long to wait for them.
 type Acknowledgement struct {
@@ -77,7 +85,7 @@ type Acknowledgement struct {
 type acknowledgementKey struct{}
 
 // WithAcknowledgement returns a context for [store.Store.Renew] or [store.Store.Extend], which then succeed only
-// if the replicas have acknowledged them.
+// if the replicas have acknowledged them. Those methods are public, and have no argument for it.
 func WithAcknowledgement(ctx context.Context, ack Acknowledgement) context.Context {
 	return context.WithValue(ctx, acknowledgementKey{}, ack)
 }

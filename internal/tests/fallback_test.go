@@ -103,7 +103,7 @@ func TestUnwantedGrantIsReleased(t *testing.T) {
 		time.Sleep(time.Second - slack)
 		owner, _, _ := entryOf(t, admin, "k")
 		entry := m.HGet("{k}:waiters", owner)
-		(<-gaveUp).refusal(t)
+		(<-gaveUp).fails(t, ErrNotAcquired)
 		time.Sleep(slack)
 		require.NoError(t, admin.ZAdd(t.Context(), "{k}:queue", redis.Z{Score: 1, Member: owner}).Err())
 		m.HSet("{k}:waiters", owner, entry)

@@ -48,7 +48,7 @@ func TestLocksOutlastTheirPrimary(t *testing.T) {
 		change()
 		for end := time.Now().Add(2 * afterGrace); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 			for _, k := range locks {
-				tryAcquire(t.Context(), rival.Locker, k.Key()).refusal(t)
+				tryAcquire(t.Context(), rival.Locker, k.Key()).fails(t, ErrNotAcquired)
 			}
 		}
 		staysHeld(t, defaultTTL, locks...)
@@ -78,7 +78,7 @@ func TestGroupsOutlastTheirPrimary(t *testing.T) {
 
 		free := tryAcquire(t.Context(), b.Locker, "limit", limit).lock(t)
 		require.Equal(t, gone.Slots(), free.Slots())
-		tryAcquire(t.Context(), b.Locker, "limit", limit).refusal(t)
+		tryAcquire(t.Context(), b.Locker, "limit", limit).fails(t, ErrNotAcquired)
 		late := tryAcquire(t.Context(), a.Locker, "shared", Shared()).lock(t)
 		require.Equal(t, reader.Token(), late.Token())
 		releaseHeld(t, first, second, free, writer, reader, late)
@@ -136,7 +136,7 @@ func TestLocksWithoutHolderOutlastTheirPrimary(t *testing.T) {
 		e.crashTo(replica)
 		time.Sleep(afterGrace)
 
-		tryAcquire(t.Context(), b.Locker, "kept").refusal(t)
+		tryAcquire(t.Context(), b.Locker, "kept").fails(t, ErrNotAcquired)
 		releaseHeld(t, attached, attach(t.Context(), b.Locker, "detached", detached.Owner()).lock(t))
 		time.Sleep(10*time.Second - afterGrace + slack)
 		tryAcquire(t.Context(), b.Locker, "kept").lock(t)
@@ -248,7 +248,7 @@ func TestNewcomerRespectsGrace(t *testing.T) {
 		k := hold(t, e.process().Locker, "k")
 		e.crashTo(replica)
 		o := tryAcquire(t.Context(), e.newcomer().Locker, "k", WithTTL(time.Second))
-		o.refusal(t)
+		o.fails(t, ErrNotAcquired)
 		requireBetween(t, o.took, defaultGrace, defaultGrace+100*time.Millisecond)
 		releaseHeld(t, k)
 	})
@@ -425,7 +425,7 @@ func TestNewPrimaryIsLogged(t *testing.T) {
 		time.Sleep(afterGrace)
 		releaseHeld(t, k)
 		require.NoError(t, a.Close())
-		require.Regexp(t, `^[^\n]*new primary[^\n]* server=127.0.0.1:1000 grace=3(\.0\d*)?s kept=1 lost=0\n$`, log.String())
+		require.Regexp(t, `^[^\n]*new primary[^\n]* server=127.0.0.1:1000 grace=3s kept=1 lost=0\n$`, log.String())
 		require.Equal(t, "1", e.server().Do("hget", "holdfast:primary", "kept"))
 	})
 }
@@ -446,7 +446,7 @@ func TestGraceWithWrappedClient(t *testing.T) {
 		k := hold(t, a.Locker, "k")
 		require.NoError(t, released.Release())
 		e.crashTo(replica)
-		tryAcquire(t.Context(), rival.Locker, "k").refusal(t)
+		tryAcquire(t.Context(), rival.Locker, "k").fails(t, ErrNotAcquired)
 		tryAcquire(t.Context(), rival.Locker, "released").lock(t)
 		releaseHeld(t, k)
 	})

@@ -236,7 +236,7 @@ func (s *server) checkReplicas(ctx context.Context) {
 		s.add(check, Bad, "Replicas connected: %d. WithReplicas wants %d, so no lock can be taken.", count, wanted)
 		return
 	case count == 0:
-		s.add(check, OK, "No replica is connected. No failover can lose locks, but nobody gets one while this server is down.")
+		s.add(check, OK, "No replica is connected, so nobody gets a lock while this server is down.")
 		return
 	case wanted == 0:
 		s.add(check, Warning, "Replicas connected: %d. After a failover the new primary may lack the latest locks. %s "+

@@ -119,7 +119,7 @@ func (s *server) recordFailed(what string, err error, remedy string) {
 func (s *server) tryRecord(ctx context.Context, record string) (identified bool, err error) {
 	key := record + ":" + s.x.keyName(0)
 	defer deleteKeys(ctx, s.c, key)
-	reply, err := primaryScript.ByText(ctx, s.c, []string{key}, s.info["run_id"], "", clock.Millis(s.x.Grace), 0, "", 0, trialMillis, 0, 0).Result()
+	reply, err := primaryScript.ByText(ctx, s.c, []string{key}, s.info["run_id"], "", clock.Millis(s.x.Grace), 0, "", 0, trialMillis, 0, 0, "", "", "").Result()
 	return script.Field[string](reply, 0) != "", err
 }
 

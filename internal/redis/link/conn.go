@@ -21,11 +21,11 @@ const defaultTimeout = 5 * time.Second
 // conn is one connection, used by one goroutine at a time. It dials when it is first used, and again
 // when its session is no longer fit for use.
 type conn struct {
-	link     *Link
-	ctx      context.Context // canceling it interrupts a command, which fails with the cause
-	cancel   context.CancelCauseFunc
-	epoch    atomic.Uint32 // [Link.epoch] when it dialed
-	switches atomic.Uint32 // Link.switches then
+	link       *Link
+	ctx        context.Context // canceling it interrupts a command, which fails with the cause
+	cancel     context.CancelCauseFunc
+	epoch      atomic.Uint32 // [Link.epoch] when it dialed
+	generation atomic.Uint32 // Link.generation then
 
 	// What follows is guarded by Link.mu.
 	requests  []*request // under way
@@ -42,16 +42,16 @@ type conn struct {
 	dialed  clock.Instant // when the dial of the session began
 	replica bool          // the Guard has found that the session leads to a replica
 
-	outdated       bool      // it works, but is to be replaced
-	reprievedUntil time.Time // it is used although it is outdated, see [Link.unpark]
-	successors     uint32    // Link.connects at that time
+	outdated         bool      // it works, but is to be replaced
+	reuseUntil       time.Time // it is used although it is outdated, see [Link.unpark]
+	connectsAtUnpark uint32    // Link.connects at that time
 }
 
 func (l *Link) newConn() *conn {
 	c := &conn{link: l}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.epoch.Store(l.epoch())
-	c.switches.Store(l.switches.Load())
+	c.generation.Store(l.generation.Load())
 	return c
 }
 
@@ -91,15 +91,15 @@ var errUnfit = errors.New("the connection is no longer fit for use")
 // outdated. Dialers and hooks get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
 	l := c.link
-	reprieved := !c.reprievedUntil.IsZero()
-	superseded := c.switches.Load() != l.switches.Load() || (reprieved && c.successors != l.connects.Load())
+	reused := !c.reuseUntil.IsZero()
+	superseded := c.generation.Load() != l.generation.Load() || (reused && c.connectsAtUnpark != l.connects.Load())
 	fit := c.connected() && !c.replica && !superseded && c.session.reuse(c.ctx)
 	inBurst := fit && c.session.burst > probeEvery && c.session.burst%probeEvery != 0
-	if !inBurst && l.clientClosed() {
+	if !inBurst && l.ClientClosed() {
 		return redis.ErrClosed
 	}
 	if fit {
-		c.outdated = (c.epoch.Load() != l.epoch() || c.session.expired()) && !c.session.lastUsed.Before(c.reprievedUntil)
+		c.outdated = (c.epoch.Load() != l.epoch() || c.session.expired()) && !c.session.lastUsed.Before(c.reuseUntil)
 		if c.outdated {
 			return errUnfit
 		}
@@ -119,8 +119,8 @@ func (c *conn) prepare(caller context.Context) error {
 func (c *conn) connect(ctx context.Context) error {
 	l := c.link
 	c.epoch.Store(l.epoch())
-	c.switches.Store(l.switches.Load())
-	c.dialed, c.reprievedUntil = clock.Now(), time.Time{}
+	c.generation.Store(l.generation.Load())
+	c.dialed, c.reuseUntil = clock.Now(), time.Time{}
 	socket, err := l.dial(ctx)
 	if err != nil {
 		return &connectError{error: err, inDial: true}
@@ -251,7 +251,7 @@ func (c *conn) write(caller context.Context, cmds []redis.Cmder, broken error) e
 // breaksConn reports whether a connection is of no more use after err. One that leads to a replica is
 // not, because after a failover only a new one reaches the primary.
 func breaksConn(err error) bool {
-	if err == nil || errors.Is(err, redis.Nil) || isRefused(err) {
+	if err == nil || errors.Is(err, redis.Nil) || isNotAdmitted(err) {
 		return false
 	}
 	text, answered := refusal.Text(err)

@@ -24,8 +24,8 @@ const (
 	// redialEvery is how long a connection that is being made keeps its lane from beginning another.
 	redialEvery = 500 * time.Millisecond
 
-	// reprieve is how long an outdated connection is used again before the next attempt to replace it.
-	reprieve = 5 * time.Second
+	// reuseOutdatedFor is how long an outdated connection is used again before the next attempt to replace it.
+	reuseOutdatedFor = 5 * time.Second
 )
 
 var (
@@ -52,15 +52,11 @@ func (l *Link) discardParked() {
 	}
 }
 
-// unpark puts the outdated connection back to work, and reports whether there was one; mu is held.
-func (l *Link) unpark() bool {
+// unpark puts the outdated connection back to work; mu is held.
+func (l *Link) unpark() {
 	c := l.parked
-	if c == nil {
-		return false
-	}
-	c.outdated, c.reprievedUntil, c.successors = false, time.Now().Add(reprieve), l.connects.Load()
+	c.outdated, c.reuseUntil, c.connectsAtUnpark = false, time.Now().Add(reuseOutdatedFor), l.connects.Load()
 	l.idle, l.parked = append(l.idle, c), nil
-	return true
 }
 
 // stuckRequests returns the requests that have waited too long for a new connection. After the end of the Link's
@@ -80,11 +76,12 @@ func (l *Link) stuckRequests(ln *lane) []*request {
 	return slices.Concat(ln.urgent, ln.ordinary)
 }
 
-// findAnotherWay is called again and again while requests wait for a new connection.
-func (l *Link) findAnotherWay() {
+// rerouteStuck is called again and again while requests wait for a new connection.
+func (l *Link) rerouteStuck() {
 	l.mu.Lock()
 	stuck := slices.Concat(l.stuckRequests(&l.lanes[0]), l.stuckRequests(&l.lanes[1]))
-	if len(stuck) > 0 && l.unpark() {
+	if len(stuck) > 0 && l.parked != nil {
+		l.unpark()
 		stuck = nil
 	}
 	keys := make(map[string]bool) // whether they have moved
@@ -102,15 +99,15 @@ func (l *Link) findAnotherWay() {
 		for key := range keys {
 			keys[key] = l.hasMoved(key)
 		}
-		l.turnAway(errKeyHasMoved, func(r *request) bool { return keys[r.key] })
+		l.failWaiting(errKeyHasMoved, func(r *request) bool { return keys[r.key] })
 	}
 	if l.poolReplies() {
-		l.turnAway(errPoolIsFaster, func(*request) bool { return true })
+		l.failWaiting(errPoolIsFaster, func(*request) bool { return true })
 	}
 }
 
-// turnAway ends some of the requests that wait in the lanes. They have not been sent.
-func (l *Link) turnAway(err error, which func(*request) bool) {
+// failWaiting ends some of the requests that wait in the lanes. They have not been sent.
+func (l *Link) failWaiting(err error, which func(*request) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range l.lanes {

@@ -242,7 +242,11 @@ func (l *Link) takeWaiting(ln *lane, c *conn, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.preparing = false
-	if err != nil && (errors.Is(err, errUnfit) || c.ctx.Err() != nil || (isConnectError(err) && l.unpark())) {
+	if err != nil && (errors.Is(err, errUnfit) || c.ctx.Err() != nil) {
+		return false
+	}
+	if isConnectError(err) && l.parked != nil {
+		l.unpark()
 		return false
 	}
 	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands

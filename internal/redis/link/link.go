@@ -4,7 +4,9 @@
 // A command passes the hooks of the user's client (sender.go). If a connection is free, the caller's
 // goroutine writes it and reads the reply. Otherwise it waits for the next batch, which shares one
 // write (lane.go). A call returns when its context ends, whatever the server and the network do
-// (monitor.go). It does not depend on a new connection (fallback.go). A [Guard] is told which server each connection leads to (guard.go).
+// (monitor.go). It does not depend on a new connection (fallback.go).
+//
+// A [Guard] is told which server each connection leads to (guard.go).
 package link
 
 import (
@@ -51,14 +53,16 @@ type Link struct {
 	needed    *atomic.Bool  // the last connection stays, however long it is idle; see [Router.Keep]
 	refusedAt atomic.Int64  // a clock.Instant: when the client's pool last had to stand in
 
-	guard     Guard         // nil: all commands are sent to any server
-	pooled    bool          // all commands go through the client's pool, see shared.go
-	switches  atomic.Uint32 // how often all connections were given up
-	connects  atomic.Uint32 // how many have been made
-	poolDials atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
+	guard      Guard         // nil: all commands are sent to any server
+	pooled     bool          // all commands go through the client's pool, see shared.go
+	generation atomic.Uint32 // how often all connections were given up
+	connects   atomic.Uint32 // how many have been made
+	poolDials  atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
 
 	detour      atomic.Pointer[detour] // see detour.go
 	relocations throttle
+
+	named atomic.Pointer[string] // the address that the Sentinels have named last
 
 	testingPool, leavingSentinel atomic.Bool
 
@@ -107,6 +111,24 @@ func (l *Link) Close() {
 		c.close()
 	}
 	l.connector.close()
+}
+
+// hasCurrentConn reports whether an idle connection leads to the present primary; mu is held.
+func (l *Link) hasCurrentConn() bool {
+	if len(l.idle) == 0 {
+		return false
+	}
+	c := l.idle[len(l.idle)-1]
+	return c.epoch.Load() == l.epoch() && c.generation.Load() == l.generation.Load() && c.reuseUntil.IsZero()
+}
+
+// Disconnect makes the Link replace all its connections before they are used again.
+func (l *Link) Disconnect() {
+	l.generation.Add(1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.discardIdle()
+	l.discardParked()
 }
 
 // take returns an idle connection, or a new one; mu is held.
@@ -158,7 +180,7 @@ func (l *Link) discardIdle() {
 
 // reap closes the connections that have had nothing to do for a while.
 func (l *Link) reap() {
-	clientClosed := l.clientClosed()
+	clientClosed := l.ClientClosed()
 	if clientClosed {
 		l.connector.close()
 	}
@@ -186,8 +208,8 @@ func (l *Link) reap() {
 	l.spare = nil
 }
 
-// clientClosed reports whether the user's client has been closed.
-func (l *Link) clientClosed() bool {
+// ClientClosed reports whether the user's client has been closed.
+func (l *Link) ClientClosed() bool {
 	l.probeMu.Lock()
 	defer l.probeMu.Unlock()
 	if l.probe == nil {

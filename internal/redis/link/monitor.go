@@ -102,7 +102,7 @@ func (l *Link) checkStalled() {
 			if silence >= stallTime {
 				stalled = cmp.Or(l.lanes[i].keyFor(c), stalled)
 			}
-			switched := c.epoch.Load() != epoch || c.switches.Load() != l.switches.Load() || l.current() != l
+			switched := c.epoch.Load() != epoch || c.generation.Load() != l.generation.Load() || l.current() != l
 			if silence >= maxPatience && switched {
 				c.cancel(errSwitched)
 			}
@@ -114,7 +114,7 @@ func (l *Link) checkStalled() {
 	}
 	l.group.Add()
 	defer l.group.Done()
-	l.findAnotherWay()
+	l.rerouteStuck()
 }
 
 // testLater has a slow connection tested if it stays silent; mu is held.

@@ -53,7 +53,7 @@ func (r *Router) redirect(from *Link, err error) (to target, ok bool) {
 func (r *Router) linkAt(cluster *redis.ClusterClient, addr string, like *Link) *Link {
 	for _, l := range r.links.Range {
 		l := l.(*Link)
-		if o := l.client.Options(); (o.Addr == addr || o.NodeAddress == addr) && !l.clientClosed() {
+		if o := l.client.Options(); (o.Addr == addr || o.NodeAddress == addr) && !l.ClientClosed() {
 			return l
 		}
 	}

@@ -148,7 +148,7 @@ func (r *Router) linkOf(server *redis.Client) *Link {
 		return l.(*Link)
 	}
 	for client, l := range r.links.Range {
-		if l := l.(*Link); l.clientClosed() {
+		if l := l.(*Link); l.ClientClosed() {
 			r.links.Delete(client)
 			r.group.Start(l.Close) // ends at once, unless TLS waits to say goodbye
 		}

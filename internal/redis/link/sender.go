@@ -130,7 +130,7 @@ func (s *Sender) try(ctx context.Context, cmds []redis.Cmder, pool redis.Process
 	switch {
 	case errors.Is(err, errAbandoned):
 		limiter.ReportResult(ctx.Err())
-	case isRefused(err):
+	case isNotAdmitted(err):
 		limiter.ReportResult(nil)
 	default:
 		limiter.ReportResult(err)
@@ -144,7 +144,7 @@ func repeatable(err error) bool {
 		return refusal.Passing(err) && !refusal.Has(err, "OOM") && !refusal.Has(err, "MISCONF") && !refusal.Has(err, "BUSY")
 	}
 	_, limited := errors.AsType[*limitedError](err)
-	return !limited && !isRefused(err) && !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
+	return !limited && !isNotAdmitted(err) && !refusal.IsFinal(err) && !errors.Is(err, redis.ErrClosed)
 }
 
 // unanswered is the error of a command whose context has ended. It tells what an earlier try has met,

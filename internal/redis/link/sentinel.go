@@ -22,7 +22,7 @@ import (
 //
 // So a Link makes sure that those pools have a connection, and replaces its own whenever that count
 // changes. The count also changes for other reasons, which costs a needless dial. A Guard notices most
-// switches sooner, but not for a user who may not ask the server who it is.
+// generation sooner, but not for a user who may not ask the server who it is.
 
 var errSwitched = errors.New("no reply, and another server may be the primary by now")
 
@@ -73,7 +73,25 @@ func (l *Link) dialBySentinels(ctx context.Context) (net.Conn, error) {
 	defer cancel()
 	defer context.AfterFunc(l.ctx, func() { context.AfterFunc(ctx, cancel) })()
 	defer time.AfterFunc(maxPatience, l.leaveSilentSentinel).Stop()
-	return l.callDialer(patient)
+	conn, err := l.callDialer(patient)
+	var addr net.Addr
+	if err == nil {
+		addr = conn.RemoteAddr()
+	} else if refused, ok := err.(*net.OpError); ok { //nolint:errorlint // a wrapped one is about a Sentinel
+		addr = refused.Addr
+	}
+	if addr != nil {
+		l.named.Store(new(addr.String()))
+	}
+	return conn, err
+}
+
+// addr returns the server's address, for people.
+func (l *Link) addr() string {
+	if named := l.named.Load(); named != nil {
+		return *named
+	}
+	return l.client.Options().Addr
 }
 
 // leaveSilentSentinel makes go-redis drop its Sentinel unless that replies soon: it ends a dial with an error of our own.
@@ -85,7 +103,7 @@ func (l *Link) leaveSilentSentinel() {
 	defer l.leavingSentinel.Store(false)
 	conn, err := l.callDialer(&impatientContext{Context: context.Background(), done: make(chan struct{})})
 	for end := time.Now().Add(time.Minute); err != nil; {
-		if time.Now().After(end) || l.clientClosed() {
+		if time.Now().After(end) || l.ClientClosed() {
 			return
 		}
 		ctx, cancel := context.WithTimeout(l.ctx, sentinelDialLimit)
@@ -100,7 +118,8 @@ func (l *Link) leaveSilentSentinel() {
 
 var errImpatient = errors.New("no reply from the Sentinel or the primary")
 
-// impatientContext ends with errImpatient, maxPatience after somebody has first waited for it.
+// impatientContext ends maxPatience after the first call of Done: a dial that waits for another has not asked anybody yet.
+// Its error is errImpatient, which deliberately violates the contract of Context, for the reason above.
 type impatientContext struct {
 	context.Context
 	start sync.Once

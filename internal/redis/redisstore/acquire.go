@@ -41,23 +41,23 @@ func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal)
 	if err := s.prepare(ctx, r.Lease); err != nil {
 		return store.Grant{}, err
 	}
-	switches := s.switches.Load()
+	changes := s.primaryChanges.Load()
 	if r.Replicas > 0 {
 		g, err = s.acquireReplicated(ctx, r, refused)
 	} else {
 		g, err = s.take(ctx, s.ordinary, r, refused)
 	}
 	if err == nil {
-		err = s.giveBackIfSwitched(ctx, r.Lease, switches)
+		err = s.giveBackIfPrimaryChanged(ctx, r.Lease, changes)
 	}
 	return g, err
 }
 
-// giveBackIfSwitched releases a lock that has just been granted, if a new primary was found since s.switches was read.
+// giveBackIfPrimaryChanged releases a lock that has just been granted, if a new primary was found since s.primaryChanges was read.
 // The Locker would not accept it. And if that primary has granted it, on a connection that could not be identified
 // beforehand, it is in the way of its holder.
-func (s *Store) giveBackIfSwitched(ctx context.Context, l store.Lease, switches uint32) error {
-	if s.switches.Load() == switches {
+func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, changes uint32) error {
+	if s.primaryChanges.Load() == changes {
 		return nil
 	}
 	err := s.releaseWithoutHandOver(ctx, l)
@@ -175,11 +175,11 @@ func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g sto
 		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
 		args = append(args, fence, claimKey(r.Key))
 	}
-	switches := s.switches.Load()
+	changes := s.primaryChanges.Load()
 	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
 	g, err = grant(r.Key, r.Fencing, reply, err)
-	if err == nil && s.switches.Load() == switches { // else the Locker attaches again
-		s.remember(write{kind: attached, key: r.Key, owner: from}, switches)
+	if err == nil && s.primaryChanges.Load() == changes { // else the Locker attaches again
+		s.remember(write{kind: attached, key: r.Key, owner: from}, changes)
 	}
 	return g, cmp.Or(script.Field[string](reply, 3), from), err
 }

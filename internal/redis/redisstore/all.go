@@ -37,9 +37,9 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
-	switches := s.switches.Load()
+	changes := s.primaryChanges.Load()
 	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
-	if tokens != nil && s.switches.Load() != switches { // see giveBackIfSwitched
+	if tokens != nil && s.primaryChanges.Load() != changes { // see giveBackIfPrimaryChanged
 		s.ReleaseAll(ctx, leases)
 		return nil, true, nil
 	}
@@ -145,7 +145,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
 		}
 	}
-	switches := s.switches.Load()
+	changes := s.primaryChanges.Load()
 	s.runEach(ctx, s.urgent, freeAllScript, once, runs)
 	for g, run := range runs {
 		for j, i := range groups[g] {
@@ -153,7 +153,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 				results[i] = run.err
 			}
 			if results[i] == nil {
-				s.remember(releaseWrite(leases[i]), switches)
+				s.remember(releaseWrite(leases[i]), changes)
 			}
 		}
 	}

@@ -4,46 +4,19 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// A new primary may lack the latest writes of the old one. So it has a grace period, in which it grants nothing and
-// Lockers restore what they hold. See "A new primary" in docs/how-it-works.md.
-
 // refreshEvery is how often a primary's record is rewritten, and a server that did not identify itself is asked again.
 const refreshEvery = 10 * time.Minute
-
-// failover is what a Store keeps for changes of its primaries.
-type failover struct {
-	grace  time.Duration // 0: servers are not identified
-	prefix string
-
-	innerKind clients.Kind // of the client, or of the one that it wraps
-
-	switches atomic.Uint32 // how many new primaries were found
-	watching atomic.Int32  // how many guards check their servers
-	holding  atomic.Bool   // the Locker has locks
-	journal  journal
-
-	restorations atomic.Pointer[[]*restoration] // the recent ones; replaced under mu
-
-	mu     sync.Mutex // held while a new primary is adopted
-	guards []*guard   // those that know a primary
-}
-
-// SetGrace sets the grace period of a new primary, and the prefix of the key that records it. It must be called before
-// the Store is used.
-func (s *Store) SetGrace(grace time.Duration, prefix string) { s.grace, s.prefix = grace, prefix }
 
 // guard is the [link.Guard] of one address: it notices when another primary answers there, and refuses grants during
 // its grace period.
@@ -51,10 +24,10 @@ type guard struct {
 	s    *Store
 	link *link.Link
 
-	primary        atomic.Pointer[primary] // nil: none has been identified; replaced under failover.mu
-	refusal        atomic.Pointer[contract.GraceError]
-	anonymousUntil atomic.Int64 // a clock.Instant: until then the server is not asked who it is
-	watch          watch
+	primary           atomic.Pointer[primary] // nil: none has been identified; replaced under failover.mu
+	refusal           atomic.Pointer[contract.GraceError]
+	unidentifiedUntil atomic.Int64 // a clock.Instant: until then the server is not asked who it is
+	watch             watch
 }
 
 func (s *Store) newGuard(l *link.Link) link.Guard { return &guard{s: s, link: l} }
@@ -90,12 +63,12 @@ func waitsForGrace(args []any) bool {
 
 // Identify implements [link.Guard].
 func (g *guard) Identify(ctx context.Context, conn link.Conn) error {
-	if g.s.grace == 0 || clock.Now() < clock.Instant(g.anonymousUntil.Load()) {
+	if g.s.grace == 0 || clock.Now() < clock.Instant(g.unidentifiedUntil.Load()) {
 		return nil
 	}
 	err := g.identify(ctx, conn)
-	if errors.Is(err, errAnonymous) {
-		g.anonymousUntil.Store(int64(clock.Now().Add(refreshEvery)))
+	if errors.Is(err, errUnidentified) {
+		g.unidentifiedUntil.Store(int64(clock.Now().Add(refreshEvery)))
 		return nil
 	}
 	return err
@@ -115,7 +88,7 @@ func (g *guard) identify(ctx context.Context, conn link.Conn) error {
 	if err != nil {
 		return err
 	}
-	if p.continues(known) {
+	if p.sameAs(known) {
 		g.refresh(ctx, conn, known, p)
 		return nil
 	}
@@ -139,16 +112,16 @@ var errFormerPrimary = errors.New("the connection leads to a former primary")
 // it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
 // failover was called off. p may be nil.
 func (p *primary) supersedes(other *primary, conn link.Conn) bool {
-	return p != nil && (conn.Dialed() < p.foundAt || (other.continues(p.left) && clock.Now().Sub(p.foundAt) < suspectFor))
+	return p != nil && (conn.Dialed() < p.foundAt || (other.sameAs(p.predecessor) && clock.Now().Sub(p.foundAt) < suspectFor))
 }
 
 // refresh keeps the record of a known primary from expiring. A grace period that others may have begun there is not
 // for this Locker, which has seen no change.
 func (g *guard) refresh(ctx context.Context, conn link.Conn, known, p *primary) {
 	_ = p.readRecord(ctx, conn, recordRequest{}) // it is tried again long before the record expires
-	p.foundAt, p.promotion, p.left = known.foundAt, known.promotion, known.left
+	p.foundAt, p.promotion, p.predecessor = known.foundAt, known.promotion, known.predecessor
 	if p.name == "" {
-		p.name, p.since = known.name, known.since
+		p.name, p.sequence = known.name, known.sequence
 	}
 	g.primary.CompareAndSwap(known, p)
 	g.watch.confirm(p.replication)
@@ -162,7 +135,7 @@ func (g *guard) predecessor(p *primary) (latest *primary) {
 	for _, other := range g.s.guards {
 		known := other.primary.Load()
 		related := other == g || (mayHaveMoved && known.id == p.former)
-		if related && !p.continues(known) && (latest == nil || known.foundAt > latest.foundAt) {
+		if related && !p.sameAs(known) && (latest == nil || known.foundAt > latest.foundAt) {
 			latest = known
 		}
 	}
@@ -178,28 +151,28 @@ func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := g.primary.Load()
-	seenElsewhere := slices.ContainsFunc(s.guards, func(other *guard) bool { return p.continues(other.primary.Load()) })
+	seenElsewhere := slices.ContainsFunc(s.guards, func(other *guard) bool { return p.sameAs(other.primary.Load()) })
 	switch {
-	case p.continues(known):
+	case p.sameAs(known):
 		return nil
 	case known.supersedes(p, conn):
 		return errFormerPrimary
 	case known != nil:
-		conn.Adopt()
-		p.left = &primary{runID: known.runID, promotion: known.promotion}
+		conn.DiscardOthers()
+		p.predecessor = &primary{runID: known.runID, promotion: known.promotion}
 	}
 	p.foundAt = clock.Now()
 	for _, other := range s.guards {
-		p.completeUntil = max(p.completeUntil, other.watch.replicatedTo(p))
+		p.replicatedUntil = max(p.replicatedUntil, other.watch.replicatedTo(p))
 		if other != g && previous != nil && other.primary.Load() == previous {
 			other.watch.retire()
 		}
 	}
-	if p.opensAt != 0 {
-		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.opensAt})
+	if p.graceOverAt != 0 {
+		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.graceOverAt})
 	}
-	if (previous != nil || p.opensAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
-		s.Queue.DistrustBefore(max(p.foundAt, p.opensAt))
+	if (previous != nil || p.graceOverAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
+		s.Queue.DistrustBefore(max(p.foundAt, p.graceOverAt))
 		s.beginRestoration(p, g.link)
 	}
 	g.watch.begin(p.replication, known == nil && s.Client.Kind == clients.Sentinel)
@@ -210,44 +183,7 @@ func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
 	return nil
 }
 
-// runIDOf returns the run_id of the primary of key, or "" if that is not known.
-func (s *Store) runIDOf(ctx context.Context, key string) string {
-	l, _ := s.router.LinkFor(ctx, key)
-	if g := s.guardOf(l); g != nil {
-		return g.primary.Load().runID
-	}
-	return ""
-}
-
-// guardOf returns the guard of a Link, or nil if that knows no primary.
-func (s *Store) guardOf(l *link.Link) *guard {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.guards {
-		if g.link == l {
-			return g
-		}
-	}
-	return nil
-}
-
-// hasOnePrimary reports whether all keys are on the same server.
-func (f *failover) hasOnePrimary() bool {
-	return f.innerKind == clients.Single || f.innerKind == clients.Sentinel
-}
-
-// isObsolete reports whether a guard's server has not been used for so long that it may be forgotten.
+// isObsolete reports whether a guard's server has left its Cluster or Ring, and no successor can need what it knows.
 func (g *guard) isObsolete() bool {
-	return !g.watch.running.Load() && clock.Now().Sub(g.primary.Load().readAt) > recordTTL
-}
-
-// awaitGrace waits for the end of the grace period if that is what err is about, and reports whether it has come.
-func awaitGrace(ctx context.Context, err error) bool {
-	grace, ok := errors.AsType[*contract.GraceError](err)
-	return ok && bound.Sleep(ctx, grace.Until.Sub(clock.Now()))
-}
-
-func inGrace(err error) bool {
-	_, ok := errors.AsType[*contract.GraceError](err)
-	return ok
+	return g.link.ClientClosed() && clock.Now().Sub(g.primary.Load().readAt) > recordTTL
 }

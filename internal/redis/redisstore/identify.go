@@ -10,6 +10,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
@@ -22,8 +23,8 @@ import (
 // recordTTL is how long a primary's record stays after the last Locker has used it.
 const recordTTL = 24 * time.Hour
 
-// errAnonymous says that a server does not tell who it is, or not to this user.
-var errAnonymous = errors.New("the server does not identify itself")
+// errUnidentified says that a server does not tell who it is, or not to this user.
+var errUnidentified = errors.New("the server does not identify itself")
 
 // replication is what INFO replication says of a primary.
 type replication struct {
@@ -39,47 +40,48 @@ type replication struct {
 // primary is one server, from its start or its promotion until it stops or is demoted. It is not changed, but replaced.
 type primary struct {
 	replication
-	runID     string
-	promotion string   // the replication ID that it got with its promotion; "": there was none, or long ago
-	node      string   // its ID in a Cluster; "": none, or not known
-	left      *primary // the one at the same address before; only its identity is kept
-	addr      string
-	foundAt   clock.Instant
-	recordKey string // "": this Locker cannot keep a record there
+	runID       string
+	promotion   string   // the replication ID that it got with its promotion; "": there was none, or long ago
+	node        string   // its ID in a Cluster; "": none, or not known
+	predecessor *primary // the one at the same address before; only its identity is kept
+	addr        string
+	foundAt     clock.Instant
+	recordKey   string // "": this Locker cannot keep a record there
 	record
 
-	completeUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
+	replicatedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
 }
 
 // record is a primary's record, as this Locker has read it.
 type record struct {
-	name     string
-	since    int64         // greater than that of every earlier primary
-	graceEnd int64         // by the server's clock, in Unix milliseconds
-	opensAt  clock.Instant // the grace has surely ended; 0: it had when the record was read
-	closesAt clock.Instant // it has surely not
-	follows  bool          // no other primary is known between this one and the last that the Locker saw
-	readAt   clock.Instant
+	name              string
+	sequence          int64         // greater than that of every earlier primary
+	graceEnd          int64         // by the server's clock, in Unix milliseconds
+	graceOverAt       clock.Instant // the grace has surely ended; 0: it had when the record was read
+	graceLastsUntil   clock.Instant // before this it has surely not ended
+	isDirectSuccessor bool          // no other primary is known between this one and the last that the Locker saw
+	graceLeft         time.Duration // when the record was read
+	readAt            clock.Instant
 }
 
-// continues reports whether p is the primary that earlier describes.
-func (p *primary) continues(earlier *primary) bool {
+// sameAs reports whether p is the primary that earlier describes.
+func (p *primary) sameAs(earlier *primary) bool {
 	return earlier != nil && p.runID == earlier.runID && (p.promotion == "" || p.promotion == earlier.promotion)
 }
 
-// query sends a command whose reply is text. A refusal that will not pass is errAnonymous.
+// query sends a command whose reply is text. A refusal that will not pass is errUnidentified.
 func query(ctx context.Context, conn link.Conn, command, argument string) (string, error) {
 	cmd := redis.NewCmd(ctx, command, argument)
 	if err := conn.Query(ctx, cmd); err != nil {
-		return "", anonymousIfLasting(err)
+		return "", unidentifiedIfLasting(err)
 	}
 	text, _ := cmd.Val().(string)
 	return text, nil
 }
 
-func anonymousIfLasting(err error) error {
+func unidentifiedIfLasting(err error) error {
 	if _, replied := refusal.Text(err); replied && !refusal.Passing(err) {
-		return errors.Join(errAnonymous, err)
+		return errors.Join(errUnidentified, err)
 	}
 	return err
 }
@@ -91,18 +93,19 @@ func readReplication(ctx context.Context, conn link.Conn) (r replication, err er
 	if err != nil {
 		return r, err
 	}
-	if infoField(info, "role") == "slave" && infoField(info, "slave_read_only") != "0" {
+	if clients.InfoField(info, "role") == "slave" && clients.InfoField(info, "slave_read_only") != "0" {
 		return r, link.ErrReplica
 	}
-	if r.id = infoField(info, "master_replid"); r.id == "" {
-		return r, errAnonymous
+	r.id = clients.InfoField(info, "master_replid")
+	if r.id == "" {
+		return r, errUnidentified
 	}
-	if former := infoField(info, "master_replid2"); strings.Trim(former, "0") != "" {
+	if former := clients.InfoField(info, "master_replid2"); strings.Trim(former, "0") != "" {
 		r.former = former
 	}
-	r.replicas, _ = strconv.Atoi(infoField(info, "connected_slaves"))
-	r.offset, _ = strconv.ParseInt(infoField(info, "master_repl_offset"), 10, 64)
-	r.formerOffset, _ = strconv.ParseInt(infoField(info, "second_repl_offset"), 10, 64)
+	r.replicas, _ = strconv.Atoi(clients.InfoField(info, "connected_slaves"))
+	r.offset, _ = strconv.ParseInt(clients.InfoField(info, "master_repl_offset"), 10, 64)
+	r.formerOffset, _ = strconv.ParseInt(clients.InfoField(info, "second_repl_offset"), 10, 64)
 	return r, nil
 }
 
@@ -112,18 +115,18 @@ func (s *Store) readPrimary(ctx context.Context, conn link.Conn, r replication) 
 	if err != nil {
 		return nil, err
 	}
-	p := &primary{replication: r, runID: infoField(info, "run_id"), addr: conn.Addr(), recordKey: keyspace.Record(s.prefix)}
+	p := &primary{replication: r, runID: clients.InfoField(info, "run_id"), addr: conn.Addr(), recordKey: keyspace.Record(s.prefix)}
 	if p.runID == "" {
-		return nil, errAnonymous
+		return nil, errUnidentified
 	}
 	if r.former != "" {
 		p.promotion = r.id
 	}
-	if infoField(info, "redis_mode") != "cluster" && infoField(info, "server_mode") != "cluster" {
+	if clients.InfoField(info, "redis_mode") != "cluster" && clients.InfoField(info, "server_mode") != "cluster" {
 		return p, nil
 	}
 	nodes, err := query(ctx, conn, "cluster", "nodes")
-	if err != nil && !errors.Is(err, errAnonymous) {
+	if err != nil && !errors.Is(err, errUnidentified) {
 		return nil, err
 	}
 	p.recordKey, p.node = keyspace.RecordOnNode(s.prefix, nodes), keyspace.NodeID(nodes)
@@ -140,7 +143,7 @@ type recordRequest struct {
 
 func (p *primary) recordArgs(r recordRequest) []any {
 	return []any{
-		p.recordKey, p.runID, p.promotion, clock.Millis(r.grace), r.replaced, r.previous.name, r.previous.since, clock.Millis(recordTTL), r.kept, r.lost,
+		p.recordKey, p.runID, p.promotion, clock.Millis(r.grace), r.replaced, r.previous.name, r.previous.sequence, clock.Millis(recordTTL), r.kept, r.lost,
 		p.node, p.id, p.former,
 	}
 }
@@ -148,31 +151,27 @@ func (p *primary) recordArgs(r recordRequest) []any {
 // readRecord sets p.record, and creates it on the server if that has none. If the user may not, it clears p.recordKey.
 func (p *primary) readRecord(ctx context.Context, conn link.Conn, r recordRequest) error {
 	sent := clock.Now()
-	if p.readAt = sent; p.recordKey == "" {
+	p.readAt = sent
+	if p.recordKey == "" {
 		return nil
 	}
 	cmd := primaryScript.Command(ctx, true, 1, p.recordArgs(r)...)
-	switch err := anonymousIfLasting(conn.Process(ctx, cmd)); {
-	case errors.Is(err, errAnonymous):
+	switch err := unidentifiedIfLasting(conn.Process(ctx, cmd)); {
+	case errors.Is(err, errUnidentified):
 		p.recordKey = ""
 		return nil
 	case err != nil:
 		return err
 	}
 	reply := cmd.Val()
-	if p.name = script.Field[string](reply, 0); p.name == "" { // a proxy that spreads commands over several servers
-		return errAnonymous
+	p.name = script.Field[string](reply, 0)
+	if p.name == "" { // a proxy that spreads commands over several servers
+		return errUnidentified
 	}
-	p.since, p.graceEnd, p.follows = script.Field[int64](reply, 1), script.Field[int64](reply, 2), script.Field[int64](reply, 4) == 1
+	p.sequence, p.graceEnd, p.isDirectSuccessor = script.Field[int64](reply, 1), script.Field[int64](reply, 2), script.Field[int64](reply, 4) == 1
 	if left := min(time.Duration(script.Field[int64](reply, 3))*time.Millisecond, contract.MaxGrace); left > 0 {
-		p.opensAt, p.closesAt = clock.Now().Add(left+left/100+time.Millisecond), sent.Add(left-left/100) // clocks drift
+		p.graceLeft = left
+		p.graceOverAt, p.graceLastsUntil = clock.Now().Add(left+left/100+time.Millisecond), sent.Add(left-left/100) // clocks drift
 	}
 	return nil
-}
-
-// infoField returns a value in the reply to INFO, or "".
-func infoField(info, name string) string {
-	_, rest, _ := strings.Cut(info, "\n"+name+":")
-	value, _, _ := strings.Cut(rest, "\n")
-	return strings.TrimSpace(value)
 }

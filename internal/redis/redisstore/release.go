@@ -18,7 +18,7 @@ import (
 // Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
 // gives up the owner's place in the queue.
 func (s *Store) Release(ctx context.Context, l store.Lease) error {
-	switches, sent := s.switches.Load(), clock.Early()
+	changes, sent := s.primaryChanges.Load(), clock.Early()
 	var err error
 	if l.Exclusive() {
 		err = s.releaseExclusive(ctx, l)
@@ -28,14 +28,14 @@ func (s *Store) Release(ctx context.Context, l store.Lease) error {
 	if isSplit(err) || inGrace(err) {
 		err = s.releaseWithoutHandOver(ctx, l)
 	}
-	if err == nil || errors.Is(err, store.ErrLost) {
+	if errors.Is(err, store.ErrLost) { // as for a waiter that gives up
 		s.formerWaiters.add(l)
 	}
-	return s.afterRelease(ctx, l, switches, sent, err)
+	return s.afterRelease(ctx, l, changes, sent, err)
 }
 
 // afterRelease remembers a release that the server has replied to, and returns its result.
-func (s *Store) afterRelease(ctx context.Context, l store.Lease, switches uint32, sent clock.Instant, err error) error {
+func (s *Store) afterRelease(ctx context.Context, l store.Lease, changes uint32, sent clock.Instant, err error) error {
 	if err != nil {
 		lost, ok := errors.AsType[*store.LostError](err)
 		if !ok {
@@ -45,7 +45,7 @@ func (s *Store) afterRelease(ctx context.Context, l store.Lease, switches uint32
 			lost.Err = contract.ErrNotRestored
 		}
 	}
-	s.remember(releaseWrite(l), switches)
+	s.remember(releaseWrite(l), changes)
 	return err
 }
 
@@ -101,12 +101,12 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
 	}
-	owner, switches, sent := &ownerArg{owner: l.Owner}, s.switches.Load(), clock.Early()
+	owner, changes, sent := &ownerArg{owner: l.Owner}, s.primaryChanges.Load(), clock.Early()
 	reply, err := s.run(ctx, s.urgent, releaseScript, once, 2, l.Key, c.Queue, owner)
 	if reply == int64(2) || isSplit(err) {
 		return s.Release(ctx, l)
 	}
-	return s.afterRelease(ctx, l, switches, sent, s.ownership(reply, owner.markUnsent(ctx, err)))
+	return s.afterRelease(ctx, l, changes, sent, s.ownership(reply, owner.markUnsent(ctx, err)))
 }
 
 // handOver runs the release script with all keys.
@@ -145,10 +145,10 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 	if claimant != "" && claimant != l.Owner {
 		args = append(args, claimKey(l.Key))
 	}
-	switches, sent := s.switches.Load(), clock.Early()
+	changes, sent := s.primaryChanges.Load(), clock.Early()
 	err := s.ownership(s.run(ctx, s.urgent, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
 	if err == nil {
-		s.remember(write{kind: detached, key: l.Key, owner: l.Owner, value: int64(sent.Add(l.TTL))}, switches)
+		s.remember(write{kind: detached, key: l.Key, owner: l.Owner, value: int64(sent.Add(l.TTL))}, changes)
 	}
 	return err
 }

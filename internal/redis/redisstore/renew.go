@@ -46,7 +46,8 @@ func (s *Store) renew(ctx context.Context, to link.Processor, leases []store.Lea
 		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
 		answer: func(item int, reply any, err error, shared bool) bool {
 			long, err := s.renewed(reply, err)
-			if results[item] = s.unlessRestoring(leases[item].Owner, sent, err); long {
+			results[item] = s.unlessRestoring(leases[item].Owner, sent, err)
+			if long {
 				overlong = append(overlong, item)
 			}
 			return shared && errors.Is(err, store.ErrLost)

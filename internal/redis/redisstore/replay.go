@@ -29,7 +29,7 @@ const (
 
 // RememberToken implements [contract.Restorer].
 func (s *Store) RememberToken(key string, token fencing.Token, counterExpires bool) {
-	s.remember(tokenWrite(key, token, counterExpires), s.switches.Load())
+	s.remember(tokenWrite(key, token, counterExpires), s.primaryChanges.Load())
 }
 
 func tokenWrite(key string, token fencing.Token, counterExpires bool) write {
@@ -50,13 +50,13 @@ func releaseWrite(l store.Lease) write {
 	return w
 }
 
-// remember adds a write that the server has confirmed to the journal. switches is s.switches from before it was sent. If
+// remember adds a write that the server has confirmed to the journal. changes is s.primaryChanges from before it was sent. If
 // a new primary was found since, the journal may have been read already, so the write is repeated at once.
-func (s *Store) remember(w write, switches uint32) {
+func (s *Store) remember(w write, changes uint32) {
 	if s.watching.Load() > 0 {
 		s.journal.add(w)
 	}
-	if s.switches.Load() != switches {
+	if s.primaryChanges.Load() != changes {
 		s.group.Start(func() { s.replay([]write{w}, unknownServer) }) // ends within journalTime
 	}
 }
@@ -107,7 +107,8 @@ func (s *Store) replayPart(writes []write, runID string) {
 			}
 			failed = append(failed, s.replayBatch(batch, runID)...)
 		}
-		if writes = failed; len(writes) == 0 || !bound.Sleep(s.ctx, schedule.Backoff(n, restorePause, time.Second)) {
+		writes = failed
+		if len(writes) == 0 || !bound.Sleep(s.ctx, schedule.Backoff(n, restorePause, time.Second)) {
 			return
 		}
 	}
@@ -139,9 +140,10 @@ func compact(writes []write) (compacted []write) {
 
 // withdrawal is the part of a write that withdraw.lua repeats.
 type withdrawal struct {
-	write       int // its index
-	value, next string
-	until       clock.Instant // of next
+	write int    // its index
+	value string // to remove from the lock's key; "": the owner only leaves the queue
+	next  string // takes its place, until then
+	until clock.Instant
 }
 
 // replayBatch makes one attempt, and returns the writes that are worth another.
@@ -157,9 +159,9 @@ func (s *Store) replayBatch(writes []write, runID string) (failed []write) {
 			others[leaveScript] = append(others[leaveScript], i)
 			withdrawals = append(withdrawals, withdrawal{write: i})
 		case released:
-			withdrawals = append(withdrawals, withdrawal{i, w.owner, w.owner + identity.KeptSuffix, clock.Instant(w.value)})
+			withdrawals = append(withdrawals, withdrawal{write: i, value: w.owner, next: w.owner + identity.KeptSuffix, until: clock.Instant(w.value)})
 		case detached:
-			withdrawals = append(withdrawals, withdrawal{i, w.owner, w.owner + identity.DetachedSuffix, clock.Instant(w.value)})
+			withdrawals = append(withdrawals, withdrawal{write: i, value: w.owner, next: w.owner + identity.DetachedSuffix, until: clock.Instant(w.value)})
 		case attached:
 			withdrawals = append(withdrawals, withdrawal{write: i, value: w.owner}, withdrawal{write: i, value: w.owner + identity.DetachedSuffix})
 		case dequeued:
@@ -178,7 +180,8 @@ func (s *Store) replayBatch(writes []write, runID string) (failed []write) {
 		}
 		s.runEach(ctx, s.urgent, sc, repeatable, runs)
 		for j, i := range indexes {
-			if errs[i] = cmp.Or(errs[i], runs[j].err); runs[j].reply == again {
+			errs[i] = cmp.Or(errs[i], runs[j].err)
+			if runs[j].reply == again {
 				errs[i] = errUnfinished
 			}
 		}
@@ -207,47 +210,51 @@ func (s *Store) invocationFor(w write) *invocation {
 // withdraw runs withdraw.lua, and notes failures in errs, by write. A lock that cannot be named together with its queue
 // goes alone.
 func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, runID string, errs []error) {
-	withQueue, now := true, clock.Now()
-	var alone [][]int
-	b := batch{
-		to: s.urgent,
-		args: func(items []int) (_ *script.Script, keys int, args []any) {
-			for _, i := range items {
-				key := writes[all[i].write].key
-				args = append(args, key)
-				if c, ok := s.companions(key); ok && withQueue {
-					args = append(args, c.Queue, c.Waiters)
-				}
-			}
-			keys = len(args)
-			for _, i := range items {
-				w := all[i]
-				if w.until <= now {
-					w.next = ""
-				}
-				args = append(args, writes[w.write].owner, w.value, w.next, max(clock.Millis(w.until.Sub(now)), 0))
-			}
-			return withdrawScript, keys, append(args, runID)
-		},
-		answer: func(i int, _ any, err error, _ bool) bool {
-			if withQueue && isSplit(err) {
-				alone = append(alone, []int{i})
-			} else if err != nil {
-				errs[all[i].write] = err
-			}
-			return false
-		},
-	}
-	type together struct {
-		slot      string
-		queueless int
-	}
-	s.runBatch(ctx, b, groupBy(len(all), func(i int) together {
-		if key := writes[all[i].write].key; keyspace.HasCompanions(key) {
-			return together{slot: s.Client.Slot(key)}
+	var withQueue, alone []int
+	for i, w := range all {
+		if keyspace.HasCompanions(writes[w.write].key) {
+			withQueue = append(withQueue, i)
+		} else {
+			alone = append(alone, i)
 		}
-		return together{queueless: i + 1}
-	}), false)
-	withQueue = false
-	s.runBatch(ctx, b, alone, false)
+	}
+	run := func(indexes []int, groups [][]int, queues bool) {
+		s.runBatch(ctx, batch{
+			to: s.urgent,
+			args: func(items []int) (_ *script.Script, keys int, args []any) {
+				var rest []any
+				for _, item := range items {
+					w := all[indexes[item]]
+					args, rest = s.appendWithdrawalKeys(args, writes[w.write].key, queues), w.appendArgs(rest, writes[w.write].owner)
+				}
+				return withdrawScript, len(args), slices.Concat(args, rest, []any{runID})
+			},
+			answer: func(item int, _ any, err error, _ bool) bool {
+				if queues && isSplit(err) {
+					alone = append(alone, indexes[item])
+				} else if err != nil {
+					errs[all[indexes[item]].write] = err
+				}
+				return false
+			},
+		}, groups, false)
+	}
+	run(withQueue, groupBy(len(withQueue), func(i int) string { return s.Client.Slot(writes[all[withQueue[i]].write].key) }), true)
+	run(alone, groupBy(len(alone), func(i int) int { return i }), false)
+}
+
+func (s *Store) appendWithdrawalKeys(args []any, key string, queue bool) []any {
+	if !queue {
+		return append(args, key)
+	}
+	c, _ := s.companions(key)
+	return append(args, key, c.Queue, c.Waiters)
+}
+
+func (w withdrawal) appendArgs(args []any, owner string) []any {
+	left := w.until.Sub(clock.Now())
+	if left <= 0 {
+		return append(args, owner, w.value, "", 0)
+	}
+	return append(args, owner, w.value, w.next, clock.Millis(left))
 }

@@ -22,7 +22,7 @@ func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack
 	}
 	for i, result := range r.results {
 		switch {
-		case len(leases) > 1 && refusal.Redirected(result): // alone, it takes the connection along
+		case len(leases) > 1 && refusal.Redirected(result): // retry it alone, so that the connection follows the redirect
 			r.results[i] = s.renewAcknowledged(ctx, leases[i:i+1], ack).results[0]
 		case result == nil:
 			r.results[i] = err

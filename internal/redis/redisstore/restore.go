@@ -38,8 +38,8 @@ var (
 	errUnfinished  = errors.New("the script has only done a step of cleaning up")
 
 	// These explain a loss.
-	errGraceMissed = errors.New("a new primary did not have it, and may have granted it to others before this process got there")
-	errNotPutBack  = errors.New("a new primary did not have it, and it could not be put back there")
+	errGraceMissed   = errors.New("it is missing on the new primary, whose grace period was over or never began")
+	errRestoreFailed = errors.New("it is missing on the new primary, and could not be restored there")
 )
 
 // restoration is the work for one new primary.
@@ -55,12 +55,9 @@ type restoration struct {
 
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; failover.mu is held.
 func (s *Store) beginRestoration(p *primary, l *link.Link) {
-	r := &restoration{s: s, primary: p, link: l, locks: make(map[string]clock.Instant), report: contract.PrimaryChange{Server: p.addr}}
-	if p.opensAt != 0 {
-		r.report.Grace = p.opensAt.Sub(p.foundAt)
-	}
-	s.switches.Add(1)
-	writes, held := s.journal.recent(), s.events.Switched()
+	r := &restoration{s: s, primary: p, link: l, locks: make(map[string]clock.Instant), report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft}}
+	s.primaryChanges.Add(1)
+	writes, held := s.journal.recent(), s.events.PrimaryChanged()
 	var all []candidate
 	for _, lock := range held {
 		if h, ok := lock.Holding(); ok {
@@ -93,7 +90,8 @@ type candidate struct {
 // run restores locks that are on one server.
 func (r *restoration) run(pending []candidate) {
 	s, p := r.s, r.primary
-	for end := max(p.foundAt, p.opensAt).Add(restoreLimit); ; {
+	end := max(p.foundAt, p.graceOverAt).Add(restoreLimit)
+	for {
 		var again []candidate
 		var writes []write
 		for locks := range slices.Chunk(pending, batchSize) {
@@ -120,9 +118,9 @@ func (r *restoration) finish() {
 	if p.recordKey != "" && r.report.Kept+r.report.Lost > 0 {
 		ctx, cancel := context.WithTimeout(s.ctx, callLimit)
 		defer cancel()
-		_, _ = s.run(ctx, r.link.Any(), primaryScript, once, 1, p.recordArgs(recordRequest{kept: r.report.Kept, lost: r.report.Lost})...) // only for Diagnose
+		_, _ = s.run(ctx, r.link.Unrouted(), primaryScript, once, 1, p.recordArgs(recordRequest{kept: r.report.Kept, lost: r.report.Lost})...) // only for Diagnose
 	}
-	time.AfterFunc(max(p.opensAt.Sub(clock.Now()), 0)+journalTime, func() {
+	time.AfterFunc(max(p.graceOverAt.Sub(clock.Now()), 0)+journalTime, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.setRestorations(slices.DeleteFunc(slices.Clone(s.recentRestorations()), func(other *restoration) bool { return other == r }))
@@ -151,8 +149,8 @@ func (r *restoration) attempt(locks []candidate) (again []candidate, writes []wr
 			}
 		case isLost && !r.mayWaitFor(c):
 			lost.Err = errGraceMissed
-			if r.primary.opensAt != 0 {
-				lost.Err = errNotPutBack
+			if r.primary.graceOverAt != 0 {
+				lost.Err = errRestoreFailed
 			}
 			c.lock.Lose(lost)
 			r.settle(c.Owner, lockLost)
@@ -168,21 +166,21 @@ func (r *restoration) attempt(locks []candidate) (again []candidate, writes []wr
 	return again, writes
 }
 
-// mayPutBack reports whether a lock that is missing can be so only because the primary has missed writes. One that it is
+// mayRestore reports whether a lock that is missing can be so only because the primary has missed writes. One that it is
 // known to have got, and that cannot have expired since, was deleted.
-func (r *restoration) mayPutBack(c candidate) bool {
+func (r *restoration) mayRestore(c candidate) bool {
 	p, written := r.primary, c.Since
 	for _, earlier := range r.s.recentRestorations() {
 		at, _ := earlier.restoredAt(c.Owner)
 		written = max(written, at)
 	}
-	replicated := written < p.completeUntil && clock.Now() < p.completeUntil.Add(c.LeastLeft)
-	return c.Restorable && p.follows && !replicated
+	replicated := written < p.replicatedUntil && clock.Now() < p.replicatedUntil.Add(c.LeastLeft)
+	return c.Restorable && p.isDirectSuccessor && !replicated
 }
 
 // mayWaitFor reports whether a missing lock may still be put back. Its holder is told of a loss before the grace ends.
 func (r *restoration) mayWaitFor(c candidate) bool {
-	return r.mayPutBack(c) && clock.Now().Add(2*restorePause) < r.primary.closesAt
+	return r.mayRestore(c) && clock.Now().Add(2*restorePause) < r.primary.graceLastsUntil
 }
 
 // ask runs the scripts, and returns for each lock nil, a [*store.LostError], errOtherServer, or why it is not known.
@@ -197,7 +195,9 @@ func (r *restoration) ask(all []candidate) []error {
 		to:   r.s.renewals,
 		args: func(items []int) (*script.Script, int, []any) { return r.args(all, items) },
 		answer: func(i int, reply any, err error, _ bool) bool {
-			if errs[i] = errOtherServer; reply != otherServer {
+			if reply == otherServer {
+				errs[i] = errOtherServer
+			} else {
 				errs[i] = r.s.ownership(reply, err)
 			}
 			return false
@@ -214,12 +214,12 @@ func (r *restoration) args(all []candidate, items []int) (sc *script.Script, key
 			args = append(args, all[i].Key)
 		}
 	} else {
-		sc, args = readmitScript, r.s.appendHolderKeys(nil, first.Key)
+		sc, args = restoreGroupScript, r.s.appendHolderKeys(nil, first.Key)
 	}
 	keys, args = len(args), append(args, r.primary.runID)
 	for _, i := range items {
 		c, until := all[i], int64(0)
-		if r.mayPutBack(c) {
+		if r.mayRestore(c) {
 			until = r.primary.graceEnd
 		}
 		args = append(args, c.Owner, clock.Millis(c.TTL), until)
@@ -299,6 +299,6 @@ func (s *Store) mayBeUnrestored(ctx context.Context, l store.Lease, sent clock.I
 	return slices.ContainsFunc(s.recentRestorations(), func(r *restoration) bool {
 		at, _ := r.restoredAt(l.Owner)
 		restoredBefore := at != 0 && at < sent
-		return r.primary.follows && clock.Now() < r.primary.opensAt && !restoredBefore && s.runIDOf(ctx, l.Key) == r.primary.runID
+		return r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !restoredBefore && s.runIDOf(ctx, l.Key) == r.primary.runID
 	})
 }

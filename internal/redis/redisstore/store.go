@@ -30,10 +30,10 @@ type Events struct {
 	Subscribed func(channel string)                             // messages of a channel come from now on
 	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
 
-	// Switched says that a new primary was found, and returns the live locks. The Locker must accept no grant any more that
+	// PrimaryChanged says that a new primary was found, and returns the live locks. The Locker must accept no grant any more that
 	// it has asked for before. Restored follows when the fate of those locks is known.
-	Switched func() []contract.HeldLock
-	Restored func(contract.PrimaryChange)
+	PrimaryChanged func() []contract.HeldLock
+	Restored       func(contract.PrimaryChange)
 }
 
 // Store is the foundation on one Redis. It never closes the client, which is the caller's.

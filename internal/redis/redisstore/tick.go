@@ -26,10 +26,10 @@ func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 
 // RecordTick remembers for keep that a tick has succeeded, unless a later one has.
 func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
-	switches := s.switches.Load()
+	changes := s.primaryChanges.Load()
 	_, err := s.run(ctx, s.urgent, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
 	if err == nil {
-		s.remember(write{kind: recordedTick, key: key, value: tick.UnixMilli(), keep: keep}, switches)
+		s.remember(write{kind: recordedTick, key: key, value: tick.UnixMilli(), keep: keep}, changes)
 	}
 	return err
 }
@@ -37,7 +37,7 @@ func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep
 // ForgetTick implements [store.TickForgetter].
 func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) error {
 	_, err := s.run(ctx, s.ordinary, forgetScript, repeatable, 1, keyspace.Tick(key), from.UnixMilli())
-	s.remember(write{kind: forgotTick, key: key, value: from.UnixMilli()}, s.switches.Load())
+	s.remember(write{kind: forgotTick, key: key, value: from.UnixMilli()}, s.primaryChanges.Load())
 	return err
 }
 

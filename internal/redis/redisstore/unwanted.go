@@ -14,7 +14,7 @@ import (
 // maxFormerWaiters bounds each of the two generations of formerWaiters.
 const maxFormerWaiters = 1024
 
-// formerWaiters are the latest owners whose release the server has replied to, and who may have been in a queue. A message
+// formerWaiters are the latest owners that the server has confirmed to have left a queue. A message
 // names only the owner, so they are remembered with their keys. It is safe for concurrent use.
 type formerWaiters struct {
 	mu            sync.Mutex

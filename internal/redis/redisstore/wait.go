@@ -51,7 +51,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	if a.Err = s.prepare(ctx, c.Lease); a.Err != nil {
 		return a
 	}
-	owner, switches := &ownerArg{owner: c.Owner}, s.switches.Load()
+	owner, changes := &ownerArg{owner: c.Owner}, s.primaryChanges.Load()
 	reply, err := s.wait(ctx, c, owner)
 	if s.learnBraces(c.Key, err) {
 		owner.refused()
@@ -77,7 +77,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Foreign = a.First && !identity.IsOwner(script.Field[string](reply, 1))
 	}
 	if a.Err == nil {
-		a.Err = s.giveBackIfSwitched(ctx, c.Lease, switches)
+		a.Err = s.giveBackIfPrimaryChanged(ctx, c.Lease, changes)
 	}
 	return a
 }

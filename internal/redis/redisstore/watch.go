@@ -38,9 +38,9 @@ const (
 	maxOutage = 2 * time.Minute
 )
 
-// watch is the state of a guard's checks. They run on a timer, which is set while running is.
+// watch is the state of a guard's checks. Their timer is armed while running is true.
 type watch struct {
-	used    atomic.Bool            // a command has been sent since the last tick
+	used    atomic.Bool            // a command has been sent since the timer last fired
 	key     atomic.Pointer[string] // of such a command
 	running atomic.Bool
 
@@ -111,29 +111,39 @@ func (g *guard) startChecks() {
 	w := &g.watch
 	if !w.running.Load() && g.primary.Load() != nil && g.s.ctx.Err() == nil && w.running.CompareAndSwap(false, true) {
 		g.s.watching.Add(1)
-		time.AfterFunc(g.s.checkEvery()/2, g.tick)
+		time.AfterFunc(g.s.checkEvery()/2, g.onTimer)
 	}
 }
 
-// tick runs twice in the interval of the checks, and makes one if it is due.
-func (g *guard) tick() {
+// step is what a guard does when its timer fires.
+type step uint8
+
+const (
+	stepStop step = iota
+	stepSkip
+	stepCheck
+	stepCheckOnNewConn
+)
+
+// onTimer runs twice in the interval of the checks, and makes one if it is due.
+func (g *guard) onTimer() {
 	s := g.s
 	s.group.Add()
 	defer s.group.Done()
-	due, fresh, goesOn := g.plan()
-	if !goesOn {
+	next := g.nextStep()
+	if next == stepStop {
 		g.stopChecks()
 		return
 	}
-	time.AfterFunc(s.checkEvery()/2, g.tick)
+	time.AfterFunc(s.checkEvery()/2, g.onTimer)
 	s.trimJournal()
-	if due {
-		g.check(fresh)
+	if next != stepSkip {
+		g.check(next == stepCheckOnNewConn)
 	}
 }
 
-// plan reports whether a check is due, whether it needs a new connection, and whether there will be more.
-func (g *guard) plan() (due, fresh, goesOn bool) {
+// nextStep decides what is due. A check counts as failing from now until the primary replies.
+func (g *guard) nextStep() step {
 	w, now, every := &g.watch, clock.Now(), g.s.checkEvery()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -142,24 +152,28 @@ func (g *guard) plan() (due, fresh, goesOn bool) {
 		w.usedAt = now
 	}
 	wanted := g.s.holding.Load() || w.confirmedAt.Sub(w.usedAt) < journalTime
-	needed := wanted && now.Sub(max(w.usedAt, w.confirmedAt)) < maxOutage
-	if w.replaced || !needed || g.s.ctx.Err() != nil || now < clock.Instant(g.anonymousUntil.Load()) {
+	hopeless := now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage || now < clock.Instant(g.unidentifiedUntil.Load())
+	if !wanted || hopeless || w.replaced || g.s.ctx.Err() != nil {
 		w.replaced, w.failing = false, false
-		return false, false, false
+		return stepStop
 	}
 	if busy && w.replicas == 0 {
 		every = busyCheckEvery
 	}
-	fresh = w.failing || (now < w.suspectUntil && g.s.hasOnePrimary())
-	if due = fresh || now.Sub(max(w.checkedAt, w.confirmedAt)) >= every-g.s.checkEvery()/4; due {
-		w.checkedAt, w.failing = now, true
+	next := stepCheck
+	switch {
+	case w.failing, now < w.suspectUntil && g.s.hasOnePrimary():
+		next = stepCheckOnNewConn
+	case now.Sub(max(w.checkedAt, w.confirmedAt)) < every-g.s.checkEvery()/4:
+		return stepSkip
 	}
-	return due, fresh, true
+	w.checkedAt, w.failing = now, true
+	return next
 }
 
 // stopChecks also closes the connections: without checks, their server might change unnoticed.
 func (g *guard) stopChecks() {
-	if clock.Now() >= clock.Instant(g.anonymousUntil.Load()) {
+	if clock.Now() >= clock.Instant(g.unidentifiedUntil.Load()) {
 		g.link.Disconnect()
 	}
 	if g.s.watching.Add(-1) == 0 {
@@ -172,17 +186,17 @@ func (g *guard) stopChecks() {
 }
 
 // check identifies the server again. In a Cluster, it looks for the successor of one that has failed.
-func (g *guard) check(failed bool) {
+func (g *guard) check(fresh bool) {
 	ctx, cancel := context.WithTimeout(g.s.ctx, checkLimit)
 	defer cancel()
-	if failed && g.s.innerKind == clients.Cluster {
+	if fresh && g.s.innerKind == clients.Cluster {
 		for _, key := range [...]*string{g.watch.key.Load(), &g.primary.Load().recordKey} { // either may have moved away before
 			if key != nil && *key != "" {
 				g.s.group.Start(func() { g.findSuccessor(*key) }) // ends within a second
 			}
 		}
 	}
-	err := refusal.Contain(func() error { return g.link.Check(ctx, failed) })
+	err := refusal.Contain(func() error { return g.link.Check(ctx, fresh) })
 	switch {
 	case errors.Is(err, redis.ErrClosed):
 		g.watch.retire()
@@ -196,7 +210,7 @@ func (g *guard) check(failed bool) {
 func (g *guard) findSuccessor(key string) {
 	ctx, cancel := context.WithTimeout(g.s.ctx, maxCheckEvery)
 	defer cancel()
-	_ = refusal.Contain(func() error { // the next tick tries again
+	_ = refusal.Contain(func() error { // the next check tries again
 		return g.s.ordinary.Process(ctx, redis.NewCmd(ctx, "pttl", key))
 	})
 }

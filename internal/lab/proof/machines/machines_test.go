@@ -27,7 +27,6 @@ const (
 	allowance = time.Second      // how much later than the client a Locker may be
 	idleTime  = 20 * time.Second // longer than a Locker keeps its connections
 	patience  = 60 * time.Second
-
 )
 
 // afterFailover is how soon locks must work after a failover, however long the client takes. Nothing can cut short
