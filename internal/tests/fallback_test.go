@@ -53,19 +53,66 @@ func TestPoolStandsInForSlowDial(t *testing.T) {
 	}
 }
 
-// A connection that is due for replacement serves until its successor works.
+// A connection that is due for replacement serves renewals until its successor works. It may lead to a former primary, so
+// it takes no locks.
 func TestConnectionServesUntilReplaced(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		var hang atomic.Bool
 		client := n.client(t, hangingDials(&hang), func(o *redis.Options) { o.ConnMaxLifetime = 5 * time.Second })
-		k := hold(t, newTestLocker(t, client), "k", unsubscribed)
+		l := newTestLocker(t, client)
+		k := hold(t, l, "k", unsubscribed)
 		hang.Store(true)
 		staysHeld(t, 2*defaultTTL, k)
+		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable)
 		hang.Store(false)
 		before := m.TotalConnectionCount()
 		staysHeld(t, defaultTTL, k)
 		require.Greater(t, m.TotalConnectionCount(), before)
 		releaseHeld(t, k)
+	})
+}
+
+// The only connection is busy all the time, and no other can be made.
+func TestRenewalsShareTheOnlyConnection(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		var hang atomic.Bool
+		l := newTestLocker(t, n.client(t, hangingDials(&hang)))
+		k := hold(t, l, "held", WithTTL(3*time.Second))
+		hang.Store(true)
+		n.Slow(17 * time.Millisecond)
+		cycles(t, l, 8, 150)
+		releaseHeld(t, k)
+	})
+}
+
+// Handshakes that hang do not keep the Locker from connecting when new ones work again.
+func TestHandshakesHangForAWhile(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		healthy := time.Now().Add(20 * time.Second)
+		client := n.client(t, func(o *redis.Options) {
+			o.OnConnect = func(ctx context.Context, _ *redis.Conn) error {
+				if time.Now().Before(healthy) {
+					<-ctx.Done()
+				}
+				return ctx.Err()
+			}
+		})
+		hold(t, newTestLocker(t, client), "k")
+		require.WithinRange(t, time.Now(), healthy, healthy.Add(time.Second))
+	})
+}
+
+// A connection that takes long to make is kept, although the command that asked for it has gone through the pool.
+func TestSlowConnectionIsKept(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		client := n.client(t, func(o *redis.Options) {
+			o.OnConnect = func(context.Context, *redis.Conn) error { time.Sleep(600 * time.Millisecond); return nil }
+		})
+		require.NoError(t, client.Ping(t.Context()).Err())
+		l := newTestLocker(t, client, WithGrace(0))
+		warm(t, l)
+		time.Sleep(2 * time.Second)
+		tryAcquire(t.Context(), l, "k").after(t, 0).lock(t)
 	})
 }
 

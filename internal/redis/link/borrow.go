@@ -65,8 +65,11 @@ func (l *Link) recentlyRefused() bool {
 // poolMayWork reports whether err says that a new connection was refused, and the client has an old one.
 // If the server cannot be reached at all, the old ones are probably dead too.
 func (l *Link) poolMayWork(err error) bool {
-	if _, unsent := errors.AsType[*connectError](err); !unsent || refusal.IsFinal(err) {
+	if !isConnectError(err) || refusal.IsFinal(err) {
 		return false
+	}
+	if errors.Is(err, errPoolIsFaster) { // it has just replied, even if its connections are all busy again
+		return true
 	}
 	if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 		return false

@@ -42,9 +42,9 @@ type conn struct {
 	dialed  clock.Instant // when the dial of the session began
 	replica bool          // the Guard has found that the session leads to a replica
 
-	outdated         bool      // it works, but is to be replaced
-	reuseUntil       time.Time // it is used although it is outdated, see [Link.unpark]
-	connectsAtUnpark uint32    // Link.connects at that time
+	addr     string // [Link.addr] when it dialed
+	outdated bool   // it works, but is to be replaced
+	lent     bool   // it is used once more all the same, see [Link.lendParked]
 }
 
 func (l *Link) newConn() *conn {
@@ -91,16 +91,16 @@ var errUnfit = errors.New("the connection is no longer fit for use")
 // outdated. Dialers and hooks get the values of caller.
 func (c *conn) prepare(caller context.Context) error {
 	l := c.link
-	reused := !c.reuseUntil.IsZero()
-	superseded := c.generation.Load() != l.generation.Load() || (reused && c.connectsAtUnpark != l.connects.Load())
-	fit := c.connected() && !c.replica && !superseded && c.session.reuse(c.ctx)
+	lent := c.lent
+	c.lent = false
+	fit := c.connected() && !c.replica && c.generation.Load() == l.generation.Load() && c.session.reuse(c.ctx)
 	inBurst := fit && c.session.burst > probeEvery && c.session.burst%probeEvery != 0
 	if !inBurst && l.ClientClosed() {
 		return redis.ErrClosed
 	}
 	if fit {
-		c.outdated = (c.epoch.Load() != l.epoch() || c.session.expired()) && !c.session.lastUsed.Before(c.reuseUntil)
-		if c.outdated {
+		c.outdated = c.epoch.Load() != l.epoch() || c.session.expired()
+		if c.outdated && !lent {
 			return errUnfit
 		}
 		return nil
@@ -120,16 +120,15 @@ func (c *conn) connect(ctx context.Context) error {
 	l := c.link
 	c.epoch.Store(l.epoch())
 	c.generation.Store(l.generation.Load())
-	c.dialed, c.reuseUntil = clock.Now(), time.Time{}
+	c.dialed, c.outdated = clock.Now(), false
 	socket, err := l.dial(ctx)
 	if err != nil {
 		return &connectError{error: err, inDial: true}
 	}
-	c.session = c.newSession(newSocket(socket))
+	c.session, c.addr = c.newSession(newSocket(socket)), l.addr()
 	if err := c.identify(ctx); err != nil {
 		return err
 	}
-	l.connects.Add(1)
 	l.watchPrimary(ctx)
 	return nil
 }
@@ -142,7 +141,7 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 		err  error
 	}
 	done := make(chan result)
-	limited, cancel := context.WithTimeout(ctx, cmp.Or(l.client.Options().DialTimeout, defaultTimeout))
+	limited, cancel := context.WithTimeout(ctx, l.dialTimeout())
 	defer cancel()
 	returned := make(chan struct{})
 	defer close(returned)
@@ -173,6 +172,10 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	case <-giveUp:
 		return nil, cmp.Or(ctx.Err(), errSentinelsSilent)
 	}
+}
+
+func (l *Link) dialTimeout() time.Duration {
+	return cmp.Or(l.client.Options().DialTimeout, defaultTimeout)
 }
 
 func (l *Link) callDialer(ctx context.Context) (conn net.Conn, err error) {

@@ -10,11 +10,12 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Whenever the user's client can reach a server, a Link must too. So no request depends on a new connection. It stays in
 // its lane while one is being made, and if that is slow it takes the first of these ways that works:
-//   - the connection that the new one is to replace;
+//   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
 //   - the client's pool, if that replies (borrow.go);
 //   - another Link, if the Cluster now has the key elsewhere (route.go).
 //
@@ -22,10 +23,10 @@ import (
 
 const (
 	// redialEvery is how long a connection that is being made keeps its lane from beginning another.
-	redialEvery = 500 * time.Millisecond
+	redialEvery = 750 * time.Millisecond
 
-	// reuseOutdatedFor is how long an outdated connection is used again before the next attempt to replace it.
-	reuseOutdatedFor = 5 * time.Second
+	// handshakeLimit is how much longer than the dial's timeout a connection may take. Those that hang must not fill a lane.
+	handshakeLimit = 3 * time.Second
 )
 
 var (
@@ -35,13 +36,13 @@ var (
 
 // awaitsConn reports whether a lane should wait for a connection that is being made, and not begin another; mu is held.
 func (l *Link) awaitsConn(ln *lane) bool {
-	return len(l.idle) == 0 && slices.ContainsFunc(ln.busy, func(c *conn) bool { return c.preparing && time.Since(c.used) < redialEvery })
+	return len(l.idle) == 0 && ln.lent == nil && slices.ContainsFunc(ln.busy, func(c *conn) bool { return c.preparing && time.Since(c.used) < redialEvery })
 }
 
 // park keeps an outdated connection until its successor works; mu is held.
 func (l *Link) park(c *conn) {
 	l.discardParked()
-	l.parked = c
+	c.lent, l.parked = false, c
 	l.reaper.set(spareTime)
 }
 
@@ -52,23 +53,38 @@ func (l *Link) discardParked() {
 	}
 }
 
-// unpark puts the outdated connection back to work; mu is held.
-func (l *Link) unpark() {
-	c := l.parked
-	c.outdated, c.reuseUntil, c.connectsAtUnpark = false, time.Now().Add(reuseOutdatedFor), l.connects.Load()
-	l.idle, l.parked = append(l.idle, c), nil
+// lendParked gives the outdated connection to the renewals that wait, and reports whether it has. It does not if the
+// Sentinels have named another server since. mu is held.
+func (l *Link) lendParked() bool {
+	c, ln := l.parked, &l.lanes[renewalLane]
+	if c == nil || ln.lent != nil || !ln.waiting() || !ln.hasRoom(false) || c.addr != l.addr() {
+		return false
+	}
+	c.lent, ln.lent, l.parked = true, c, nil
+	l.dispatch(ln)
+	return true
 }
 
-// stuckRequests returns the requests that have waited too long for a new connection. After the end of the Link's
-// context it gives up connections that nobody waits for. mu is held.
+// isKeptForRenewals reports whether the only idle connection must be left to renewals that wait; mu is held.
+func (l *Link) isKeptForRenewals(ln *lane) bool {
+	renewals := &l.lanes[renewalLane]
+	return ln != renewals && len(l.idle) == 1 && renewals.waiting() && renewals.hasRoom(false)
+}
+
+// stuckRequests returns the requests that have waited too long for a new connection. It gives up connections that
+// take too long, and after the end of the Link's context those that nobody waits for. mu is held.
 func (l *Link) stuckRequests(ln *lane) []*request {
 	ln.dropEnded()
-	stuck := false
+	stuck, unwanted := false, !ln.waiting() && l.ctx.Err() != nil
 	for _, c := range ln.busy {
-		if c.preparing && !ln.waiting() && l.ctx.Err() != nil {
+		if !c.preparing {
+			continue
+		}
+		age := time.Since(c.used)
+		if unwanted || age >= l.dialTimeout()+handshakeLimit {
 			c.abandon()
 		}
-		stuck = stuck || (c.preparing && time.Since(c.used) >= stallTime)
+		stuck = stuck || age >= stallTime
 	}
 	if !stuck {
 		return nil
@@ -79,10 +95,9 @@ func (l *Link) stuckRequests(ln *lane) []*request {
 // rerouteStuck is called again and again while requests wait for a new connection.
 func (l *Link) rerouteStuck() {
 	l.mu.Lock()
-	stuck := slices.Concat(l.stuckRequests(&l.lanes[0]), l.stuckRequests(&l.lanes[1]))
-	if len(stuck) > 0 && l.parked != nil {
-		l.unpark()
-		stuck = nil
+	stuck, renewals := l.stuckRequests(&l.lanes[ordinaryLane]), l.stuckRequests(&l.lanes[renewalLane])
+	if len(renewals) > 0 && !l.lendParked() {
+		stuck = append(stuck, renewals...)
 	}
 	keys := make(map[string]bool) // whether they have moved
 	for _, r := range stuck {
@@ -123,12 +138,25 @@ func (l *Link) failWaiting(err error, which func(*request) bool) {
 // poolReplies reports whether an idle connection of the client's pool works. It may lead to a machine that has vanished,
 // so it is tested before a command is trusted to it.
 func (l *Link) poolReplies() bool {
-	if l.client.PoolStats().IdleConns == 0 || !l.testingPool.CompareAndSwap(false, true) {
-		return false
-	}
-	defer l.testingPool.Store(false)
+	asked := clock.Now()
 	ctx, cancel := context.WithTimeout(l.ctx, maxPatience)
 	defer cancel()
+	select {
+	case l.poolTest <- struct{}{}:
+		defer func() { <-l.poolTest }()
+	case <-ctx.Done():
+		return false
+	}
+	if l.poolRepliedAt >= asked { // to another caller, meanwhile
+		return true
+	}
+	if l.client.PoolStats().IdleConns == 0 {
+		return false
+	}
 	err := poolConn{link: l}.Process(ctx, &script.Single{Cmd: redis.NewCmd(ctx, "ping")})
-	return err == nil || refusal.Has(err, "NOPERM")
+	if err != nil && !refusal.Has(err, "NOPERM") {
+		return false
+	}
+	l.poolRepliedAt = clock.Now()
+	return true
 }

@@ -71,6 +71,10 @@ func (c *conn) identify(ctx context.Context) error {
 		return nil
 	}
 	err := c.link.guard.Identify(ctx, ownConn{c})
+	if err == nil && !c.connected() { // the Guard has sent nothing, and go-redis makes the handshake with the first command
+		_ = ownConn{c}.Query(ctx, redis.NewCmd(ctx, "hello", 2)) // it needs no permission, and any reply will do
+		err = c.session.broken
+	}
 	c.replica = errors.Is(err, ErrReplica)
 	if c.replica || err == nil {
 		return nil

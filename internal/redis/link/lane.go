@@ -27,6 +27,12 @@ const (
 	maxSpare     = 256  // requests kept for reuse
 )
 
+// The lanes of a Link.
+const (
+	ordinaryLane = iota
+	renewalLane
+)
+
 // lane is a queue of requests, and the connections that serve it. It is guarded by Link.mu.
 //
 // Invariant: while a request waits, the lane has no room for another connection, or one is being made. A request that is
@@ -34,8 +40,9 @@ const (
 type lane struct {
 	urgent, ordinary []*request
 	busy             []*conn
-	prompt           int // goroutines that send and that the monitor has not found slow
-	gathering        int // those of them that are about to take what waits
+	lent             *conn // the next batch takes this one, see [Link.lendParked]
+	prompt           int   // goroutines that send and that the monitor has not found slow
+	gathering        int   // those of them that are about to take what waits
 }
 
 func (ln *lane) waiting() bool { return len(ln.urgent)+len(ln.ordinary) > 0 }
@@ -101,7 +108,7 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 	}
 	l.monitor.set(lookEvery)
 	// A new connection is left to another goroutine: a provider of credentials cannot be interrupted.
-	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent)
+	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent) && !l.isKeptForRenewals(ln)
 	alone := s.direct || slices.ContainsFunc(cmds, uncopyable)
 	if alone || (free && !s.joining) {
 		r.cmds = append(r.cmds, cmds...)
@@ -184,7 +191,7 @@ func (l *Link) dispatch(ln *lane) {
 
 // needsSender reports whether requests wait that a further connection could take; mu is held.
 func (l *Link) needsSender(ln *lane) bool {
-	return ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) && !l.awaitsConn(ln)
+	return ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) && !l.awaitsConn(ln) && !l.isKeptForRenewals(ln)
 }
 
 // sendBatch sends what waits. It reports whether this goroutine still counts in ln.prompt, and so
@@ -197,6 +204,10 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 		ln.dropEnded()
 	}
 	if !l.needsSender(ln) {
+		if ln.lent != nil {
+			l.put(ln.lent, nil)
+			ln.lent = nil
+		}
 		l.mu.Unlock()
 		return false
 	}
@@ -245,8 +256,7 @@ func (l *Link) takeWaiting(ln *lane, c *conn, err error) bool {
 	if err != nil && (errors.Is(err, errUnfit) || c.ctx.Err() != nil) {
 		return false
 	}
-	if isConnectError(err) && l.parked != nil {
-		l.unpark()
+	if isConnectError(err) && ln == &l.lanes[renewalLane] && l.lendParked() {
 		return false
 	}
 	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
@@ -275,7 +285,11 @@ func (c *conn) fill(queue *[]*request, room int) int {
 
 // begin takes a connection for a lane; mu is held.
 func (l *Link) begin(ln *lane, now time.Time) *conn {
-	c := l.take()
+	c := ln.lent
+	ln.lent = nil
+	if c == nil {
+		c = l.take()
+	}
 	c.used, c.looks, c.noDial = now, 0, false
 	ln.busy = append(ln.busy, c)
 	return c
@@ -301,6 +315,11 @@ func (l *Link) finish(ln *lane, c *conn, broken error) (prompt bool) {
 		c.used = time.Now()
 	}
 	l.put(c, broken)
+	for i := range l.lanes { // the other lane may be waiting for a connection
+		if other := &l.lanes[i]; other != ln && other.gathering == 0 {
+			l.dispatch(other)
+		}
+	}
 	return prompt
 }
 

@@ -11,6 +11,7 @@ package link
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
@@ -56,7 +58,6 @@ type Link struct {
 	guard      Guard         // nil: all commands are sent to any server
 	pooled     bool          // all commands go through the client's pool, see shared.go
 	generation atomic.Uint32 // how often all connections were given up
-	connects   atomic.Uint32 // how many have been made
 	poolDials  atomic.Uint32 // how many connections the client's pool had made when the guard last saw it
 
 	detour      atomic.Pointer[detour] // see detour.go
@@ -64,7 +65,10 @@ type Link struct {
 
 	named atomic.Pointer[string] // the address that the Sentinels have named last
 
-	testingPool, leavingSentinel atomic.Bool
+	leavingSentinel atomic.Bool
+
+	poolTest      chan struct{} // one element while poolReplies runs; it guards poolRepliedAt
+	poolRepliedAt clock.Instant
 
 	probeMu sync.Mutex
 	probe   *clients.ClosedProbe // nil until it is needed
@@ -87,13 +91,13 @@ func New(client *redis.Client, g *group.Group) *Link {
 	l := &Link{
 		ctx: context.Background(), client: client, hooks: known.Hooks, sentinel: known.Kind == clients.Sentinel,
 		connector: connector{options: client.Options()},
-		needed:    new(atomic.Bool), group: g, pinned: make(chan struct{}, client.Options().PoolSize),
+		needed:    new(atomic.Bool), group: g, poolTest: make(chan struct{}, 1), pinned: make(chan struct{}, client.Options().PoolSize),
 	}
-	l.Ordinary = Sender{link: l, lane: &l.lanes[0]}
-	l.Urgent = Sender{link: l, lane: &l.lanes[0], urgent: true}
-	l.Renewals = Sender{link: l, lane: &l.lanes[1]}
-	l.Joining = Sender{link: l, lane: &l.lanes[0], joining: true}
-	l.Direct = Sender{link: l, lane: &l.lanes[0], direct: true}
+	l.Ordinary = Sender{link: l, lane: &l.lanes[ordinaryLane]}
+	l.Urgent = Sender{link: l, lane: &l.lanes[ordinaryLane], urgent: true}
+	l.Renewals = Sender{link: l, lane: &l.lanes[renewalLane]}
+	l.Joining = Sender{link: l, lane: &l.lanes[ordinaryLane], joining: true}
+	l.Direct = Sender{link: l, lane: &l.lanes[ordinaryLane], direct: true}
 	l.monitor.ring, l.stall.ring, l.reaper.ring = l.inspect, l.checkStalled, l.reap
 	return l
 }
@@ -119,7 +123,7 @@ func (l *Link) hasCurrentConn() bool {
 		return false
 	}
 	c := l.idle[len(l.idle)-1]
-	return c.epoch.Load() == l.epoch() && c.generation.Load() == l.generation.Load() && c.reuseUntil.IsZero()
+	return c.epoch.Load() == l.epoch() && c.generation.Load() == l.generation.Load()
 }
 
 // Disconnect makes the Link replace all its connections before they are used again.
@@ -148,9 +152,9 @@ func (l *Link) put(c *conn, err error) {
 	switch {
 	case c.ctx.Err() != nil, l.closed, !c.connected():
 		l.discard(c)
-	case c.outdated:
+	case c.outdated && (err == nil || errors.Is(err, errUnfit)):
 		l.park(c)
-	case !c.proven && err != nil:
+	case c.outdated, !c.proven && err != nil:
 		l.discard(c)
 	case err != nil:
 		l.discard(c)

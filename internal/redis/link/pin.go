@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -80,7 +81,7 @@ func (l *Link) preparePinned(ctx context.Context) (c *conn, stop func() bool, er
 		l.mu.Unlock()
 		c.noDial = false
 		stop = context.AfterFunc(ctx, c.abandon)
-		err = refusal.Contain(func() error { return c.prepare(ctx) })
+		err = l.prepareOrYield(ctx, c)
 		if !errors.Is(err, errUnfit) {
 			return c, stop, err
 		}
@@ -89,6 +90,25 @@ func (l *Link) preparePinned(ctx context.Context) (c *conn, stop func() bool, er
 		}
 		l.putPinned(c, nil)
 	}
+}
+
+// prepareOrYield prepares a connection, unless that is slow and the client's pool replies.
+func (l *Link) prepareOrYield(ctx context.Context, c *conn) error {
+	prepare := func() error { return c.prepare(ctx) }
+	if c.connected() || l.guard == nil { // only a Router goes on to the pool
+		return refusal.Contain(prepare)
+	}
+	var decided atomic.Bool
+	defer time.AfterFunc(stallTime, func() {
+		if l.poolReplies() && decided.CompareAndSwap(false, true) {
+			c.abandon()
+		}
+	}).Stop()
+	err := refusal.Contain(prepare)
+	if !decided.CompareAndSwap(false, true) {
+		return errPoolIsFaster
+	}
+	return err
 }
 
 // awaitConn returns an error if the Link has no idle connection and gets none. It lets a harmless command for key wait

@@ -11,7 +11,6 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 )
 
@@ -74,11 +73,9 @@ func (l *Link) dialBySentinels(ctx context.Context) (net.Conn, error) {
 	defer context.AfterFunc(l.ctx, func() { context.AfterFunc(ctx, cancel) })()
 	defer time.AfterFunc(maxPatience, l.leaveSilentSentinel).Stop()
 	conn, err := l.callDialer(patient)
-	var addr net.Addr
+	addr := dialedAddr(err)
 	if err == nil {
 		addr = conn.RemoteAddr()
-	} else if refused, ok := err.(*net.OpError); ok { //nolint:errorlint // a wrapped one is about a Sentinel
-		addr = refused.Addr
 	}
 	if addr != nil {
 		l.named.Store(new(addr.String()))
@@ -95,25 +92,39 @@ func (l *Link) addr() string {
 }
 
 // leaveSilentSentinel makes go-redis drop its Sentinel unless that replies soon: it ends a dial with an error of our own.
-// The user's client needs a Sentinel to hear of failovers, so further dials follow until one has been chosen.
+// The user's client needs a Sentinel to hear of failovers, so further dials follow until one has replied or that client is
+// closed, even if the Link is closed first.
 func (l *Link) leaveSilentSentinel() {
 	if !l.leavingSentinel.CompareAndSwap(false, true) {
 		return
 	}
 	defer l.leavingSentinel.Store(false)
-	conn, err := l.callDialer(&impatientContext{Context: context.Background(), done: make(chan struct{})})
-	for end := time.Now().Add(time.Minute); err != nil; {
-		if time.Now().After(end) || l.ClientClosed() {
-			return
-		}
-		ctx, cancel := context.WithTimeout(l.ctx, sentinelDialLimit)
-		conn, err = l.callDialer(ctx)
+	impatient := &impatientContext{Context: context.Background(), done: make(chan struct{})}
+	for replied := l.askSentinels(impatient); !replied && !l.ClientClosed(); {
+		ctx, cancel := context.WithTimeout(context.Background(), sentinelDialLimit)
+		replied = l.askSentinels(ctx)
 		cancel()
-		if err != nil && !bound.Sleep(l.ctx, redialEvery) {
-			return
+		if !replied {
+			time.Sleep(redialEvery)
 		}
 	}
-	_ = conn.Close()
+}
+
+// askSentinels dials, and reports whether a Sentinel has named a primary, even one that does not reply.
+func (l *Link) askSentinels(ctx context.Context) bool {
+	conn, err := l.callDialer(ctx)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil || dialedAddr(err) != nil || err == errImpatient //nolint:errorlint // a wrapped one is about the Sentinels
+}
+
+// dialedAddr returns the address of the primary that a Sentinel client has failed to reach with err, or nil.
+func dialedAddr(err error) net.Addr {
+	if failed, ok := err.(*net.OpError); ok { //nolint:errorlint // a wrapped one is about the Sentinels
+		return failed.Addr
+	}
+	return nil
 }
 
 var errImpatient = errors.New("no reply from the Sentinel or the primary")
