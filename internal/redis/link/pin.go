@@ -162,7 +162,7 @@ func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error {
 	for n := 0; ; n++ {
 		p := &Pinned{router: r}
 		err := p.run(ctx, fn)
-		if p.link != nil && p.link.poolMayWork(err) {
+		if isConnectError(err) && p.link != nil && (p.link.poolMayWork(err) || p.link.poolReplies()) {
 			return (&Pinned{router: r, borrow: true}).run(ctx, fn)
 		}
 		if !isConnectError(err) || !repeatable(err) || n >= r.retries {
