@@ -58,11 +58,13 @@ func TestPoolStandsInForSlowDial(t *testing.T) {
 func TestConnectionServesUntilReplaced(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		var hang atomic.Bool
-		client := n.client(t, hangingDials(&hang), func(o *redis.Options) { o.ConnMaxLifetime = 5 * time.Second })
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(1))})
+		client := n.client(t, hangingDials(&hang), func(o *redis.Options) { o.ConnMaxLifetime, o.DialTimeout = 5*time.Second, time.Minute })
 		l := newTestLocker(t, client)
-		k := hold(t, l, "k", unsubscribed)
+		k := hold(t, l, "k", WithTTL(3*time.Second))
+		acknowledged := hold(t, l, "acknowledged", WithReplicas(1, time.Second), WithAcknowledgedRenewals())
 		hang.Store(true)
-		staysHeld(t, 2*defaultTTL, k)
+		staysHeld(t, 2*defaultTTL, k, acknowledged)
 		tryAcquire(t.Context(), l, "other").fails(t, ErrUnavailable)
 		hang.Store(false)
 		before := m.TotalConnectionCount()

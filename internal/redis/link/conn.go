@@ -42,7 +42,7 @@ type conn struct {
 	dialed  clock.Instant // when the dial of the session began
 	replica bool          // the Guard has found that the session leads to a replica
 
-	addr     string // [Link.addr] when it dialed
+	addr     string // of the session's server
 	outdated bool   // it works, but is to be replaced
 	lent     bool   // it is used once more all the same, see [Link.lendParked]
 }
@@ -125,7 +125,10 @@ func (c *conn) connect(ctx context.Context) error {
 	if err != nil {
 		return &connectError{error: err, inDial: true}
 	}
-	c.session, c.addr = c.newSession(newSocket(socket)), l.addr()
+	c.session, c.addr = c.newSession(newSocket(socket)), l.client.Options().Addr
+	if remote := socket.RemoteAddr(); l.sentinel && remote != nil {
+		c.addr = remote.String()
+	}
 	if err := c.identify(ctx); err != nil {
 		return err
 	}

@@ -3,6 +3,8 @@ package link
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -30,8 +32,9 @@ const (
 )
 
 var (
-	errPoolIsFaster = &connectError{error: errors.New("no new connection yet")}
-	errKeyHasMoved  = &connectError{error: errors.New("no new connection, and the key has moved to another server"), inDial: true}
+	errHandshakeHangs = &connectError{error: fmt.Errorf("setting up a connection: %w", os.ErrDeadlineExceeded)}
+	errPoolIsFaster   = &connectError{error: errors.New("no new connection yet")}
+	errKeyHasMoved    = &connectError{error: errors.New("no new connection, and the key has moved to another server"), inDial: true}
 )
 
 // awaitsConn reports whether a lane should wait for a connection that is being made, and not begin another; mu is held.
@@ -53,11 +56,10 @@ func (l *Link) discardParked() {
 	}
 }
 
-// lendParked gives the outdated connection to the renewals that wait, and reports whether it has. It does not if the
-// Sentinels have named another server since. mu is held.
+// lendParked gives the outdated connection to the renewals that wait, and reports whether it has; mu is held.
 func (l *Link) lendParked() bool {
 	c, ln := l.parked, &l.lanes[renewalLane]
-	if c == nil || ln.lent != nil || !ln.waiting() || !ln.hasRoom(false) || c.addr != l.addr() {
+	if ln.lent != nil || !ln.waiting() || !ln.hasRoom(false, true) || !l.mayRenewOn(c) {
 		return false
 	}
 	c.lent, ln.lent, l.parked = true, c, nil
@@ -65,10 +67,13 @@ func (l *Link) lendParked() bool {
 	return true
 }
 
+// mayRenewOn reports whether an outdated connection exists, and the Sentinels have named no other server since it was made.
+func (l *Link) mayRenewOn(parked *conn) bool { return parked != nil && parked.addr == l.addr() }
+
 // isKeptForRenewals reports whether the only idle connection must be left to renewals that wait; mu is held.
 func (l *Link) isKeptForRenewals(ln *lane) bool {
 	renewals := &l.lanes[renewalLane]
-	return ln != renewals && len(l.idle) == 1 && renewals.waiting() && renewals.hasRoom(false)
+	return ln != renewals && len(l.idle) == 1 && renewals.waiting() && renewals.hasRoom(false, true)
 }
 
 // stuckRequests returns the requests that have waited too long for a new connection. It gives up connections that
@@ -81,8 +86,11 @@ func (l *Link) stuckRequests(ln *lane) []*request {
 			continue
 		}
 		age := time.Since(c.used)
-		if unwanted || age >= l.dialTimeout()+handshakeLimit {
+		if unwanted {
 			c.abandon()
+		}
+		if age >= max(l.dialTimeout(), defaultTimeout)+handshakeLimit {
+			c.cancel(errHandshakeHangs)
 		}
 		stuck = stuck || age >= stallTime
 	}

@@ -138,7 +138,7 @@ func (c ownConn) Query(ctx context.Context, cmd redis.Cmder) error {
 	return c.Process(ctx, cmd)
 }
 
-func (c ownConn) Addr() string { return c.link.addr() }
+func (c ownConn) Addr() string { return c.addr }
 
 func (c ownConn) Dialed() clock.Instant { return c.dialed }
 

@@ -41,6 +41,7 @@ type lane struct {
 	urgent, ordinary []*request
 	busy             []*conn
 	lent             *conn // the next batch takes this one, see [Link.lendParked]
+	preparing        int   // how many of the busy connections have not taken their requests yet
 	prompt           int   // goroutines that send and that the monitor has not found slow
 	gathering        int   // those of them that are about to take what waits
 }
@@ -72,8 +73,13 @@ func (ln *lane) dropEnded() {
 	ln.urgent, ln.ordinary = slices.DeleteFunc(ln.urgent, ended), slices.DeleteFunc(ln.ordinary, ended)
 }
 
-func (ln *lane) hasRoom(urgent bool) bool {
-	return ln.prompt < width && (len(ln.busy) < maxConns || urgent && len(ln.busy) < maxConns+urgentConns)
+// hasRoom reports whether another connection may work. Those that are being made keep out only new ones, not one that is ready.
+func (ln *lane) hasRoom(urgent, ready bool) bool {
+	conns := len(ln.busy)
+	if ready {
+		conns -= ln.preparing
+	}
+	return ln.prompt < width && (conns < maxConns || (urgent && conns < maxConns+urgentConns))
 }
 
 // request is the commands of one caller. It is guarded by Link.mu.
@@ -108,7 +114,7 @@ func (s *Sender) exchange(ctx context.Context, cmds []redis.Cmder, first bool) e
 	}
 	l.monitor.set(lookEvery)
 	// A new connection is left to another goroutine: a provider of credentials cannot be interrupted.
-	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent) && !l.isKeptForRenewals(ln)
+	free := len(l.idle) > 0 && !ln.waiting() && ln.hasRoom(s.urgent, true) && !l.isKeptForRenewals(ln)
 	alone := s.direct || slices.ContainsFunc(cmds, uncopyable)
 	if alone || (free && !s.joining) {
 		r.cmds = append(r.cmds, cmds...)
@@ -191,7 +197,7 @@ func (l *Link) dispatch(ln *lane) {
 
 // needsSender reports whether requests wait that a further connection could take; mu is held.
 func (l *Link) needsSender(ln *lane) bool {
-	return ln.waiting() && ln.hasRoom(len(ln.urgent) > 0) && !l.awaitsConn(ln) && !l.isKeptForRenewals(ln)
+	return ln.waiting() && ln.hasRoom(len(ln.urgent) > 0, len(l.idle) > 0 || ln.lent != nil) && !l.awaitsConn(ln) && !l.isKeptForRenewals(ln)
 }
 
 // sendBatch sends what waits. It reports whether this goroutine still counts in ln.prompt, and so
@@ -208,12 +214,16 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 			l.put(ln.lent, nil)
 			ln.lent = nil
 		}
+		if l.lanes[ordinaryLane].waiting() { // it may have left a connection to renewals that no longer want it
+			l.monitor.set(lookEvery)
+		}
 		l.mu.Unlock()
 		return false
 	}
 	ln.prompt++
 	c := l.begin(ln, time.Now())
 	c.preparing = true
+	ln.preparing++
 	ctx := ln.first().ctx // for the handshake, if there is one
 	l.monitor.set(lookEvery)
 	l.mu.Unlock()
@@ -222,7 +232,7 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 	defer func() {
 		exited := errors.Is(broken, errExited)
 		if exited && c.preparing {
-			l.takeWaiting(ln, c, errExited)
+			_ = l.takeWaiting(ln, c, errExited)
 		}
 		if exited {
 			_ = fail(c.batch, errExited)
@@ -238,33 +248,37 @@ func (l *Link) sendBatch(ln *lane) (more bool) {
 			ln.gathering++
 		}
 	}()
-	err := refusal.Contain(func() error { return c.prepare(ctx) })
-	if l.takeWaiting(ln, c, err) {
-		broken = c.write(ctx, c.batch, err)
-	} else {
-		broken = err
+	err := l.takeWaiting(ln, c, refusal.Contain(func() error { return c.prepare(ctx) }))
+	if len(c.batch) > 0 {
+		err = c.write(ctx, c.batch, err)
 	}
+	broken = err
 	return
 }
 
-// takeWaiting gives the requests that wait to a connection whose preparation has ended with err, and reports whether
-// there are any. They fail with that error, unless another connection can serve them.
-func (l *Link) takeWaiting(ln *lane, c *conn, err error) bool {
+// takeWaiting gives the requests that wait to a connection whose preparation has ended with err, and returns why that is
+// not ready. They are to fail with that error. It takes none if another connection can serve them.
+func (l *Link) takeWaiting(ln *lane, c *conn, err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.preparing = false
-	if err != nil && (errors.Is(err, errUnfit) || c.ctx.Err() != nil) {
-		return false
+	ln.preparing--
+	if c.ctx.Err() != nil {
+		err = context.Cause(c.ctx)
+	}
+	if errors.Is(err, errUnfit) || errors.Is(err, errAbandoned) || errors.Is(err, errSwitched) {
+		return err
 	}
 	if isConnectError(err) && ln == &l.lanes[renewalLane] && l.lendParked() {
-		return false
+		return err
 	}
-	if room := c.fill(&ln.urgent, maxBatchArgs); len(ln.busy) <= maxConns { // the others are kept for urgent commands
+	room := c.fill(&ln.urgent, maxBatchArgs)
+	if len(ln.busy)-ln.preparing <= maxConns { // the others are kept for urgent commands
 		c.fill(&ln.ordinary, room)
 	}
 	l.monitor.set(lookEvery)
 	l.dispatch(ln)
-	return len(c.batch) > 0
+	return err
 }
 
 var errExited = errors.New("a hook of the client has ended its goroutine")

@@ -17,7 +17,7 @@ import (
 // depend on each other. Pinned connections delay no others; there are at most as many as the
 // client's pool has. The connection is closed when ctx ends.
 func (l *Link) Pin(ctx context.Context, fn func(*redis.Conn) error) (err error) {
-	conn, unpin, err := l.pin(ctx)
+	conn, unpin, err := l.pin(ctx, false)
 	if err != nil {
 		return err
 	}
@@ -31,7 +31,7 @@ func (l *Link) Pin(ctx context.Context, fn func(*redis.Conn) error) (err error) 
 
 // pin returns a connection as [Link.Pin] describes it. unpin gives it back, and reports whether ctx
 // has interrupted it. The client's Limiter counts all that is sent on it as one operation.
-func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interrupted bool), err error) {
+func (l *Link) pin(ctx context.Context, renewal bool) (conn *redis.Conn, unpin func() (interrupted bool), err error) {
 	select {
 	case l.pinned <- struct{}{}:
 	case <-ctx.Done():
@@ -44,7 +44,7 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 			return nil, nil, &limitedError{err}
 		}
 	}
-	c, stop, failure := l.preparePinned(ctx)
+	c, stop, failure := l.preparePinned(ctx, renewal)
 	unpin = func() bool {
 		interrupted := !stop()
 		switch {
@@ -74,10 +74,15 @@ func (l *Link) pin(ctx context.Context) (conn *redis.Conn, unpin func() (interru
 }
 
 // preparePinned returns a connection that is closed when ctx ends, until stop is called.
-func (l *Link) preparePinned(ctx context.Context) (c *conn, stop func() bool, err error) {
+func (l *Link) preparePinned(ctx context.Context, renewal bool) (c *conn, stop func() bool, err error) {
 	for {
 		l.mu.Lock()
-		c = l.take()
+		if renewal && len(l.idle) == 0 && l.mayRenewOn(l.parked) { // awaitConn has not got its successor
+			c, l.parked = l.parked, nil
+			c.lent = true
+		} else {
+			c = l.take()
+		}
 		l.mu.Unlock()
 		c.noDial = false
 		stop = context.AfterFunc(ctx, c.abandon)
@@ -113,14 +118,18 @@ func (l *Link) prepareOrYield(ctx context.Context, c *conn) error {
 
 // awaitConn returns an error if the Link has no idle connection and gets none. It lets a harmless command for key wait
 // in a lane, which has the fallbacks for that.
-func (l *Link) awaitConn(ctx context.Context, key string) error {
+func (l *Link) awaitConn(ctx context.Context, key string, renewal bool) error {
 	l.mu.Lock()
 	ready := l.hasCurrentConn() || l.closed
 	l.mu.Unlock()
 	if ready {
 		return nil
 	}
-	err := l.Ordinary.exchange(ctx, []redis.Cmder{redis.NewCmd(ctx, "pttl", key)}, false)
+	sender := &l.Ordinary
+	if renewal {
+		sender = &l.Renewals
+	}
+	err := sender.exchange(ctx, []redis.Cmder{redis.NewCmd(ctx, "pttl", key)}, false)
 	switch {
 	case errors.Is(err, errAbandoned):
 		return ctx.Err()
@@ -147,8 +156,9 @@ func (l *Link) putPinned(c *conn, failure error) {
 
 // Pinned is one connection to the primary of the first command's key. It is not safe for concurrent use.
 type Pinned struct {
-	router *Router
-	borrow bool // the connection is one of the client's pool
+	router  *Router
+	renewal bool // it only renews locks
+	borrow  bool // the connection is one of the client's pool
 
 	link  *Link // nil before the first command
 	conn  *redis.Conn
@@ -158,9 +168,16 @@ type Pinned struct {
 
 // Pin calls fn with a connection as [Link.Pin] does. If there is none, it calls fn again: with one of the client's
 // pool, which ctx does not interrupt, or with one to the server that has the key by now. The client must not be Pooled.
-func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error {
+func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error { return r.pin(ctx, false, fn) }
+
+// PinForRenewal is Pin with the fallbacks of [Link.Renewals].
+func (r *Router) PinForRenewal(ctx context.Context, fn func(*Pinned) error) error {
+	return r.pin(ctx, true, fn)
+}
+
+func (r *Router) pin(ctx context.Context, renewal bool, fn func(*Pinned) error) error {
 	for n := 0; ; n++ {
-		p := &Pinned{router: r}
+		p := &Pinned{router: r, renewal: renewal}
 		err := p.run(ctx, fn)
 		if isConnectError(err) && p.link != nil && (p.link.poolMayWork(err) || p.link.poolReplies()) {
 			return (&Pinned{router: r, borrow: true}).run(ctx, fn)
@@ -220,7 +237,7 @@ func (p *Pinned) connect(ctx context.Context, cmd redis.Cmder) error {
 	l, err := p.router.LinkFor(ctx, FirstKey(cmd))
 	p.link = l
 	if err == nil && !p.borrow {
-		err = l.awaitConn(ctx, FirstKey(cmd))
+		err = l.awaitConn(ctx, FirstKey(cmd), p.renewal)
 	}
 	if err != nil {
 		return err
@@ -272,7 +289,7 @@ func (p *Pinned) moveTo(ctx context.Context, l *Link) (err error) {
 	p.release()
 	p.link = l
 	if !p.borrow {
-		p.conn, p.unpin, err = l.pin(ctx)
+		p.conn, p.unpin, err = l.pin(ctx, p.renewal)
 		return err
 	}
 	if err := l.identifyPoolIfChanged(ctx); err != nil && !errors.Is(err, ErrReplica) {

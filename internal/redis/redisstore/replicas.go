@@ -49,7 +49,7 @@ func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, w
 	s.group.Add()
 	o, err := bound.Call(ctx, func() (o outcome, _ error) {
 		defer s.group.Done()
-		err := s.router.Pin(ctx, func(conn *link.Pinned) error {
+		err := s.router.PinForRenewal(ctx, func(conn *link.Pinned) error {
 			o.result = write(conn)
 			if !slices.Contains(o.result.results, nil) {
 				return o.result.results[0] // it may be that there was no connection
