@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/alicebob/miniredis/v2 v2.40.0
-	github.com/holdfast-go/holdfast v0.0.0-20261226073034-d61d809937e5
+	github.com/holdfast-go/holdfast v0.0.0-20261226125145-aeb21f920387
 	github.com/prometheus/client_golang v1.25.0
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/stretchr/testify v1.12.1

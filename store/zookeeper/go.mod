@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261226073034-d61d809937e5
+	github.com/holdfast-go/holdfast v0.0.0-20261226125145-aeb21f920387
 	github.com/stretchr/testify v1.12.1
 )
 
