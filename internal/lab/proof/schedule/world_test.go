@@ -33,7 +33,8 @@ type world struct {
 	queue   []*wait // in the order in which they came
 	newest  fencing.Token
 
-	restarted bool // connections may be broken
+	restarted  bool // connections may be broken
+	maybeGrace bool // the server has restarted without its data, and no attempt has succeeded since
 }
 
 // hold is a lock that was granted.
@@ -116,6 +117,7 @@ func (w *world) do(s step) {
 		w.restarted = true
 		w.spoil(w.restart)
 		if !w.virtual {
+			w.maybeGrace = true
 			w.forget()
 		}
 	}
@@ -160,6 +162,7 @@ func (w *world) try(s step) {
 	case err == nil && taken:
 		w.fail("granted while %q had it", before)
 	case err == nil:
+		w.maybeGrace = false
 		w.granted(&hold{Lock: k, fixed: s.fixed})
 	case w.restarted && errors.Is(err, holdfast.ErrUnavailable): // one of the old connections
 	case !errors.Is(err, holdfast.ErrNotAcquired):
@@ -221,6 +224,7 @@ func (w *world) giveUp(i int) {
 // release releases a lock: it says whether that was ours until then, and hands it to the first waiter.
 func (w *world) release(h *hold) {
 	before, left := w.look()
+	restorable := w.maybeGrace && h.Err() == nil
 	err := h.Release()
 	ours := before == h.Owner()
 	switch {
@@ -230,6 +234,7 @@ func (w *world) release(h *hold) {
 		return
 	case ours && err != nil && (w.virtual || left > w.ttl/2):
 		w.fail("it was ours, and Release says %w", err)
+	case restorable && err == nil: // released before it was put back, while the server grants nothing
 	case !ours && !errors.Is(err, holdfast.ErrLost):
 		w.fail("%q had it, and Release says %v", before, err)
 	}
