@@ -71,7 +71,8 @@ func (l *Locker) releaseLater(k *Lock, err error) {
 		Answered: func(err error, first, unsure bool) {
 			if first {
 				forget.Stop()
-				if l.releasedLater(k, err, unsure); k.config.leads {
+				l.releasedLater(k, err, unsure)
+				if k.config.leads {
 					l.group.Start(func() { k.publishEnd(settleLimit) }) // ends within that
 				}
 			}
