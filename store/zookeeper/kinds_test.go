@@ -2,7 +2,11 @@ package zookeeper_test
 
 import (
 	"context"
+	"fmt"
+	"io"
+	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +47,34 @@ func TestTickRecord(t *testing.T) {
 	require.EqualValues(t, 3, last.UnixMilli())
 	require.WithinDuration(t, time.Now(), now, patience)
 	require.Equal(t, []string{"job"}, nodes(t, client(t, server(t)), root+"/~ticks"))
+}
+
+func TestJobsWithLongKeys(t *testing.T) {
+	t.Parallel()
+	root, key := "/long-"+time.Now().Format("150405.000"), strings.Repeat("a long key/", 30)
+	var log strings.Builder
+	l := locker(t, server(t), zookeeper.WithRoot(root), holdfast.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+	tick := time.UnixMilli(time.Now().UnixMilli())
+	require.NoError(t, l.Do(t.Context(), key+"1", func(context.Context) error { return nil }, holdfast.ForTick(tick)))
+	require.ErrorIs(t, l.Do(t.Context(), key+"2", func(context.Context) error { return io.EOF }, holdfast.ForTick(tick)), io.EOF)
+	jobs, err := l.Jobs(t.Context())
+	require.NoError(t, err)
+	require.Len(t, jobs, 2)
+	require.Equal(t, key+"1", jobs[0].Key)
+	require.Equal(t, holdfast.JobInfo{Key: key + "2", LastFailure: tick}, jobs[1])
+	require.Empty(t, log.String())
+
+	c := client(t, server(t))
+	for _, name := range nodes(t, c, root+"/~ticks") { // as older releases write them
+		_, err = c.Set(root+"/~ticks/"+name, fmt.Appendf(nil, "%d 3600000", tick.UnixMilli()), -1)
+		require.NoError(t, err)
+	}
+	_, err = l.Jobs(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, 1, strings.Count(log.String(), "a job with a long key"))
+	jobs, err = l.Jobs(t.Context(), key+"1")
+	require.NoError(t, err)
+	require.Equal(t, tick, jobs[0].LastTick)
 }
 
 func TestRandomKinds(t *testing.T) {

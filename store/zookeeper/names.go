@@ -62,6 +62,9 @@ func nodeOf(key string) string {
 	return name[:maxName-1-2*len(sum)] + "~" + hex.EncodeToString(sum[:])
 }
 
+// isDigest reports whether a result of nodeOf ends with a digest.
+func isDigest(name string) bool { return strings.Contains(name, "~") }
+
 // ticketOf returns what the name of an owner's node begins with; the ensemble adds its number.
 // What stands between the "/" of an owner, such as the holder's name, stands between ",".
 func ticketOf(owner string) string {

@@ -29,6 +29,9 @@ func (s *zkStore) LastTick(ctx context.Context, key string) (last, now time.Time
 // RecordTick records tick, unless it or a later one is recorded.
 func (s *zkStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	path, data := s.root+ticksNode+"/"+nodeOf(key), fmt.Appendf(nil, tickFormat, tick.UnixMilli(), keep.Milliseconds())
+	if isDigest(nodeOf(key)) {
+		data = append(data, " "+key...) // for ListTicks; older releases ignore it
+	}
 	for {
 		c, now, err := s.serverTime(ctx)
 		if err != nil {
@@ -74,7 +77,7 @@ func (s *zkStore) ForgetTick(ctx context.Context, key string, from time.Time) er
 	}
 }
 
-// ListTicks implements [store.TickLister]. It leaves out keys that are so long that their nodes are named by a digest.
+// ListTicks implements [store.TickLister].
 func (s *zkStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
 	c, _, err := s.serverTime(ctx)
 	if err != nil {
@@ -85,11 +88,38 @@ func (s *zkStore) ListTicks(ctx context.Context, prefix string) (keys []string, 
 		return nil, err
 	}
 	for _, name := range names {
-		if key := unescape(name); nodeOf(key) == name && strings.HasPrefix(key, prefix) {
+		key := unescape(name)
+		if isDigest(name) {
+			key, err = s.longKey(c, name)
+			if err != nil {
+				return nil, err
+			}
+		}
+		if nodeOf(key) == name && strings.HasPrefix(key, prefix) {
 			keys = append(keys, key)
 		}
 	}
 	return keys, nil
+}
+
+// longKey returns the key of a record that is named by a digest, or "" if the record is gone or does not contain it.
+func (s *zkStore) longKey(c *connection, name string) (string, error) {
+	data, _, err := c.get(s.root + ticksNode + "/" + name)
+	if errors.Is(err, zk.ErrNoNode) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	fields := strings.SplitN(string(data), " ", 3)
+	if len(fields) == 3 {
+		return fields[2], nil
+	}
+	s.warnOfLongKey.Do(func() {
+		s.logger.Warn("holdfast: an older release has recorded a job with a long key; Jobs may omit it until its next success, unless it is named",
+			"node", s.root+ticksNode+"/"+name)
+	})
+	return "", nil
 }
 
 // serverTime returns the time that the leader gives to a write. Reads on c then show all that was done before.

@@ -3,6 +3,7 @@ package zookeeper
 import (
 	"context"
 	"crypto/tls"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -95,6 +96,9 @@ type zkStore struct {
 	acl     []zk.ACL
 	link    *link
 	verify  func(owner string) // tells the Locker that a lock may be lost
+	logger  *slog.Logger
+
+	warnOfLongKey sync.Once
 
 	group group.Group // what goes on in the background
 
@@ -121,7 +125,7 @@ var (
 
 // Configure takes the settings of the Locker.
 func (s *zkStore) Configure(set holdfast.StoreSettings) error {
-	s.root, s.longest = defaultRoot, set.TTL
+	s.root, s.longest, s.logger = defaultRoot, set.TTL, set.Logger
 	s.places, s.watched = make(map[placeKey]*place), make(map[string]chan struct{})
 	l := newLink()
 	l.tick, l.drift, l.servers, l.dialer, l.expired = defaultTick, set.Drift, s.servers, &net.Dialer{}, s.reportExpired
