@@ -136,13 +136,17 @@ type JobInfo struct {
 	LastTick time.Time     // the latest tick that has succeeded; zero: none is remembered
 	Age      time.Duration // since LastTick, by the server's clock; negative if that is in the future
 	Holder   string        // who runs the job now; "": nobody
+
+	// LastFailure is the latest tick whose function has returned an error or panicked; zero: none is remembered.
+	// The job is failing if that is after LastTick. A failure is remembered as long as a success.
+	LastFailure time.Time
 }
 
 // Jobs returns the state of the jobs with these keys, sorted by key. Without keys it returns all jobs under the
-// Locker's prefix that have a success on record or are running. A monitor should name its jobs: one whose record has
+// Locker's prefix that have been attempted or are running. A monitor should name its jobs: one whose records have
 // expired is not among all. Jobs scans the server's keys as [Locker.List] does, and changes nothing.
 //
-// On etcd and ZooKeeper, Holder is known only for OnSchedule, and a job's first run is listed only if its key is given.
+// On etcd and ZooKeeper, Holder is known only for OnSchedule.
 // Errors: [ErrUnavailable]; [ErrInvalid], also for a store that cannot remember ticks or, without keys, list them.
 func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	if err := l.check(ctx); err != nil {
@@ -167,12 +171,12 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	}
 	var jobs []JobInfo
 	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
-		info, err := l.jobInfo(ctx, key)
+		info, recorded, err := l.jobInfo(ctx, key)
 		if err != nil {
 			return nil, err
 		}
 		info.Holder = cmp.Or(info.Holder, tickHolders[key])
-		if !listsAll || !info.LastTick.IsZero() || info.Holder != "" {
+		if !listsAll || recorded || info.Holder != "" {
 			jobs = append(jobs, info)
 		}
 	}
@@ -193,7 +197,8 @@ func (l *Locker) recordedJobs(ctx context.Context) (keys []string, err error) {
 		return nil, withContext(ctx, unavailable("list the jobs with the prefix", l.config.prefix, err))
 	}
 	for _, full := range records {
-		if key := strings.TrimPrefix(full, l.config.prefix); key != "" && !strings.HasSuffix(key, ownRecordSuffix) {
+		key := strings.TrimSuffix(strings.TrimPrefix(full, l.config.prefix), failureSuffix)
+		if key != "" && !strings.HasSuffix(key, ownRecordSuffix) {
 			keys = append(keys, key)
 		}
 	}
@@ -219,31 +224,38 @@ func (l *Locker) tickHolders(ctx context.Context) (map[string]string, error) {
 	return holders, nil
 }
 
-// jobInfo reads the record of a job, and the holder of its key.
-func (l *Locker) jobInfo(ctx context.Context, key string) (JobInfo, error) {
+// jobInfo reads the records of a job, and the holder of its key. recorded reports whether it has any record.
+func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorded bool, err error) {
 	full, err := l.config.fullKey(key)
 	if err != nil {
-		return JobInfo{}, err
+		return JobInfo{}, false, err
 	}
 	last, now, err := l.lastTick(ctx, full, attemptLimit)
 	if err != nil {
-		return JobInfo{}, withContext(ctx, unavailable("read the latest tick of", key, err))
+		return JobInfo{}, false, withContext(ctx, unavailable("read the latest tick of", key, err))
 	}
-	info := JobInfo{Key: key, LastTick: last}
+	failure, _, err := l.lastTick(ctx, full+failureSuffix, attemptLimit)
+	if err != nil {
+		return JobInfo{}, false, withContext(ctx, unavailable("read the latest failure of", key, err))
+	}
+	info = JobInfo{Key: key, LastTick: last}
 	if !last.IsZero() {
 		info.Age = now.Sub(last)
+	}
+	if !failure.Equal(attempted) {
+		info.LastFailure = failure
 	}
 	if l.features.leaders != nil {
 		holder, err := l.Leader(ctx, key)
 		if err != nil && !errors.Is(err, ErrNotHeld) {
-			return JobInfo{}, err
+			return JobInfo{}, false, err
 		}
 		info.Holder = holder.Holder
 	}
-	return info, nil
+	return info, !last.IsZero() || !failure.IsZero(), nil
 }
 
-// ForgetTick deletes the record of a job's latest success, such as one that a wrong clock has put into the future.
+// ForgetTick deletes a job's records, such as those of a retired job, or a success that a wrong clock has put into the future.
 // The next call of Do runs the job, even if its tick has succeeded. A job without a record is no error.
 // On a majority, a server that is down keeps its copy and spreads it when it is back.
 //
@@ -259,7 +271,7 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	for _, record := range []string{full + ownRecordSuffix, full} {
+	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
 		err := l.forgetTick(ctx, record, time.Time{})
 		if err != nil {
 			return withContext(ctx, unavailable("forget the latest tick of", key, err))

@@ -24,6 +24,9 @@ const (
 	// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
 	recordLimit = 30 * time.Second
 
+	// attemptDelay is how long a job without a success runs before its attempt is recorded.
+	attemptDelay = 100 * time.Millisecond
+
 	// maxClockReads is how often the server's clock is read if slow replies leave the tick in doubt.
 	maxClockReads = 3
 )
@@ -33,6 +36,10 @@ const (
 	tickInfix       = ":tick:"              // and the time: the lock of a tick
 	tokenLockSuffix = tickInfix + "token"   // see jobTokens
 	ownRecordSuffix = tickInfix + "planned" // see job.record
+
+	// failureSuffix names the record of the latest failure. It ends as the one above, which older releases do not
+	// list as a job.
+	failureSuffix = tickInfix + "failed" + ownRecordSuffix
 )
 
 type tickKey struct{}
@@ -157,13 +164,16 @@ func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error
 	}
 	defer tickLock.Release() // the result does not depend on it, and a failure is retried in the background
 	j.locked = true
-	_, err = j.readDue(ctx) // the previous holder may have succeeded
+	r, err := j.readDue(ctx) // the previous holder may have succeeded
 	if err != nil {
 		return j.refuse(ctx, err)
 	}
 	k, err := j.acquire(ctx, j.key, j.lockConfig())
 	if held, ok := errors.AsType[*HeldError](err); ok {
 		j.warn("tick skipped: the previous run, or another holder of the job's key, is still running", slog.String("holder", held.Holder))
+		if r.last.IsZero() {
+			j.recordFailure(ctx, r, attempted)
+		}
 	}
 	if err != nil {
 		return skipIfHeld(err)
@@ -209,7 +219,18 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 			j.warn("ticks missed: no planned time from first_missed until this tick has succeeded", slog.Time("first_missed", first))
 		}
 	}
+	if r.last.IsZero() {
+		stop := j.recordAttemptSoon(ctx, r)
+		defer stop()
+	}
+	failed := true // also if fn panics
+	defer func() {
+		if failed {
+			j.recordFailure(ctx, r, j.tick)
+		}
+	}()
 	err = fn(ctx)
+	failed = err != nil
 	if errors.Is(err, ErrTickSkipped) {
 		return nestedSkip{err}
 	}
@@ -397,6 +418,29 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}
 	return nil
+}
+
+// attempted is the record of a failure for a job that has no success, and whose outcome is not known.
+var attempted = time.UnixMilli(1)
+
+// recordFailure records the tick of a failure, or attempted. It tries once: only [Locker.Jobs] reads that record.
+func (j *job) recordFailure(ctx context.Context, r tickRecord, tick time.Time) {
+	_ = j.recordOnce(ctx, j.full+failureSuffix, tick, j.memory(r.now))
+}
+
+// recordAttemptSoon makes a job without a success visible even if its process is killed in each run. It does not
+// delay the run, and a short run writes nothing. stop waits for a write in flight.
+func (j *job) recordAttemptSoon(ctx context.Context, r tickRecord) (stop func()) {
+	done := make(chan struct{})
+	timer := time.AfterFunc(attemptDelay, func() {
+		defer close(done)
+		j.recordFailure(ctx, r, attempted)
+	})
+	return func() {
+		if !timer.Stop() {
+			<-done
+		}
+	}
 }
 
 // recordOnce makes one call of [store.TickStore.RecordTick].

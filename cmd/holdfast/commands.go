@@ -62,7 +62,7 @@ func commands() []*command {
 		help: helpJobs, fields: fieldsJobs, synonyms: []string{"ticks", "schedules"}, flags: jobsFlags(),
 		operand: "KEY", maxOperands: math.MaxInt, do: jobs,
 	}, {
-		name: "forget", synopsis: "KEY", summary: "delete the record of a job's latest success",
+		name: "forget", synopsis: "KEY", summary: "delete the records of a job",
 		help: helpForget, fields: "server, key", synonyms: []string{"reset"},
 		operand: "KEY", minOperands: 1, maxOperands: 1, do: forget,
 	}, {

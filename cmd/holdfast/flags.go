@@ -99,9 +99,10 @@ func doctorFlags() []flagSpec {
 func jobsFlags() []flagSpec {
 	return []flagSpec{{
 		name: "max-age", value: durationValue, summary: "exit with 1 if a job has not succeeded within this time",
-		details: `Also if there is no job. Name the keys: otherwise a job that has never succeeded, or
-whose record has expired, is not listed. A record of --tick expires after a day, or
-after its period if that is longer.`,
+		details: `Also if there is no job. Name the keys: otherwise a job that was never started, or
+whose records have expired, is not listed. Those of --tick expire after a day, or after
+the period if that is longer. On a majority, most servers must reply, and the latest
+success that any of them has counts.`,
 		set: func(i *invocation, text string) (err error) {
 			i.maxAge, err = optional(parseDuration(text))
 			return err

@@ -119,14 +119,14 @@ once there. SIGINT or SIGQUIT sent only to holdfast in the foreground does not r
 `
 
 const helpJobs = `Lists the scheduled jobs of "run --cron", "run --tick" and services: the latest planned time that
-succeeded, its age by the server's clock, and who runs the job now. Without a KEY it lists all jobs
-under --prefix. It scans all keys of the server. It reports the servers of a majority one by one; to
-monitor a majority as a whole, use Locker.Jobs from Go.
+succeeded, its age by the server's clock, who runs the job now, and the latest planned time that
+failed. Without a KEY it lists all jobs under --prefix. It scans all keys of the server.
 `
 
-const fieldsJobs = `server, key, last_tick (RFC 3339), age_ms (negative if in the future), holder, overdue`
+const fieldsJobs = `server, key, last_tick and last_failure (RFC 3339), age_ms (negative if in the future), holder,
+overdue`
 
-const helpForget = `Deletes the record of a job's latest success, such as one that a wrong clock has put in the future.
+const helpForget = `Deletes a job's records: those of a retired job, or a success that a wrong clock has put in the future.
 The next call runs the job, even if its planned time has already succeeded. For a majority, pass all
 of its servers.
 `

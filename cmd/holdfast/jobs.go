@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,48 +14,79 @@ import (
 
 // jobJSON is a line of jobs.
 type jobJSON struct {
-	Server   string    `json:"server"`
-	Key      string    `json:"key"`
-	LastTick time.Time `json:"last_tick,omitzero"`
-	Age      *int64    `json:"age_ms,omitempty"`
-	Holder   string    `json:"holder,omitempty"`
-	Overdue  bool      `json:"overdue,omitempty"`
+	Server      string    `json:"server"`
+	Key         string    `json:"key"`
+	LastTick    time.Time `json:"last_tick,omitzero"`
+	Age         *int64    `json:"age_ms,omitempty"`
+	LastFailure time.Time `json:"last_failure,omitzero"`
+	Holder      string    `json:"holder,omitempty"`
+	Overdue     bool      `json:"overdue,omitempty"`
 	exactJSON
 }
 
 // jobs is the command of that name.
 func jobs(ctx context.Context, i *invocation) error {
-	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+	var replies [][]holdfast.JobInfo
+	err := i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		all, err := s.locker.Jobs(ctx, i.operands...)
 		if err != nil {
 			return err
 		}
 		err = i.printJobs(s, all)
 		i.warnAll(s.partialView(ctx))
-		unknown := slices.IndexFunc(all, func(job holdfast.JobInfo) bool { return job.LastTick.IsZero() && job.Holder == "" })
+		unknown := slices.IndexFunc(all, func(job holdfast.JobInfo) bool { return job == holdfast.JobInfo{Key: job.Key} })
 		switch {
 		case len(all) == 0:
 			i.warnAll(i.searchJob(ctx, s, "").notes())
 		case unknown >= 0: // one search is enough to show a wrong prefix or database
 			i.warnAll(i.searchJob(ctx, s, all[unknown].Key).notes())
 		}
-		if err != nil || i.maxAge == nil {
-			return err
+		if err == nil {
+			replies = append(replies, all)
 		}
-		if len(all) == 0 {
-			return errors.New("no job has a success on record")
-		}
-		var overdue []string
-		for _, job := range all {
-			if i.isOverdue(job) {
-				overdue = append(overdue, quoteWord(job.Key))
-			}
-		}
-		if len(overdue) > 0 {
-			return fmt.Errorf("no success within %v of now: %s", *i.maxAge, strings.Join(overdue, ", "))
-		}
-		return nil
+		return err
 	})
+	if i.maxAge == nil || len(replies) <= len(i.targets)/2 {
+		return err
+	}
+	return i.checkMaxAge(latestSuccesses(replies))
+}
+
+// latestSuccesses merges the replies of a majority as its Locker does: a success counts if any server has it, because
+// the others may have been down or restarted. The age is the median of the servers that have it.
+func latestSuccesses(replies [][]holdfast.JobInfo) (merged []holdfast.JobInfo) {
+	all := slices.Concat(replies...)
+	slices.SortFunc(all, func(a, b holdfast.JobInfo) int {
+		return cmp.Or(cmp.Compare(a.Key, b.Key), b.LastTick.Compare(a.LastTick), cmp.Compare(a.Age, b.Age))
+	})
+	for first, job := range all {
+		if first > 0 && all[first-1].Key == job.Key {
+			continue
+		}
+		end := first
+		for end < len(all) && all[end].Key == job.Key && all[end].LastTick.Equal(job.LastTick) {
+			end++
+		}
+		merged = append(merged, all[(first+end)/2])
+	}
+	return merged
+}
+
+// checkMaxAge returns an error unless there are jobs and all of them pass --max-age.
+func (i *invocation) checkMaxAge(all []holdfast.JobInfo) error {
+	if len(all) == 0 {
+		return errors.New("no job has a success on record")
+	}
+	var overdue []string
+	for _, job := range all {
+		if i.isOverdue(job) {
+			overdue = append(overdue, quoteWord(job.Key))
+		}
+	}
+	if len(overdue) > 0 {
+		return fmt.Errorf("no success within %v of now: %s", *i.maxAge, strings.Join(overdue, ", "))
+	}
+	return nil
 }
 
 // isOverdue reports whether a job fails --max-age. A record far in the future does too: it may keep the job from running.
@@ -65,15 +97,19 @@ func (i *invocation) isOverdue(job holdfast.JobInfo) bool {
 func (i *invocation) printJobs(s *server, all []holdfast.JobInfo) error {
 	if !i.json {
 		rows := [][]string{{"KEY", "LATEST SUCCESS", "AGE", "RUNNING ON"}}
+		anyFailure := slices.ContainsFunc(all, func(job holdfast.JobInfo) bool { return !job.LastFailure.IsZero() })
+		if anyFailure {
+			rows[0] = append(rows[0], "LATEST FAILURE")
+		}
 		for _, job := range all {
-			rows = append(rows, jobRow(job))
+			rows = append(rows, jobRow(job)[:len(rows[0])])
 		}
 		return table(i.stdout, rows)
 	}
 	for _, job := range all {
 		line := jobJSON{
 			Server: s.name, Key: job.Key, LastTick: job.LastTick.UTC(), Holder: job.Holder, Overdue: i.isOverdue(job),
-			exactJSON: newExactJSON(job.Key, ""),
+			LastFailure: job.LastFailure.UTC(), exactJSON: newExactJSON(job.Key, ""),
 		}
 		if !job.LastTick.IsZero() {
 			line.Age = new(job.Age.Milliseconds())
@@ -86,7 +122,7 @@ func (i *invocation) printJobs(s *server, all []holdfast.JobInfo) error {
 }
 
 func jobRow(job holdfast.JobInfo) []string {
-	tick, age, holder := "none", "-", "-"
+	tick, age, holder, failure := "none", "-", "-", "-"
 	if !job.LastTick.IsZero() {
 		tick, age = job.LastTick.UTC().Format(time.RFC3339Nano), short(job.Age)
 	}
@@ -96,7 +132,10 @@ func jobRow(job holdfast.JobInfo) []string {
 	if job.Holder != "" {
 		holder = quoteCell(job.Holder)
 	}
-	return []string{quoteCell(job.Key), tick, age, holder}
+	if !job.LastFailure.IsZero() {
+		failure = job.LastFailure.UTC().Format(time.RFC3339Nano)
+	}
+	return []string{quoteCell(job.Key), tick, age, holder, failure}
 }
 
 // forgetJSON is what forget prints.

@@ -336,6 +336,58 @@ func TestJobs(t *testing.T) {
 	})
 }
 
+func TestJobsThatHaveNeverSucceeded(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		_, logger := newLogLines()
+		l, hourly := memLocker(t, m, logger), eachMultipleOf(time.Hour)
+		midnight := time.UnixMilli(time.Now().UnixMilli())
+		require.ErrorIs(t, l.Do(t.Context(), "fails", func(context.Context) error { return errCause }, hourly), errCause)
+		require.Panics(t, func() {
+			_ = l.Do(t.Context(), "panics", func(context.Context) error { panic("private") }, EachTick(time.Hour))
+		})
+		blocker := hold(t, l, "blocked")
+		require.ErrorIs(t, l.Do(t.Context(), "blocked", noWork, hourly), ErrTickSkipped)
+		require.NoError(t, blocker.Release())
+		jobs, err := l.Jobs(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []JobInfo{{Key: "blocked"}, {Key: "fails", LastFailure: midnight}, {Key: "panics", LastFailure: midnight}}, jobs)
+		for _, key := range m.Keys() {
+			require.True(t, strings.HasSuffix(key, ":tick:planned:tick:done"), "older releases would list %q as a job", key)
+		}
+
+		tickOfCall(t, l, "fails", hourly)
+		require.NoError(t, l.ForgetTick(t.Context(), "panics"))
+		require.NoError(t, l.ForgetTick(t.Context(), "blocked"))
+		jobs, err = l.Jobs(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []JobInfo{{Key: "fails", LastTick: midnight, LastFailure: midnight}}, jobs)
+	})
+}
+
+// A process that is killed records no failure, and its locks expire.
+func TestJobThatIsKilledInItsFirstRun(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		run := startJob(t, l, "job", 2*time.Second, nil, EachTick(time.Hour))
+		time.Sleep(time.Second)
+		m.Del("job:tick:2000-01-01T00:00:00Z")
+		jobs, err := l.Jobs(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []JobInfo{{Key: "job"}}, jobs)
+		<-run
+	})
+}
+
+func TestSuccessRecordsNoAttempt(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		tickOfCall(t, l, "job", EachTick(time.Minute))
+		time.Sleep(time.Minute)
+		require.NoError(t, <-startJob(t, l, "job", time.Second, nil, EachTick(time.Minute)))
+		require.Equal(t, []string{"job:tick:done"}, m.Keys())
+	})
+}
+
 func TestJobsInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, server := holdfasttest.New()
