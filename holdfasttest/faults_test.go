@@ -223,7 +223,16 @@ var faults = map[string]fault{
 		}
 	}), nil},
 	"leases of places are short": {"dead members", "has ended after", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 2 }), nil},
-	"no announcement":            {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request) { r.Announcement = "" }), nil},
+	"Inspect finds nothing": {"inspect", "Inspect shows owner", func(f *faulty) {
+		f.inspect = func(context.Context, string) (store.LockState, error) { return store.LockState{}, nil }
+	}, nil},
+	"Break does nothing": {"break", "still held after Break", func(f *faulty) {
+		f.breakLock = func(context.Context, holdfast.Lease) error { return nil }
+	}, nil},
+	"Break ignores the owner": {"break", "broken with another owner", func(f *faulty) {
+		f.breakLock = func(ctx context.Context, l holdfast.Lease) error { return f.client.Break(ctx, f.as(l)) }
+	}, nil},
+	"no announcement": {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request) { r.Announcement = "" }), nil},
 	"ticks come back": {"jobs", "after a run", func(f *faulty) {
 		f.release = func(ctx context.Context, lease holdfast.Lease) error {
 			_ = f.client.RecordTick(ctx, lease.Key, time.Now().AddDate(100, 0, 0), time.Hour)

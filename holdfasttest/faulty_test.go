@@ -19,12 +19,14 @@ type faulty struct {
 	await      func(context.Context, holdfast.Request) error
 	check      func(holdfast.CallSettings) error
 	guarantees func(holdfast.CallSettings) holdfast.Guarantees
+	inspect    func(context.Context, string) (store.LockState, error)
+	breakLock  func(context.Context, holdfast.Lease) error
 }
 
 // newFaulty returns a store on server, without a fault yet.
 func newFaulty(server *Server) *faulty {
 	s := server.newClient()
-	return &faulty{s, server, s.Acquire, s.Renew, s.Extend, s.Release, s.Await, s.CheckCall, s.Guarantees}
+	return &faulty{s, server, s.Acquire, s.Renew, s.Extend, s.Release, s.Await, s.CheckCall, s.Guarantees, s.Inspect, s.Break}
 }
 
 func (f *faulty) Acquire(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
@@ -44,6 +46,12 @@ func (f *faulty) Await(ctx context.Context, r holdfast.Request) error { return f
 func (f *faulty) CheckCall(c holdfast.CallSettings) error { return f.check(c) }
 
 func (f *faulty) Guarantees(c holdfast.CallSettings) holdfast.Guarantees { return f.guarantees(c) }
+
+func (f *faulty) Inspect(ctx context.Context, key string) (store.LockState, error) {
+	return f.inspect(ctx, key)
+}
+
+func (f *faulty) Break(ctx context.Context, l holdfast.Lease) error { return f.breakLock(ctx, l) }
 
 // state returns what the server has of a key, also while it hangs.
 func (f *faulty) state(key string) store.LockState {

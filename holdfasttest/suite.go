@@ -78,6 +78,8 @@ var checks = []check{
 	{"leaders", nil, leaders},
 	{"ticks", nil, ticks},
 	{"jobs", nil, jobs},
+	{"inspect", nil, inspect},
+	{"break", nil, breaking},
 	{"options", nil, options},
 	{"guarantees", nil, guarantees},
 	{"close", nil, closing},
