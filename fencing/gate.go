@@ -39,6 +39,9 @@ type Gate struct {
 	configuring bool // NewGate is applying options
 }
 
+// maxResource is the greatest length of a resource's name in bytes, which a Gate keeps in memory.
+const maxResource = 256 << 10
+
 // shard holds what is known of some resources.
 //
 // Invariant: the mark of an entry never goes down while the entry is there, and a claim is
@@ -218,6 +221,9 @@ func (g *Gate) Len() (n int) {
 // admit decides, and raises the mark. r, which may be nil, is under way from then on. It
 // returns the work of older claims, which has been told to stop.
 func (g *Gate) admit(ctx context.Context, resource string, c Check, r *run) ([]*run, error) {
+	if len(resource) > maxResource {
+		return nil, fmt.Errorf("fencing: a resource name of %d bytes: at most %d", len(resource), maxResource)
+	}
 	if err := bound.Err(ctx); err != nil {
 		return nil, fmt.Errorf("fencing: not asked for %q: %w", resource, err)
 	}

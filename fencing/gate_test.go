@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -292,4 +293,12 @@ func TestOptionsLeaveAGateInUseAlone(t *testing.T) {
 	}
 	require.NoError(t, g.Enter(t.Context(), "r", 3))
 	require.ErrorIs(t, g.Enter(t.Context(), "r", 2), fencing.ErrStale)
+}
+
+func TestGateRefusesAHugeName(t *testing.T) {
+	g, err := fencing.NewGate()
+	require.NoError(t, err)
+	require.NoError(t, g.Enter(t.Context(), strings.Repeat("a", 256<<10), 1))
+	require.EqualError(t, g.Enter(t.Context(), strings.Repeat("a", 1<<20), 1), "fencing: a resource name of 1048576 bytes: at most 262144")
+	require.Equal(t, 1, g.Len())
 }

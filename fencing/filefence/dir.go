@@ -104,7 +104,10 @@ func (d *Dir) WriteIf(ctx context.Context, name string, o fencing.Object) (err e
 
 // file returns the path of an object's file.
 func (d *Dir) file(name string) (string, error) {
-	escaped := url.QueryEscape(name)
+	escaped := name
+	if len(name) <= maxName { // escaping only makes it longer
+		escaped = url.QueryEscape(name)
+	}
 	if name == "" || len(escaped) > maxName {
 		return "", fmt.Errorf("filefence: a name of %d bytes: it must have between 1 and %d, escaped", len(escaped), maxName)
 	}
