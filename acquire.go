@@ -215,6 +215,7 @@ type acquisition struct {
 	start          clock.Instant
 	end            clock.Instant     // of WithWait; 0: none
 	finishing      bool              // the Locker is shutting down, and this flow holds one of its locks
+	failFast       bool              // the wait ends with the first failure of the store
 	from           *string           // of Attach, see call.from
 	taken          *takenLock        // of AcquireAll
 	among          *Locks            // of AcquireAll
@@ -502,7 +503,11 @@ func (a *acquisition) report(verb string, err error) error {
 	if age := clock.Early().Sub(a.lastSeen.Since); held.TTL > 0 && age >= time.Millisecond {
 		held.TTL = max(0, held.TTL-age)
 	}
-	if err = &held; a.lastSeen.Detail != nil {
+	err = &held
+	if a.from != nil && held.Holder == "" {
+		err = &chain{fmt.Sprintf("holdfast: attach %q: the lock has expired or was released", held.Key), []error{err}}
+	}
+	if a.lastSeen.Detail != nil {
 		err = &chain{fmt.Sprintf("%v: %v", err, plain.Error(a.lastSeen.Detail)), []error{err, opaqueContext{a.lastSeen.Detail}}}
 	}
 	if a.earlier != nil {

@@ -45,10 +45,11 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 		return nil, invalid("Attach: on this store locks cannot change hands")
 	case !cfg.kind.Exclusive():
 		return nil, invalid("Attach: only an exclusive lock can change hands")
-	case owner == "":
-		return nil, invalid("Attach: empty owner")
 	case cfg.source != nil || cfg.replicas > 0:
 		return nil, invalid("Attach: neither a source of tokens nor WithReplicas has a meaning here")
+	}
+	if err := checkOwner("Attach", owner); err != nil {
+		return nil, err
 	}
 	a := acquisition{l: l, ctx: ctx, from: &owner}
 	return a.acquireKey("attach", key, cfg, false)

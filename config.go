@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -36,7 +37,7 @@ type config struct {
 	fencing        bool           // the server draws a token with the grant
 	counterExpires bool           // the counter of tokens expires, see fencing.ClockFloor
 	source         fencing.Source // draws it after the grant; nil: none
-	tokensFromLog  bool           // tokens come from a log, and need no counter beside the lock
+	companionKeys  bool           // the store is a [contract.CompanionKeeper]
 	maxWaiters     int            // 0: any number
 	minHold        time.Duration  // 0: none
 	deadlockAfter  time.Duration  // when a nested wait is looked at; 0: the default
@@ -112,6 +113,10 @@ func (c *config) suspectUnit(option string, d time.Duration) {
 	}
 }
 
+// polls reports whether waiters stay out of the queue. Other libraries have only exclusive locks, so readers and the
+// holders of places can always queue.
+func (c *config) polls() bool { return c.withoutQueue && c.kind.Exclusive() }
+
 func (c *config) ticks() bool { return !c.tick.IsZero() || c.tickEvery > 0 || c.schedule != nil }
 
 // checkKind refuses what contradicts the kind of the lock.
@@ -176,12 +181,22 @@ func (c *config) fullKey(key string) (string, error) {
 		return "", invalid("key of %d bytes: at most %d with its prefix", len(c.prefix)+len(key), maxKey)
 	}
 	full := c.prefix + key
-	if (c.fencing || !c.kind.Exclusive()) && !c.tokensFromLog {
-		if !keyspace.HasCompanions(full) {
-			return "", invalid("key %q: its braces leave no room for a companion key in its cluster slot", full)
-		}
+	needsCompanions := c.companionKeys && (c.fencing || !c.kind.Exclusive())
+	if needsCompanions && !keyspace.HasCompanions(full) {
+		return "", invalid("key %q: its braces leave no room for a companion key in its cluster slot", plain.Short(full))
 	}
 	return full, nil
+}
+
+// checkOwner refuses what cannot be the value of a lock, as an argument of method.
+func checkOwner(method, owner string) error {
+	switch {
+	case owner == "":
+		return invalid("%s: empty owner", method)
+	case len(owner) > maxOwner:
+		return invalid("%s: owner of %d bytes: at most %d", method, len(owner), maxOwner)
+	}
+	return nil
 }
 
 func checkTTL(d time.Duration) error {
@@ -224,6 +239,13 @@ func capAt(now clock.Instant, d time.Duration) clock.Instant {
 
 // setLabels makes the text that is written for each lock.
 func (c *config) setLabels(labels map[string]string) error {
+	size := 0
+	for name, value := range labels {
+		size += len(name) + len(value)
+	}
+	if size > maxLabels { // before encoding, which can take six times as much
+		return invalid("WithLabels: %d bytes, at most %d", size, maxLabels)
+	}
 	host, _ := os.Hostname() // "" if it has none
 	text, err := json.Marshal(contract.Description{Host: host, PID: os.Getpid(), Labels: labels})
 	if err != nil {

@@ -120,6 +120,7 @@ func Diagnose(ctx context.Context, client redis.UniversalClient, opts ...Option)
 		return nil, err
 	}
 	base := defaults()
+	base.companionKeys = true
 	cfg, err := base.with(opts)
 	if err != nil {
 		return nil, err

@@ -3,19 +3,30 @@ package holdfast
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // Fill returns a cached value, and makes sure that only one caller among all processes computes it if it is missing.
 //
-// load reads the cache, and reports whether the value is there. compute runs under the lock of key, as the function
-// of [Locker.Do] does, and must write the value to the cache before it returns it. The other callers wait for that
-// and then call load again, all at once. If compute fails, its caller gets the error and a waiting one computes
-// instead. The same happens after the TTL if its process dies. The other processes then load one after the other.
+// load reads the cache, and reports whether the value is there. compute runs under the lock of key, and must write
+// the value to the cache before it returns it. The other callers wait for that and then call load again, all at once.
+// If compute fails, its caller gets the error and a waiting one computes instead. The same happens after the TTL if
+// its process dies. The other processes then load one after the other.
+//
+// When ctx is canceled Fill returns at once, but compute keeps running for the other callers. So load and compute
+// must not use anything that ends with the call, such as its transaction. compute's context has the values of ctx. It is
+// canceled when the lock is lost or the Locker is closed, and 5 seconds after ctx; twice as long each time that
+// was too short. With [WithoutCancel], or if ctx is derived from another lock's context, compute runs as the
+// function of [Locker.Do] does.
 //
 // key must not be the cache's own key, unless the Locker has a prefix. The options and errors are those of
 // [Locker.Do]; [WithWait] limits all waiting of the call. The lock is exclusive: WithLimit, Shared and ticks are refused.
@@ -39,118 +50,131 @@ func Fill[T any](
 	if err != nil {
 		return value, err
 	}
-	f := fill{l: l, cfg: cfg, key: key, full: full, start: clock.Early()}
-	f.load = func(ctx context.Context) (found bool, err error) {
-		value, found, err = load(ctx)
-		return found, err
+	start := clock.Early()
+	for {
+		value, found, err := load(ctx)
+		if found || err != nil {
+			return value, err
+		}
+		f := fill[T]{l: l, cfg: cfg, key: key, full: full, start: start, load: load, compute: compute}
+		value, err = f.afterMiss(ctx)
+		if err != errFilledByOther { //nolint:errorlint // never wrapped
+			return value, err
+		}
 	}
-	f.compute = func(ctx context.Context) (err error) {
-		value, err = compute(ctx)
-		return err
-	}
-	err = f.run(ctx)
-	return value, err
 }
 
-// fill is one call of Fill. Its functions keep the value.
-type fill struct {
+// errFilledByOther tells Fill to load again, because another goroutine has got the value.
+var errFilledByOther = errors.New("filled by another caller")
+
+// minOvertime is how long a computation may keep running after its caller has left. It is limited so that a
+// computation that hangs does not block all others.
+const minOvertime = 5 * time.Second
+
+// fill is a call of Fill that has not found the value in the cache.
+type fill[T any] struct {
 	l         *Locker
 	cfg       *config
 	key, full string
 	start     clock.Instant
-	load      func(context.Context) (found bool, err error)
-	compute   func(context.Context) error
+	load      func(context.Context) (T, bool, error)
+	compute   func(context.Context) (T, error)
+
+	local    *fillers
+	passTurn func() // lets the next of the fillers contend; idempotent
 }
 
 // fillers are the callers of one Locker that fill the same key. One at a time contends with the other processes.
 type fillers struct {
-	turn   chan struct{} // one element while a caller contends
-	filled chan struct{} // closed when it has the value
-	busy   atomic.Bool   // the store has replied that the lock is taken, or has granted it
-	calls  int           // guarded by Locker.mu
+	turn      chan struct{}         // one element while a caller contends
+	filled    chan struct{}         // closed when it has the value
+	refusal   atomic.Pointer[error] // why the others have to wait, by the store's latest reply; nil before the first
+	doublings atomic.Int32          // how many computations have used up their overtime
+	users     int                   // guarded by Locker.mu
 }
 
-func (f *fill) run(ctx context.Context) error {
-	for {
-		found, err := f.load(ctx)
-		if found || err != nil {
-			return err
-		}
-		if LockFrom(ctx) != nil { // a wait in memory would be hidden from deadlock detection
-			return f.contend(ctx, new(fillers))
-		}
-		filled, err := f.takeTurn(ctx)
-		if !filled {
-			return err
-		}
+// afterMiss waits for its turn among the callers of this Locker, and then contends with the other processes.
+func (f *fill[T]) afterMiss(ctx context.Context) (value T, err error) {
+	if LockFrom(ctx) != nil { // a wait in memory would be hidden from deadlock detection
+		f.local, f.passTurn = new(fillers), func() {}
+		return f.contend(ctx)
 	}
+	f.local = f.join()
+	defer f.leave()
+	err = f.awaitTurn(ctx)
+	if err != nil {
+		return value, err
+	}
+	return f.contend(ctx)
 }
-
-// takeTurn waits in memory, and then contends. It returns early, with true, if another caller has got the value.
-func (f *fill) takeTurn(ctx context.Context) (filledByOther bool, err error) {
-	local := f.join()
-	defer f.leave(local)
-	switch f.awaitTurn(ctx, local) {
-	case valueFilled:
-		return true, nil
-	case waitOver:
-		if ctx.Err() != nil && local.busy.Load() {
-			return false, withContext(ctx, &HeldError{Key: f.key})
-		}
-		return false, f.contend(ctx, local) // one last attempt, whose error says why the wait has failed
-	case ownTurn:
-	}
-	passTurn := sync.OnceFunc(func() { <-local.turn })
-	defer passTurn()
-	compute := f.compute
-	f.compute = func(ctx context.Context) error {
-		defer context.AfterFunc(ctx, passTurn)() // a computation that outlasts its lock keeps nobody waiting
-		return compute(ctx)
-	}
-	err = f.contend(ctx, local)
-	if err == nil {
-		f.notifyFilled(local)
-	}
-	return false, err
-}
-
-// turnResult is how a wait in memory has ended.
-type turnResult uint8
-
-const (
-	ownTurn turnResult = iota
-	valueFilled
-	waitOver
-)
 
 // awaitTurn waits while another goroutine of this Locker is filling the key.
-func (f *fill) awaitTurn(ctx context.Context, local *fillers) turnResult {
+func (f *fill[T]) awaitTurn(ctx context.Context) error {
+	f.passTurn = sync.OnceFunc(func() { <-f.local.turn })
 	select {
-	case local.turn <- struct{}{}:
-		return ownTurn
+	case f.local.turn <- struct{}{}:
+		return nil
 	default:
 	}
-	var end clock.Instant
-	if f.cfg.wait >= 0 {
-		end = capAt(f.start, f.cfg.wait)
-	}
-	waiting, _, stop := f.l.waitContext(ctx, end)
+	waiting, _, stop := f.l.waitContext(ctx, f.waitEnd())
 	defer stop()
 	observed := f.l.observeWait(ctx, f.cfg, f.key, clock.Early())
+	var err error
 	select {
-	case local.turn <- struct{}{}:
+	case <-f.local.filled:
 		observed.end(0, nil)
-		return ownTurn
-	case <-local.filled:
-		observed.end(0, nil)
-		return valueFilled
+		return errFilledByOther
+	case f.local.turn <- struct{}{}:
+		if f.outOfTime() {
+			f.passTurn()
+			err = f.waitError(ctx)
+		}
 	case <-waiting.Done():
-		observed.end(0, withContext(ctx, &HeldError{Key: f.key}))
-		return waitOver
+		f.passTurn = func() {}
+		// A brief wait can end before the first reply of a healthy store. The caller then asks for itself.
+		if f.cfg.wait < 0 || f.cfg.wait >= briefWait || f.local.refusal.Load() != nil {
+			err = f.waitError(ctx)
+		}
 	}
+	observed.end(0, err)
+	return err
 }
 
-func (f *fill) join() *fillers {
+// outOfTime reports whether the store is failing and the wait is nearly over, so that an attempt would exceed it.
+func (f *fill[T]) outOfTime() bool {
+	refusal := f.local.refusal.Load()
+	failing := refusal != nil && errors.Is(*refusal, ErrUnavailable)
+	return failing && f.cfg.wait >= briefWait && f.waitLeft() < briefWait
+}
+
+// waitError returns the error of a wait in memory that has ended.
+func (f *fill[T]) waitError(ctx context.Context) error {
+	if f.l.serving.Err() != nil {
+		return ErrClosed
+	}
+	if refusal := f.local.refusal.Load(); refusal != nil {
+		return withContext(ctx, *refusal)
+	}
+	return withContext(ctx, unavailable("acquire", f.key, &contract.NoAnswerError{Limit: clock.Now().Sub(f.start)}))
+}
+
+// recordReply keeps the result of an acquisition for those who wait in memory. The error of one that its caller's
+// context has ended is not for them.
+func (f *fill[T]) recordReply(ctx context.Context, err error) {
+	held, refused := errors.AsType[*HeldError](err)
+	switch {
+	case err == nil:
+		err = &HeldError{Key: f.key, Holder: f.cfg.holder, Self: true}
+	case refused:
+		err = &HeldError{Key: f.key, Holder: held.Holder, Self: held.Self}
+	case ctx.Err() != nil:
+		f.local.refusal.Store(nil)
+		return
+	}
+	f.local.refusal.Store(&err)
+}
+
+func (f *fill[T]) join() *fillers {
 	f.l.mu.Lock()
 	defer f.l.mu.Unlock()
 	local := f.l.fillers[f.full]
@@ -158,60 +182,90 @@ func (f *fill) join() *fillers {
 		local = &fillers{turn: make(chan struct{}, 1), filled: make(chan struct{})}
 		f.l.fillers[f.full] = local
 	}
-	local.calls++
+	local.users++
 	return local
 }
 
-func (f *fill) leave(local *fillers) {
+// retain keeps the fillers until one more call of leave.
+func (f *fill[T]) retain() {
 	f.l.mu.Lock()
 	defer f.l.mu.Unlock()
-	local.calls--
-	if local.calls == 0 && f.l.fillers[f.full] == local {
+	f.local.users++
+}
+
+func (f *fill[T]) leave() {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	f.local.users--
+	if f.local.users == 0 && f.l.fillers[f.full] == f.local {
 		delete(f.l.fillers, f.full)
 	}
 }
 
 // notifyFilled makes all who wait in memory load the value. Later callers begin anew.
-func (f *fill) notifyFilled(local *fillers) {
+func (f *fill[T]) notifyFilled() {
 	f.l.mu.Lock()
 	defer f.l.mu.Unlock()
-	if f.l.fillers[f.full] == local {
+	if f.l.fillers[f.full] == f.local {
 		delete(f.l.fillers, f.full)
-		close(local.filled)
+		close(f.local.filled)
 	}
 }
 
-// contend computes the value, or waits for the process that does. It waits as a reader first, because readers are
-// all admitted at once. If the value is still missing then, it queues for the exclusive lock.
-func (f *fill) contend(ctx context.Context, local *fillers) error {
-	k, err := f.acquire(ctx, *f.cfg, false)
-	local.busy.Store(err == nil || errors.Is(err, ErrNotAcquired))
-	if err == nil {
-		return runUnder(k, f.computeIfMissing)
-	}
-	if f.waitLeft() == 0 {
-		return err
-	}
-	if reader, ok := f.readerConfig(); ok {
-		k, err = f.acquire(ctx, reader, true)
-		if err != nil {
-			return err
+// contend computes the value, or waits for the process that does.
+func (f *fill[T]) contend(ctx context.Context) (value T, err error) {
+	var k *Lock
+	defer func() {
+		if k == nil { // else the computation has the turn
+			f.passTurn()
 		}
-		_ = k.Release() // it has protected nothing, and a failed release is retried in the background
-		found, err := f.load(ctx)
+	}()
+	exclusive := *f.cfg
+	background := ctx.Done() != nil && !f.cfg.withoutCancel && !underLock(ctx)
+	exclusive.withoutCancel = f.cfg.withoutCancel || background
+
+	k, err = f.acquire(acquisition{ctx: ctx, end: f.waitEnd()}, exclusive, false)
+	if err != nil && f.waitLeft() != 0 {
+		var found bool
+		value, found, err = f.loadAfterHolder(ctx)
 		if found || err != nil {
-			return err
+			return value, err
 		}
+		k, err = f.acquire(acquisition{ctx: ctx}, exclusive, true)
 	}
-	k, err = f.acquire(ctx, *f.cfg, true)
+	switch {
+	case err != nil:
+		return value, err
+	case background:
+		return f.computeInBackground(ctx, k)
+	}
+	return f.computeUnder(k.Context(), k)
+}
+
+// loadAfterHolder waits until the holder has released the lock, and then loads. It waits as a reader, because readers
+// are all admitted at once. If the store has no readers, or cannot admit any now, it returns without waiting.
+func (f *fill[T]) loadAfterHolder(ctx context.Context) (value T, found bool, err error) {
+	reader, ok := f.readerConfig()
+	if !ok {
+		return value, false, nil
+	}
+	k, err := f.acquire(acquisition{ctx: ctx, failFast: true}, reader, true)
+	if errors.Is(err, ErrUnavailable) && ctx.Err() == nil && f.waitLeft() != 0 {
+		return value, false, nil // as in a moving hash slot, where exclusive locks still work
+	}
 	if err != nil {
-		return err
+		return value, false, err
 	}
-	return runUnder(k, f.computeIfMissing)
+	_ = k.releaseUnused() // it has protected nothing, and a failed release is retried in the background
+	value, found, err = f.load(ctx)
+	if found && err == nil {
+		f.notifyFilled()
+	}
+	return value, found, err
 }
 
 // readerConfig returns the settings of a shared lock that is only waited for, and whether the store supports them.
-func (f *fill) readerConfig() (reader config, ok bool) {
+func (f *fill[T]) readerConfig() (reader config, ok bool) {
 	reader = *f.cfg
 	reader.kind.Shared = true
 	reader.minHold, reader.replicas = 0, 0
@@ -221,25 +275,119 @@ func (f *fill) readerConfig() (reader config, ok bool) {
 	return reader, err == nil && f.l.checkStore(&reader, reader.ttl) == nil
 }
 
+// waitEnd returns the end of WithWait; 0 without it.
+func (f *fill[T]) waitEnd() clock.Instant {
+	if f.cfg.wait < 0 {
+		return 0
+	}
+	return capAt(f.start, f.cfg.wait)
+}
+
 // waitLeft returns what is left of WithWait; negative without it.
-func (f *fill) waitLeft() time.Duration {
+func (f *fill[T]) waitLeft() time.Duration {
 	if f.cfg.wait < 0 {
 		return f.cfg.wait
 	}
 	return max(0, f.cfg.wait-clock.Now().Sub(f.start))
 }
 
-func (f *fill) computeIfMissing(ctx context.Context) error {
-	found, err := f.load(ctx)
-	if found || err != nil {
-		return err
+// acquire completes a and takes the lock, within what is left of WithWait.
+func (f *fill[T]) acquire(a acquisition, cfg config, wait bool) (*Lock, error) {
+	a.l, a.scoped, cfg.wait = f.l, true, f.waitLeft()
+	if f.cfg.wait == 0 {
+		a.end = 0 // one attempt with the usual limit, as in Do
 	}
-	return f.compute(ctx)
+	k, err := a.acquireKey("acquire", f.key, &cfg, wait)
+	f.recordReply(a.ctx, err)
+	return k, err
 }
 
-// acquire takes the lock, within what is left of WithWait.
-func (f *fill) acquire(ctx context.Context, cfg config, wait bool) (*Lock, error) {
-	cfg.wait = f.waitLeft()
-	a := acquisition{l: f.l, ctx: ctx, scoped: true}
-	return a.acquireKey("acquire", f.key, &cfg, wait)
+// computeUnder computes the value unless it is there by now, and releases k. ctx is derived from the lock's context.
+func (f *fill[T]) computeUnder(ctx context.Context, k *Lock) (value T, err error) {
+	defer f.passTurn()
+	err = runUnder(k, func(context.Context) (err error) {
+		defer context.AfterFunc(ctx, f.passTurn)() // a computation that outlasts its lock keeps nobody waiting
+		var found bool
+		value, found, err = f.load(ctx)
+		if !found && err == nil {
+			value, err = f.compute(ctx)
+		}
+		if err == nil {
+			f.notifyFilled()
+		}
+		return err
+	})
+	return value, err
+}
+
+// computation is how a computation on a goroutine of its own has ended.
+type computation[T any] struct {
+	value    T
+	err      error
+	returned bool
+	panicked any // nil if it has returned, or called runtime.Goexit
+	stack    []byte
+}
+
+// computeInBackground is computeUnder on another goroutine, which keeps running if the caller leaves. Otherwise a
+// backlog would never clear: the next to compute is the oldest waiter, who has the least time left.
+func (f *fill[T]) computeInBackground(caller context.Context, k *Lock) (value T, err error) {
+	ctx, cancel := context.WithCancelCause(k.Context())
+	done := make(chan computation[T], 1)
+	go func() { // ends with compute, whose context Close cancels
+		var c computation[T]
+		defer func() {
+			if !c.returned {
+				c.panicked, c.stack = recover(), debug.Stack()
+			}
+			cancel(nil)
+			done <- c
+		}()
+		c.value, c.err = f.computeUnder(ctx, k)
+		c.returned = true
+	}()
+	select {
+	case c := <-done:
+		if !c.returned {
+			f.logFailure(k, c) // the caller's stack does not show where it happened
+			if c.panicked == nil {
+				runtime.Goexit()
+			}
+			panic(c.panicked)
+		}
+		return c.value, c.err
+	case <-caller.Done():
+		f.retain()
+		f.l.group.Start(func() { f.awaitAbandoned(k, done, cancel) }) // ends with compute
+		return value, fmt.Errorf("holdfast: fill %q: %w", f.key, bound.Err(caller))
+	}
+}
+
+// awaitAbandoned waits for a computation whose caller has left, and cancels it after its overtime.
+func (f *fill[T]) awaitAbandoned(k *Lock, done <-chan computation[T], cancel context.CancelCauseFunc) {
+	defer f.leave()
+	overtime := minOvertime << min(f.local.doublings.Load(), 10)
+	select {
+	case c := <-done:
+		f.logFailure(k, c)
+		return
+	case <-time.After(overtime):
+	}
+	f.local.doublings.Add(1)
+	f.retain()
+	time.AfterFunc(time.Minute, f.leave) // nobody may be waiting now, and the next caller needs the count
+	cancel(fmt.Errorf("holdfast: fill %q: not finished %v after its caller has left: %w", f.key, overtime, context.DeadlineExceeded))
+	f.logFailure(k, <-done)
+}
+
+// logFailure logs how a computation has ended, unless it has succeeded or was ended by Close.
+func (f *fill[T]) logFailure(k *Lock, c computation[T]) {
+	switch {
+	case c.panicked != nil:
+		f.cfg.guard(f.key, func() {
+			f.cfg.log().Warn("holdfast: the computation of Fill panicked", "key", f.key, "panic", c.panicked, "stack", string(c.stack))
+		})
+	case c.err != nil && !errors.Is(c.err, ErrClosed):
+		f.l.warnings.warn(k, "the computation of Fill failed after its caller had left", c.err)
+	}
 }

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -250,10 +252,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
 // ErrUnavailable.
 func (l *Locker) Break(ctx context.Context, key, owner string) error {
-	if owner == "" {
-		return invalid("Break: empty owner")
-	}
-	if err := l.checkBreaker(ctx, "Break"); err != nil {
+	if err := cmp.Or(checkOwner("Break", owner), l.checkBreaker(ctx, "Break")); err != nil {
 		return err
 	}
 	end := time.Now().Add(inspectLimit)
@@ -264,7 +263,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 		return err
 	}
 	if slices.ContainsFunc(now.Waiters, func(w WaiterInfo) bool { return w.Owner == owner }) {
-		return fmt.Errorf("holdfast: break %q: %q only waits for it: %w", key, owner, ErrNotHeld)
+		return fmt.Errorf("holdfast: break %q: %q only waits for it: %w", key, plain.Short(owner), ErrNotHeld)
 	}
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
@@ -276,7 +275,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 		if now.Owner != "" && now.Owner != owner {
 			other = fmt.Sprintf(", but by %q", now.Owner)
 		}
-		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, owner, other, ErrNotHeld)
+		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, plain.Short(owner), other, ErrNotHeld)
 	case err != nil:
 		return withContext(ctx, unavailable("break", key, err))
 	}

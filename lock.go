@@ -93,6 +93,9 @@ type extraState struct {
 
 	hold *observedHold // nil: there are no observers
 
+	lost       context.Context // see lossContext; nil until somebody asks
+	cancelLost context.CancelCauseFunc
+
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
@@ -197,9 +198,7 @@ func (l *Locker) configure() error {
 	} else if len(cfg.forStore) > 0 {
 		return invalid("an option of another store")
 	}
-	fenced := cfg.callSettings(cfg.ttl)
-	fenced.Fencing = true
-	cfg.tokensFromLog = l.promised(fenced).Tokens == TokensLinearizable // no call has cfg yet
+	_, cfg.companionKeys = l.store.(contract.CompanionKeeper) // no call has cfg yet
 	err := l.checkStore(cfg, cfg.ttl)
 	if err != nil {
 		l.drain(closeLimit) // it may have begun something

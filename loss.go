@@ -160,6 +160,12 @@ func (l *Locker) loseIfTold(k *Lock, lease Lease, answer error) {
 func (l *Locker) tellLoss(k *Lock) {
 	err, now := k.loss.Load(), clock.Now()
 	k.cancel(err)
+	l.mu.Lock()
+	cancelLost := k.extraForRead().cancelLost
+	l.mu.Unlock()
+	if cancelLost != nil {
+		cancelLost(err)
+	}
 	l.notify.Add(func() {
 		var logged error = err
 		if k.config.noRenewal && err.Reason == LostExpired {
@@ -169,6 +175,20 @@ func (l *Locker) tellLoss(k *Lock) {
 		k.endHold(now, err)
 		k.config.lost(k.Key(), err)
 	})
+}
+
+// lossContext returns a context that is canceled only by the loss of the lock, with the *LostError as its cause.
+func (k *Lock) lossContext() context.Context {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	extra := k.extraForWrite()
+	if extra.lost == nil {
+		extra.lost, extra.cancelLost = context.WithCancelCause(context.Background())
+		if loss := k.loss.Load(); loss != nil {
+			extra.cancelLost(loss)
+		}
+	}
+	return extra.lost
 }
 
 // knownLost returns the loss that the server itself has already told.

@@ -80,16 +80,41 @@ func withoutCancel(ctx context.Context) context.Context {
 // cancelOnOuterLoss cancels ctx, which WithoutCancel has cut off from caller, if the lock that the caller
 // works under is lost: work that needs both locks must stop.
 func cancelOnOuterLoss(caller, ctx context.Context, cancel context.CancelCauseFunc) {
-	outer := LockFrom(caller)
-	if outer == nil || outlives(caller, outer) {
+	if !underLock(caller) {
 		return
 	}
-	stop := context.AfterFunc(outer.ctx, func() {
+	outer := LockFrom(caller)
+	afterFuncUntil(ctx, outer.ctx, func() {
 		if cause := context.Cause(outer.ctx); errors.Is(cause, ErrLost) {
 			cancel(cause)
+			return
+		}
+		// A context is canceled only once, so it cannot report a later loss: watch each lock of the flow.
+		for k := outer; k != nil; k = k.enclosing() {
+			lost := cmp.Or(k.root, k).lossContext()
+			afterFuncUntil(ctx, lost, func() { cancel(context.Cause(lost)) })
 		}
 	})
-	context.AfterFunc(ctx, func() { stop() })
+}
+
+// afterFuncUntil calls fn after ctx is canceled, unless until is canceled first.
+func afterFuncUntil(until, ctx context.Context, fn func()) {
+	stop := context.AfterFunc(ctx, fn)
+	context.AfterFunc(until, func() { stop() })
+}
+
+// enclosing returns the lock under which k was acquired, or nil if there is none or k belongs to a background task.
+func (k *Lock) enclosing() *Lock {
+	if !underLock(k.ctx) {
+		return nil
+	}
+	return LockFrom(k.ctx)
+}
+
+// underLock reports whether ctx belongs to work under a lock, and not to a background task that such work has started.
+func underLock(ctx context.Context) bool {
+	outer := LockFrom(ctx)
+	return outer != nil && !outlives(ctx, outer)
 }
 
 type flowContext struct {

@@ -71,6 +71,7 @@ func WithoutCancel() Option {
 // Those only poll, and a lock that is handed from waiter to waiter is never free for them. With this option waiters
 // poll too, each 50 to 200 ms apart, and a release frees the key. There is then no order among them, see [Guarantees].
 // [WithMaxWaiters] counts only those of this Locker, and neither [Locker.Inspect] nor [Locker.Deadlocks] sees them.
+// Waiters with [Shared] or [WithLimit] still queue, and so do those behind such holders.
 //
 // It can be removed again by a rolling update: a waiter joins the queue after all if it finds that processes without
 // the option hand the lock over among themselves. On etcd, on ZooKeeper and in memory waiters queue in any case.
@@ -139,6 +140,9 @@ func WithHolder(name string) Option {
 // WithPrefix puts prefix before every key, to keep locks apart from data.
 func WithPrefix(prefix string) Option {
 	return optionFunc(func(c *config) error {
+		if len(prefix) >= maxKey {
+			return invalid("WithPrefix: %d bytes leave no room for a key: together they have at most %d", len(prefix), maxKey)
+		}
 		c.prefix = prefix
 		return nil
 	})
@@ -496,6 +500,7 @@ const (
 	minTTL             = 10 * time.Millisecond
 	maxTTL             = 10 * 365 * 24 * time.Hour // far below what Redis takes, and free of overflow
 	maxKey             = 64 << 10
+	maxOwner           = 64 << 10 // other libraries let their users choose a lock's value
 	maxLimit           = 1000
 	maxLabels          = 4 << 10 // bytes of all labels together, as JSON
 	maxAnnouncement    = 1 << 10

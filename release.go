@@ -55,7 +55,7 @@ func runUnder(k handle, fn func(context.Context) error) (err error) {
 		switch released := k.Release(); {
 		case err == nil:
 			err = released
-		case released != nil:
+		case released != nil && !errors.Is(err, released):
 			err = errors.Join(err, released)
 		}
 		if err == nil && errors.Is(ended, ErrLost) && !errors.Is(context.Cause(k.Context()), ErrLost) {
@@ -273,6 +273,9 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	l.changed.Broadcast()
 	if k.release.found == foundOurs { // the background came first, and has deleted what was ours
 		err = nil
+	}
+	if first := k.loss.Load(); k.scoped && first != nil && errors.Is(err, ErrLost) {
+		err = first // Do reports the cause, and not what the release has found as its consequence
 	}
 	definite, tell, unsure := err == nil || errors.Is(err, ErrLost), !k.release.told, k.release.unsure
 	switch {

@@ -164,19 +164,26 @@ func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
 	if !l.features.kindAware && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
 		return CallSettings{Kind: cfg.kind}.Allow("this store")
 	}
-	var err error
-	switch settings := cfg.callSettings(ttl); {
-	case l.features.checker != nil:
-		err = l.features.checker.CheckCall(settings)
-	case l.features.awaiter != nil:
-		err = settings.Allow("this store", "WithFencing", "WithMinHold")
-	default:
-		err = settings.Allow("this store", "WithFencing", "WithMinHold", "WithMaxWaiters")
-	}
+	err := l.features.checkCall(cfg.callSettings(ttl))
 	if err != nil {
 		return err
 	}
 	return l.checkGuarantees(cfg)
+}
+
+// checkCall asks the store whether it supports settings. Without a [store.CallChecker] its other interfaces decide.
+func (f *features) checkCall(settings CallSettings) error {
+	if f.checker != nil {
+		return f.checker.CheckCall(settings)
+	}
+	supported := []string{"WithFencing", "WithMinHold"}
+	if f.awaiter == nil {
+		supported = append(supported, "WithMaxWaiters")
+	}
+	if f.kindAware {
+		supported = append(supported, "WithLimit", "WithPlaces", "Shared")
+	}
+	return settings.Allow("this store", supported...)
 }
 
 // drain ends what the store does in the background.
@@ -210,7 +217,7 @@ func (l *Locker) guarantees(cfg *config) Guarantees {
 	case !cfg.fencing:
 		g.Tokens = TokensNone
 	}
-	g.Fair = g.Fair && !cfg.withoutQueue
+	g.Fair = g.Fair && !cfg.polls()
 	return g
 }
 

@@ -33,7 +33,7 @@ func (a *acquisition) queueKind() queueKind {
 		return leaderFeed
 	case f.awaiter != nil:
 		return storeQueue
-	case a.k.config.withoutQueue:
+	case a.k.config.polls():
 		return noQueue
 	case f.handsOver(a.k.key):
 		return handOverQueue
@@ -92,7 +92,8 @@ func (a *acquisition) waitForLock() (err error) {
 	return err
 }
 
-// othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves.
+// othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves
+// or share it.
 func (a *acquisition) othersQueue() (busy bool) {
 	if !a.l.features.handsOver(a.k.key) {
 		return false
@@ -157,7 +158,8 @@ func (a *acquisition) tryFrom(p contract.Place) error {
 
 // keepsWaiting reports whether the wait goes on after an attempt.
 func (a *acquisition) keepsWaiting(err error) bool {
-	if held, ok := errors.AsType[*HeldError](err); err == nil || ok && held.Full {
+	held, refused := errors.AsType[*HeldError](err)
+	if err == nil || (refused && held.Full) || (!refused && a.failFast) {
 		return false
 	}
 	return !a.timeIsUp() && !errors.Is(err, errWaitOver) && !isFinal(err) && !a.barred()
@@ -204,7 +206,7 @@ func (a *acquisition) mergeLastSeen(n contract.LastSeen, err error) {
 	case isFinal(err):
 		a.lastSeen.Record(err)
 		return
-	case a.lastSeen.Failure != nil && n.Since < a.start: // other waiters have heard that before this one came
+	case a.lastSeen.Failure != nil && n.Since <= a.lastSeen.FailedAt: // what the queue has heard is older
 	case n.Held != nil && (n.Since > a.lastSeen.Since || a.lastSeen.Held == nil || a.lastSeen.Held.Holder == ""):
 		a.earlier, a.lastSeen = cmp.Or(a.lastSeen.Failure, a.earlier), n
 	case n.Failure != nil:

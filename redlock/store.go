@@ -126,6 +126,9 @@ func (s *quorumStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensQuorum, Failover: holdfast.KeptInFailover}
 }
 
+// KeepsCompanions says that counters and groups of holders have keys beside their locks.
+func (s *quorumStore) KeepsCompanions() {}
+
 // SettlesAcquires says that what a failed attempt has taken is given back here.
 func (s *quorumStore) SettlesAcquires() {}
 

@@ -12,7 +12,7 @@ type Configurer interface {
 }
 
 // CallChecker is a store that decides which options it supports. For other stores the Locker refuses WithReplicas,
-// WithInspect, WithLabels and fencing.ClockFloor, and for an [Awaiter] also WithMaxWaiters.
+// WithInspect, WithLabels and fencing.ClockFloor, and for an [Awaiter] also WithMaxWaiters. It allows the rest.
 type CallChecker interface {
 	// CheckCall returns an error that wraps [ErrInvalid] for settings that the store does not support; see
 	// [CallSettings.Allow]. It gets those of the Locker, of each call with options, and of each Extend.

@@ -9,6 +9,7 @@ import (
 	"net/http"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/plain"
 )
 
 const maxBreakRequest = 1 << 20 // bytes
@@ -50,7 +51,7 @@ func (h *handler) breakLock(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.cache.invalidate()
-	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", key, "owner", owner, "remote", r.RemoteAddr, "error", err)
+	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", plain.Short(key), "owner", plain.Short(owner), "remote", r.RemoteAddr, "error", err)
 	switch {
 	case errors.Is(err, holdfast.ErrNotHeld):
 		http.Error(w, "This owner no longer holds the lock.", http.StatusConflict)

@@ -144,3 +144,10 @@ func HoldsFrom(ctx context.Context) []string {
 	keys, _ := ctx.Value(holdsKey{}).([]string)
 	return keys
 }
+
+// CompanionKeeper is a store that keeps tokens and groups of holders in further Redis keys, which must be in the hash
+// slot of their lock. The Locker refuses those features for a key whose braces make that impossible.
+type CompanionKeeper interface {
+	// KeepsCompanions only marks the store. It is never called.
+	KeepsCompanions()
+}

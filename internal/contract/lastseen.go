@@ -12,19 +12,20 @@ import (
 
 // LastSeen is what waiters have last heard of a lock.
 type LastSeen struct {
-	Held    *store.HeldError // the latest refusal; nil: none. It is not to be changed
-	Detail  error            // what the store has wrapped around Held; nil: nothing
-	Since   clock.Instant    // when Held came
-	Failure error            // a failure to learn more that came after Held; nil: none
-	Silent  bool             // more should have been heard since
-	Calls   int              // made for the waiter, besides its own attempts
+	Held     *store.HeldError // the latest refusal; nil: none. It is not to be changed
+	Detail   error            // what the store has wrapped around Held; nil: nothing
+	Since    clock.Instant    // when Held came
+	Failure  error            // a failure to learn more that came after Held; nil: none
+	FailedAt clock.Instant    // when Record last got a failure
+	Silent   bool             // more should have been heard since
+	Calls    int              // made for the waiter, besides its own attempts
 }
 
 // Record takes in the error of an attempt.
 func (n *LastSeen) Record(err error) {
 	held, ok := errors.AsType[*store.HeldError](err)
 	if !ok {
-		n.Failure = MoreInformative(n.Failure, err)
+		n.Failure, n.FailedAt = MoreInformative(n.Failure, err), clock.Early()
 		return
 	}
 	*n = LastSeen{Held: held, Since: clock.Early()}

@@ -22,7 +22,7 @@ var blank = &unicode.RangeTable{R16: []unicode.Range16{{Lo: 0x2800, Hi: 0x2800, 
 
 // Text returns a text on one line, with all that is not seen as it stands written as Go does ("\x1b"), and
 // with at most Most bytes: of a longer one the middle is left out.
-func Text(text string) string { return shorten(escape(shorten(text))) }
+func Text(text string) string { return Short(escape(Short(text))) }
 
 // Visible reports whether a character is seen as it stands. The only blank that is, is the usual one.
 func Visible(r rune) bool {
@@ -45,9 +45,9 @@ func escape(text string) string {
 	return b.String()
 }
 
-// shorten keeps more of the beginning, which says what was done, and enough of the end, which says why it
-// has failed.
-func shorten(text string) string {
+// Short returns at most [Most] bytes of text, unescaped. It keeps more of the beginning, which says what was done, and
+// enough of the end, which says why it has failed.
+func Short(text string) string {
 	if len(text) <= Most {
 		return text
 	}

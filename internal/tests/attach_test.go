@@ -240,3 +240,15 @@ func TestAttachServerHangs(t *testing.T) {
 		require.Empty(t, m.Keys())
 	})
 }
+
+func TestAttachToAnExpiredLockSaysSo(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		k := hold(t, l, "k")
+		require.NoError(t, k.Detach())
+		time.Sleep(defaultTTL + time.Second)
+		o := attach(t.Context(), l, "k", k.Owner())
+		o.refusal(t)
+		require.EqualError(t, o.err, `holdfast: attach "k": the lock has expired or was released`)
+	})
+}

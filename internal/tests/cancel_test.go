@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +17,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
 // work is a function that runs under a lock.
@@ -314,4 +316,45 @@ func TestWithoutCancelUnderAnotherLock(t *testing.T) {
 		require.NoError(t, outer.Release())
 		staysHeld(t, time.Minute, inner)
 	})
+}
+
+func TestOuterLossCancelsInnerLockAfterCancellation(t *testing.T) {
+	type doFunc func(l *Locker, ctx context.Context, fn func(context.Context) error) error
+	do := func(key string, opts ...Option) doFunc {
+		return func(l *Locker, ctx context.Context, fn func(context.Context) error) error {
+			return l.Do(ctx, key, fn, opts...)
+		}
+	}
+	doAll := func(keys []string, opts ...Option) doFunc {
+		return func(l *Locker, ctx context.Context, fn func(context.Context) error) error {
+			return l.DoAll(ctx, keys, fn, opts...)
+		}
+	}
+	for name, levels := range map[string][]doFunc{
+		"directly":          {do("lost"), do("inner", WithoutCancel())},
+		"through another":   {do("lost"), do("between"), do("inner", WithoutCancel())},
+		"one of several":    {doAll([]string{"a", "lost", "z"}), do("inner", WithoutCancel())},
+		"around several":    {do("lost"), doAll([]string{"a", "b"}, WithoutCancel())},
+		"a reentrant outer": {do("lost"), do("lost", Reentrant()), do("inner", WithoutCancel())},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, server := holdfasttest.New(quiet())
+				defer l.Close()
+				work := func(ctx context.Context) error {
+					time.Sleep(time.Minute)
+					require.NoError(t, ctx.Err())
+					require.True(t, server.Lose("lost"))
+					time.Sleep(time.Second)
+					require.Equal(t, "lost", errorAs[*LostError](t, context.Cause(ctx)).Key)
+					return nil
+				}
+				for _, level := range slices.Backward(levels) {
+					inner := work
+					work = func(ctx context.Context) error { return level(l, ctx, inner) }
+				}
+				require.ErrorIs(t, work(cancelledAfter(t, time.Second)), ErrLost)
+			})
+		})
+	}
 }

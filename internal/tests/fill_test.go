@@ -1,8 +1,10 @@
 package tests
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -161,6 +163,157 @@ func TestFillLimitsTheWait(t *testing.T) {
 			require.ErrorIs(t, err, errCause)
 		}
 	})
+}
+
+// database is a cache in front of queries that take a while, and are canceled with their context.
+type database struct {
+	cache
+	takes func(query int64) time.Duration
+}
+
+func (s *database) compute(ctx context.Context) (int64, error) {
+	select {
+	case <-time.After(s.takes(s.computes.Add(1))):
+		s.value.Store(42)
+		return 42, nil
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+}
+
+// firstTakes returns the durations of queries of which only the first is slow.
+func firstTakes(d time.Duration) func(int64) time.Duration {
+	return func(query int64) time.Duration {
+		if query == 1 {
+			return d
+		}
+		return 200 * time.Millisecond
+	}
+}
+
+func TestFillRecoversWhileCallersGiveUp(t *testing.T) {
+	always := func(d time.Duration) func(int64) time.Duration { return func(int64) time.Duration { return d } }
+	for name, c := range map[string]struct {
+		takes     func(int64) time.Duration
+		processes int
+		every     time.Duration // between requests
+		computes  int64
+		within    time.Duration
+	}{
+		"a hiccup":                     {firstTakes(1200 * time.Millisecond), 3, 20 * time.Millisecond, 1, 1300 * time.Millisecond},
+		"a query that never returns":   {firstTakes(time.Hour), 3, 20 * time.Millisecond, 2, 6300 * time.Millisecond},
+		"slower than any caller":       {always(3 * time.Second), 3, 20 * time.Millisecond, 1, 3100 * time.Millisecond},
+		"slower than the overtime":     {always(15 * time.Second), 1, 100 * time.Millisecond, 3, 33 * time.Second},
+		"and with callers far between": {always(15 * time.Second), 1, 30 * time.Second, 3, 91 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				s, lockers, start := &database{takes: c.takes}, memLockers(t, m, c.processes), time.Now()
+				var requests sync.WaitGroup
+				defer requests.Wait()
+				for n := 0; s.value.Load() == 0; n++ {
+					require.Less(t, time.Since(start), c.within)
+					requests.Go(func() {
+						began := time.Now()
+						_, err := Fill(timeoutAfter(t, time.Second), lockers[n%len(lockers)], "k", s.load, s.compute)
+						assert.LessOrEqual(t, time.Since(began), time.Second+slack)
+						if err != nil {
+							assert.ErrorIs(t, err, context.DeadlineExceeded)
+						}
+					})
+					time.Sleep(c.every)
+				}
+				require.Equal(t, c.computes, s.computes.Load())
+			})
+		})
+	}
+}
+
+func TestCloseEndsAnAbandonedComputation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, server := holdfasttest.New()
+		s := &database{takes: firstTakes(time.Hour)}
+		_, err := Fill(cancelledAfter(t, time.Second), l, "k", s.load, s.compute)
+		requireError(t, err, context.Canceled, errCause)
+		require.Len(t, server.Locks(), 1)
+		start := time.Now()
+		require.NoError(t, l.Close())
+		require.Zero(t, time.Since(start))
+		require.Empty(t, server.Locks())
+	})
+}
+
+func TestPanicOfAnAbandonedComputationIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		l, _ := holdfasttest.New(WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		c := new(cache)
+		_, err := Fill(timeoutAfter(t, time.Second), l, "k", c.load, func(context.Context) (int64, error) {
+			time.Sleep(2 * time.Second)
+			panic("out of range")
+		})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Zero(t, fillAtOnce(t, c, 2, []*Locker{l}))
+		require.NoError(t, l.Close())
+		require.Contains(t, log.String(), `panic="out of range"`)
+	})
+}
+
+// The computation may rely on the outer lock, which its caller is about to release.
+func TestComputationUnderAnotherLockEndsWithItsCaller(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, server := holdfasttest.New()
+		defer l.Close()
+		s := &database{takes: firstTakes(2 * time.Second)}
+		err := l.Do(timeoutAfter(t, time.Second), "outer", func(ctx context.Context) error {
+			_, err := Fill(ctx, l, "k", s.load, s.compute)
+			return err
+		})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Empty(t, server.Locks())
+	})
+}
+
+func TestFillKeepsItsWaitInAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const wait = 200 * time.Millisecond
+		l, server := holdfasttest.New(quiet(), WithWait(wait))
+		defer l.Close()
+		defer server.Answer()
+		server.Hang()
+		c := new(cache)
+		together(50, func(i int) {
+			time.Sleep(time.Duration(i/2) * 20 * time.Millisecond)
+			start := time.Now()
+			_, err := Fill(t.Context(), l, "k", c.load, c.compute)
+			assert.ErrorIs(t, err, ErrUnavailable)
+			assert.LessOrEqual(t, time.Since(start), wait+slack)
+		})
+	})
+}
+
+// While a hash slot is moving, Redis refuses the scripts of shared locks, which have several keys.
+func TestFillWhileReadersAreRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := memstore.NewTable(memstore.Config{})
+		lockers := []*Locker{fakeLocker(t, readersFail{table.NewStore()}), fakeLocker(t, readersFail{table.NewStore()})}
+		c, start := new(cache), time.Now()
+		require.Zero(t, fillAtOnce(t, c, 10, lockers))
+		require.EqualValues(t, 1, c.computes.Load())
+		require.Less(t, time.Since(start), time.Minute+time.Second)
+	})
+}
+
+// readersFail is a store that fails all requests for a shared lock.
+type readersFail struct{ Store }
+
+func (readersFail) KeepsKinds() {}
+
+func (s readersFail) Acquire(ctx context.Context, r Request) (Grant, error) {
+	if r.Shared {
+		return Grant{}, errors.New("TRYAGAIN")
+	}
+	return s.Store.Acquire(ctx, r)
 }
 
 func TestFillErrors(t *testing.T) {

@@ -85,26 +85,6 @@ func TestGuaranteesOfStores(t *testing.T) {
 	})
 }
 
-// Tokens that come from a log need no counter, and so no room for one in the cluster slot of the key.
-func TestBracesWithTokensOfLog(t *testing.T) {
-	fakeBubble(t, func(t *testing.T, s *fakeStore) {
-		tryAcquire(t.Context(), fakeLocker(t, s, WithFencing()), "templates/{}").fails(t, ErrInvalid)
-		l := fakeLocker(t, logStore{s})
-		for _, opts := range [][]Option{{WithFencing()}, {WithFencing(), WithPrefix("}")}} {
-			require.NoError(t, hold(t, l, "templates/{}", opts...).Release())
-		}
-	})
-}
-
-type logStore struct{ *fakeStore }
-
-func (logStore) Guarantees(c CallSettings) Guarantees {
-	if !c.Fencing {
-		return Guarantees{}
-	}
-	return Guarantees{Tokens: TokensLinearizable}
-}
-
 type panickingStore struct{ *fakeStore }
 
 func (panickingStore) Guarantees(CallSettings) Guarantees { panic("the best") }

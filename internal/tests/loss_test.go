@@ -3,6 +3,7 @@ package tests
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -187,4 +188,25 @@ func TestHoldAndRelease(t *testing.T) {
 		require.ErrorIs(t, k.Err(), ErrReleased)
 		require.ErrorIs(t, k.Release(), ErrNotHeld)
 	})
+}
+
+func TestDoReportsTheFirstLossOnly(t *testing.T) {
+	for name, result := range map[string]func(context.Context) error{
+		"nil":   noWork,
+		"Err":   context.Context.Err,
+		"Cause": context.Cause,
+	} {
+		for kind, opt := range map[LossKind]Option{LossMaxHold: WithMaxHold(time.Minute), LossExpired: WithoutRenewal()} {
+			t.Run(name+" "+kind.String(), func(t *testing.T) {
+				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+					err := memLocker(t, m).Do(t.Context(), "k", func(ctx context.Context) error {
+						time.Sleep(time.Hour)
+						return result(ctx)
+					}, opt)
+					require.Equal(t, kind, errorAs[*LostError](t, err).Kind())
+					require.Equal(t, 1, strings.Count(err.Error(), " lost: "), "%v", err)
+				})
+			})
+		}
+	}
 }

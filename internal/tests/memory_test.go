@@ -119,3 +119,12 @@ func TestMemoryEndsDeadlocks(t *testing.T) {
 		})
 	}
 }
+
+func TestBracesMeanNothingInMemory(t *testing.T) {
+	l, err := memory.New()
+	require.NoError(t, err)
+	defer l.Close()
+	for _, opt := range []Option{Shared(), WithLimit(2), WithFencing()} {
+		require.NoError(t, l.Do(t.Context(), "a}b", noWork, opt))
+	}
+}

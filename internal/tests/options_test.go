@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -114,7 +115,7 @@ func TestPrefixCountsAsKey(t *testing.T) {
 }
 
 func TestKeysWithCompanion(t *testing.T) {
-	l := untouchedLocker(t, WithFencing())
+	l := newTestLocker(t, unusedClient(t), WithFencing())
 	for _, key := range []string{"}", "a}b", "{}", "{}a", "a{}{b}"} {
 		acquire(t.Context(), l, key).fails(t, ErrInvalid, fmt.Sprintf("%q", key))
 	}
@@ -142,4 +143,24 @@ func TestMillis(t *testing.T) {
 	} {
 		require.Equal(t, want, clock.Millis(d), "%v", d)
 	}
+}
+
+func TestOversizedInputIsRefusedBriefly(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, huge := memLocker(t, m), strings.Repeat("<", 1<<20)
+		_, prefix := New(memClient(t, m), WithPrefix(huge))
+		for limit, errs := range map[string][]error{
+			"at most 4096":  {l.Do(t.Context(), "k", noWork, WithLabels(map[string]string{"a": huge}))},
+			"at most 65536": {prefix, l.Break(t.Context(), "k", huge), attach(t.Context(), l, "k", huge).err},
+		} {
+			for _, err := range errs {
+				require.ErrorIs(t, err, ErrInvalid)
+				require.ErrorContains(t, err, limit)
+				require.ErrorContains(t, err, " 104857", "the size before any encoding")
+			}
+		}
+		err := l.Break(t.Context(), "k", huge[:maxKey])
+		require.ErrorIs(t, err, ErrNotHeld)
+		require.Less(t, len(err.Error()), 2000)
+	})
 }

@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -387,4 +388,21 @@ func TestQueueMissingRights(t *testing.T) {
 			absent(t, s, "locks:k")
 		})
 	}
+}
+
+// Heartbeats have told the waiter of the holder, but that was before its key expired on a full server.
+func TestErrorOfAWaitIsAboutTheLatestEvent(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		releaseHeld(t, hold(t, memLocker(t, m), "k", WithMinHold(5*time.Second)))
+		expiry := time.Now().Add(5 * time.Second)
+		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			if runs(cmd, lua.Wait) && !time.Now().Before(expiry) {
+				return errors.New("OOM command not allowed when used memory > 'maxmemory'")
+			}
+			return next(ctx, cmd)
+		})
+		o := acquire(t.Context(), l, "k", WithWait(8*time.Second))
+		require.ErrorIs(t, o.err, ErrUnavailable)
+		require.ErrorContains(t, o.err, "OOM")
+	})
 }

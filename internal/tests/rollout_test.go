@@ -137,14 +137,16 @@ func TestWithoutQueueTakesNoPlace(t *testing.T) {
 
 // A wait that is shorter than a few polls must not starve either.
 func TestWithoutQueueJoinsAtOnce(t *testing.T) {
-	for holder, joins := range map[string]bool{"queues": true, "polls": false, "polls, and has released": false, "foreign": false} {
+	for holder, joins := range map[string]bool{"queues": true, "reads": true, "polls": false, "polls, and has released": false, "foreign": false} {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 			polling, queueing := memLocker(t, m, WithoutQueue()), memLocker(t, m)
 			switch holder {
 			case "queues":
 				hold(t, queueing, "k")
-			case "polls":
+			case "reads":
 				hold(t, polling, "k", Shared())
+			case "polls":
+				hold(t, polling, "k")
 			case "polls, and has released":
 				require.NoError(t, hold(t, polling, "k", WithMinHold(time.Minute)).Release())
 			default:
@@ -231,4 +233,27 @@ func TestSharedIsAMistakeOnlyForAllLocks(t *testing.T) {
 		require.Len(t, log.lines, 1)
 		require.Contains(t, log.lines[0], "Shared is probably a mistake")
 	})
+}
+
+func TestWriterPassesOverlappingReadersWithoutQueue(t *testing.T) {
+	for name, kind := range map[string]Option{"readers": Shared(), "places": WithLimit(8)} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				lockers := memLockers(t, m, 2, WithoutQueue())
+				ctx, stop := context.WithCancel(t.Context())
+				var readers sync.WaitGroup
+				defer readers.Wait()
+				defer stop()
+				for range 4 {
+					time.Sleep(25 * time.Millisecond)
+					readers.Go(func() {
+						for ctx.Err() == nil {
+							_ = lockers[0].Do(ctx, "k", func(context.Context) error { time.Sleep(100 * time.Millisecond); return nil }, kind)
+						}
+					})
+				}
+				require.NoError(t, lockers[1].Do(t.Context(), "k", noWork, WithWait(200*time.Millisecond)))
+			})
+		})
+	}
 }

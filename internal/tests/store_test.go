@@ -13,6 +13,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/memstore"
 )
 
 // configuredStore is a Store with settings of its own.
@@ -332,5 +333,18 @@ func TestDoubt(t *testing.T) {
 			require.ErrorIs(t, k.Release(), ErrLost)
 			s.server.set("k", "", 0)
 		}
+	})
+}
+
+// onlyKindAware has no optional interface but that of kinds.
+type onlyKindAware struct{ Store }
+
+func (onlyKindAware) KeepsKinds() {}
+
+func TestKindAwareStoreNeedsNoCallChecker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := fakeLocker(t, onlyKindAware{memstore.NewTable(memstore.Config{}).NewStore()})
+		require.NoError(t, l.Do(t.Context(), "k", noWork, Shared()))
+		require.NoError(t, l.Do(t.Context(), "k", noWork, WithLimit(3), WithPlaces(2)))
 	})
 }

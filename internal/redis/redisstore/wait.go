@@ -22,6 +22,9 @@ const (
 	batchWeight  = 9
 )
 
+// KeepsCompanions implements [contract.CompanionKeeper].
+func (s *Store) KeepsCompanions() {}
+
 // HasQueue implements [contract.HandOverQueue].
 func (s *Store) HasQueue(key string) bool { return keyspace.HasCompanions(key) }
 
