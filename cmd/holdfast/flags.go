@@ -183,11 +183,11 @@ func runFlags() []flagSpec {
 		details: `EXPR has the five fields of crontab, or is a name such as @daily. A call belongs to
 the latest planned time by the server's clock, or to one at most 30s ahead. The exit
 code is 75 if that time has already succeeded or the job is running. holdfast waits,
-for the lock or the server, only with --wait. It reports planned times that were
-missed, or skipped because the lock was held, on stderr, even with --quiet.`,
+for the lock or the server, only with --wait. Even with --quiet it reports planned times
+that were missed or found the lock held, and a call skipped far from any planned time.`,
 		set: func(i *invocation, text string) error { i.cron = &text; return nil },
 	}, {
-		name: "tz", value: "ZONE", summary: "the time zone of --cron, such as Europe/Berlin (default: this host's)",
+		name: "tz", value: "ZONE", summary: "the time zone of --cron, such as Europe/Berlin (default: $CRON_TZ, or this host's)",
 		set: func(i *invocation, text string) (err error) { i.zone, err = parseZone(text); return err },
 	}, {
 		name: "tick", value: durationValue, summary: "run once per period, instead of --cron",
