@@ -56,6 +56,8 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 			return waitsForItself(key, k)
 		}
 	}
+	endCampaign := l.observeCampaign(cfg, key)
+	defer endCampaign()
 	c := candidate{l: l, cfg: cfg, key: key, ctx: ctx}
 	waits, _, done := l.waitContext(ctx, 0)
 	defer done()

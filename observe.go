@@ -51,6 +51,11 @@ type Observer struct {
 	// after HoldEnded.
 	RenewalEnded func(ctx context.Context, e Renewal)
 
+	// CampaignStarted is called when [Locker.Lead] begins, and CampaignEnded when it returns. Between them are its
+	// waits and holds, and the pauses after a failure.
+	CampaignStarted func(e LockEvent)
+	CampaignEnded   func(e LockEvent)
+
 	// JobChecked is called when Do returns for a scheduled job, whether the job ran, failed or was skipped, unless
 	// its record could not be read.
 	JobChecked func(ctx context.Context, e JobStatus)
@@ -86,7 +91,7 @@ type LockEvent struct {
 	Kind   Kind      // that the caller asked for
 	Leader bool      // it is the lock of [Locker.Lead]
 	Job    bool      // it is the lock of a scheduled job
-	Start  time.Time // of the wait in the events of a wait, and else of the hold
+	Start  time.Time // of the wait, the hold or the campaign that the event is about
 
 	// Inspectable reports whether the call has [WithInspect], and Locker.Inspect(ctx, Key) finds this lock.
 	Inspectable bool
@@ -360,6 +365,23 @@ func (c *config) lost(key string, err error) {
 	}
 }
 
+// observeCampaign notifies the observers that a call of Lead has begun. The caller must call end when it returns.
+func (l *Locker) observeCampaign(cfg *config, key string) (end func()) {
+	e := cfg.lockEvent(l, key, clock.Now())
+	for _, o := range cfg.observers {
+		if o.CampaignStarted != nil {
+			cfg.guard(key, func() { o.CampaignStarted(e) })
+		}
+	}
+	return func() {
+		for _, o := range cfg.observers {
+			if o.CampaignEnded != nil {
+				cfg.guard(key, func() { o.CampaignEnded(e) })
+			}
+		}
+	}
+}
+
 func (c *config) jobChecked(ctx context.Context, status JobStatus) {
 	for _, o := range c.observers {
 		if o.JobChecked != nil {
@@ -367,6 +389,10 @@ func (c *config) jobChecked(ctx context.Context, status JobStatus) {
 		}
 	}
 }
+
+// Logger returns the logger that the constructor got by [WithLogger], or [slog.Default]. It is for packages that
+// build on a Locker.
+func (l *Locker) Logger() *slog.Logger { return l.config.log() }
 
 func (c *config) log() *slog.Logger {
 	if c.logger != nil {
@@ -390,6 +416,23 @@ type warnings struct {
 	mu      sync.Mutex
 	counts  map[string]int // by message, since the first of this second
 	silence clock.Instant  // when that was logged; 0: never
+
+	offSchedule map[string]bool // the jobs that warnOffSchedule has logged
+}
+
+// firstOffSchedule reports whether to log a job's call that came far from its planned times.
+func (w *warnings) firstOffSchedule(key string) bool {
+	const maxJobs = 100 // a process may make up keys without end
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.offSchedule[key] || len(w.offSchedule) >= maxJobs {
+		return false
+	}
+	if w.offSchedule == nil {
+		w.offSchedule = make(map[string]bool)
+	}
+	w.offSchedule[key] = true
+	return true
 }
 
 const (

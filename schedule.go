@@ -28,7 +28,8 @@ type Schedule interface {
 //
 // The function runs under the lock of the job's own key, so it excludes the previous run and plain locks on that key.
 // Do waits for those, for another replica and for a failing server only as long as [WithWait] says. It logs a tick
-// that is skipped because the key is held, and planned times that have passed without a success.
+// that is skipped because the key is held, planned times that have passed without a success, and a job's first call
+// that is skipped far from any planned time.
 //
 // A schedule that has no planned time, does not advance, or counts from the time of the call, as "@every 1h"
 // does, is refused with [ErrInvalid]. Only Do takes this option.

@@ -24,6 +24,9 @@ const (
 	// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
 	recordLimit = 30 * time.Second
 
+	// maxLate is how long after its tick a call may come from a timer that agrees with the schedule.
+	maxLate = 10 * time.Minute
+
 	// attemptDelay is how long a job without a success runs before its attempt is recorded.
 	attemptDelay = 100 * time.Millisecond
 
@@ -55,13 +58,14 @@ func tickText(tick time.Time) string { return tick.UTC().Format(time.RFC3339Nano
 
 // job is one call of Do for a tick.
 type job struct {
-	l         *Locker
-	cfg       *config
-	key, full string
-	start     clock.Instant
-	tick      time.Time
-	locked    bool       // other replicas now leave the tick to this one, so no read is cut short
-	status    *JobStatus // nil: the record has not been read
+	l           *Locker
+	cfg         *config
+	key, full   string
+	start       clock.Instant
+	tick        time.Time
+	offSchedule bool       // the call came far from any planned time of OnSchedule
+	locked      bool       // other replicas now leave the tick to this one, so no read is cut short
+	status      *JobStatus // nil: the record has not been read
 }
 
 // tickRecord is one read of a job's record.
@@ -94,7 +98,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	}()
 	r, err := j.findTick(ctx)
 	if err == nil {
-		j.warnOfSlowClock(r.now)
+		j.checkClocks(r)
 		_, err = j.checkDue(ctx, r)
 	}
 	if err != nil {
@@ -109,6 +113,9 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 
 // refuse notifies the observer of a call that ends without the function's lock, and returns err.
 func (j *job) refuse(ctx context.Context, err error) error {
+	if errors.Is(err, ErrTickSkipped) {
+		j.warnOffSchedule()
+	}
 	j.l.observeWait(ctx, j.lockConfig(), j.key, j.start).end(0, err)
 	j.cfg.refused(j.key, j.start, err)
 	return err
@@ -281,16 +288,31 @@ func (j *job) findTick(ctx context.Context) (tickRecord, error) {
 	}
 }
 
-// warnOfSlowClock logs if the next planned time has already come by this machine's clock. The call was then probably
-// made for that one, and the job would stay a run behind without any gap in its record.
-func (j *job) warnOfSlowClock(serverTime time.Time) {
+// checkClocks logs if the next planned time has already come by this machine's clock. The call was then probably
+// made for that one, and the job would stay a run behind without any gap in its record. Otherwise it sets j.offSchedule.
+func (j *job) checkClocks(r tickRecord) {
 	if j.cfg.schedule == nil || j.tick.IsZero() {
 		return
 	}
 	next := plannedAfter(j.cfg.schedule, j.tick)
-	if !next.IsZero() && !j.start.Wall().Before(next) {
+	if next.IsZero() {
+		return
+	}
+	if !j.start.Wall().Before(next) {
 		j.warn("by this machine's clock the next planned time has come, but not by the server's, which counts; check the clocks",
-			slog.Time("planned", next), slog.Time("server_time", serverTime))
+			slog.Time("planned", next), slog.Time("server_time", r.now))
+		return
+	}
+	called := r.now.Add(-r.received.Sub(j.start))
+	j.offSchedule = called.Sub(j.tick) > min(max(next.Sub(j.tick)/4, time.Minute), maxLate)
+}
+
+// warnOffSchedule logs, once for each job, a skipped call that was probably meant as a run of its own.
+func (j *job) warnOffSchedule() {
+	if j.offSchedule && j.l.warnings.firstOffSchedule(j.full) {
+		j.warn("call skipped, far from any planned time: unless it is a retry or a run by hand, "+
+			"the timer has another time zone or expression than the schedule, or repeats a run after a change of the clocks",
+			slog.Time("called", j.start.Wall()), slog.Time("next", plannedAfter(j.cfg.schedule, j.tick)))
 	}
 }
 

@@ -16,6 +16,9 @@ const (
 	// electionWait is how long IsLeader waits for an election while nobody leads, as right after the start.
 	electionWait = 2 * time.Second
 	pollInterval = 50 * time.Millisecond
+
+	// slowHandover is how long tasks may outlast their term before that is logged.
+	slowHandover = 100 * time.Millisecond
 )
 
 // ErrNotLeader says that another process is the leader. It never stands for an outage.
@@ -42,7 +45,8 @@ func NewElector(l *holdfast.Locker, key string, opts ...holdfast.Option) *Electo
 }
 
 // Run stands for election until ctx is canceled, and returns the error of [holdfast.Locker.Lead]. It hands
-// the lead over when the running tasks of [Elector.Task] have returned.
+// the lead over when the running tasks of [Elector.Task] have returned. Until then no job starts on any replica, which
+// is logged to the Locker's logger, unless the tasks return at once.
 func (e *Elector) Run(ctx context.Context) error {
 	return e.locker.Lead(ctx, e.key, func(term context.Context) error {
 		e.mu.Lock()
@@ -54,9 +58,17 @@ func (e *Elector) Run(ctx context.Context) error {
 		e.mu.Lock()
 		e.term = nil
 		e.mu.Unlock()
+		if !errors.Is(context.Cause(term), holdfast.ErrLost) { // else another process can lead already
+			timer := time.AfterFunc(slowHandover, e.warnOfSlowHandover)
+			defer timer.Stop()
+		}
 		e.tasks.Wait()
 		return term.Err()
 	}, e.opts...)
+}
+
+func (e *Elector) warnOfSlowHandover() {
+	e.locker.Logger().Warn("gocronlock: a task of the departing leader is still running; jobs that are due until it returns run nowhere", "key", e.key)
 }
 
 func (e *Elector) leads() bool {

@@ -20,7 +20,7 @@ func addReport(s gocron.Scheduler, locker *holdfast.Locker, writeReport func(con
 	if err != nil {
 		return nil, err
 	}
-	once := gocronlock.NewLocker(locker, holdfast.OnSchedule(schedule))
+	once := gocronlock.NewLocker(locker, holdfast.OnSchedule(schedule), holdfast.WithWait(time.Hour))
 	return s.NewJob(gocron.CronJob(spec, false), once.Task("report", writeReport),
 		gocron.WithName("report"), gocron.WithDistributedJobLocker(once))
 }

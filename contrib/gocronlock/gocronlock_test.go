@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -217,6 +218,58 @@ func TestLeadIsKeptUntilItsTasksHaveReturned(t *testing.T) {
 		require.ErrorIs(t, second.IsLeader(t.Context()), gocronlock.ErrNotLeader)
 		sleep(2 * time.Second)
 		require.NoError(t, second.IsLeader(t.Context()))
+	})
+}
+
+func TestSlowHandoverIsLogged(t *testing.T) {
+	for drain, lines := range map[time.Duration]int{0: 0, time.Second: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			var log strings.Builder
+			locker, _ := holdfasttest.New(holdfast.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+			defer locker.Close()
+			e := gocronlock.NewElector(locker, "scheduler")
+			start(t, gocron.WithDistributedElector(e), e.Task(func(ctx context.Context) error {
+				<-ctx.Done()
+				time.Sleep(drain)
+				return nil
+			}))
+			ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+			defer cancel()
+			require.ErrorIs(t, e.Run(ctx), context.DeadlineExceeded)
+			sleep(time.Second)
+			require.Equal(t, lines, strings.Count(log.String(), "run nowhere"))
+		})
+	}
+}
+
+// The recipe of the manual repeats a run that a deploy interrupts.
+func TestRecipeMeetsADeploy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var successes atomic.Int32
+		running := make(chan gocron.Scheduler, 2)
+		for range 2 {
+			s, err := gocron.NewScheduler()
+			require.NoError(t, err)
+			_, err = addReport(s, replica(t, &server), func(ctx context.Context) error {
+				running <- s
+				select {
+				case <-ctx.Done():
+					return ctx.Err()
+				case <-time.After(10 * time.Minute):
+					successes.Add(1)
+					return nil
+				}
+			})
+			require.NoError(t, err)
+			s.Start()
+			defer s.Shutdown() //nolint:errcheck // one of them is shut down twice
+		}
+		first := <-running
+		sleep(5 * time.Minute)
+		require.NoError(t, first.Shutdown())
+		sleep(time.Hour)
+		require.EqualValues(t, 1, successes.Load())
 	})
 }
 

@@ -35,7 +35,8 @@ var _ gocron.Locker = (*Locker)(nil)
 // [gocron.WithDistributedJobLocker]; or [holdfast.EachTick] with a period of which all planned times are multiples, for
 // [gocron.WithDistributedLocker]. Only the former keeps a run from overlapping the previous one on another replica.
 //
-// A lock is renewed until its job has returned, unless opts has [holdfast.WithMaxHold].
+// With OnSchedule, pass [holdfast.WithWait] for longer than a run takes: only a replica that still waits repeats a run
+// that a deploy interrupts. A lock is renewed until its job has returned, unless opts has [holdfast.WithMaxHold].
 func NewLocker(l *holdfast.Locker, tick holdfast.Option, opts ...holdfast.Option) *Locker {
 	return &Locker{locker: l, opts: append([]holdfast.Option{holdfast.WithMaxHold(holdfast.Unlimited), tick}, opts...)}
 }

@@ -28,6 +28,7 @@ type telemetry struct {
 	t        *testing.T
 	reader   *sdkmetric.ManualReader
 	recorder *tracetest.SpanRecorder
+	meters   *sdkmetric.MeterProvider
 	tracers  *sdktrace.TracerProvider
 	option   holdfast.Option
 }
@@ -35,8 +36,8 @@ type telemetry struct {
 func newTelemetry(t *testing.T, opts ...otelholdfast.Option) *telemetry {
 	m := &telemetry{t: t, reader: sdkmetric.NewManualReader(), recorder: tracetest.NewSpanRecorder()}
 	m.tracers = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(m.recorder))
-	meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(m.reader))
-	m.option = otelholdfast.Instrument(append(opts, otelholdfast.WithMeterProvider(meters), otelholdfast.WithTracerProvider(m.tracers))...)
+	m.meters = sdkmetric.NewMeterProvider(sdkmetric.WithReader(m.reader))
+	m.option = otelholdfast.Instrument(append(opts, otelholdfast.WithMeterProvider(m.meters), otelholdfast.WithTracerProvider(m.tracers))...)
 	return m
 }
 

@@ -6,7 +6,6 @@ import (
 	"net"
 	"strconv"
 	"sync"
-	"time"
 
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
@@ -17,11 +16,11 @@ import (
 
 // metrics are the instruments.
 type metrics struct {
-	waiting, held, leader metric.Int64UpDownCounter
-	losses                metric.Int64Counter
-	waits, holds          metric.Float64Histogram
-	leaseLeft, shareLeft  metric.Float64Histogram
-	jobs                  jobs
+	waiting, held        metric.Int64UpDownCounter
+	losses               metric.Int64Counter
+	waits, holds         metric.Float64Histogram
+	leaseLeft, shareLeft metric.Float64Histogram
+	states               *states
 
 	primaryChanges, primaryLocks metric.Int64Counter
 
@@ -48,9 +47,9 @@ func newMetrics(meter metric.Meter) *metrics {
 	}
 	durations := []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 600}
 	m := &metrics{
+		states:  statesOf(meter),
 		waiting: gauge("holdfast.lock.waiting", "{call}", "Calls that are waiting for a lock."),
 		held:    gauge("holdfast.lock.held", "{lock}", "Locks that this process holds."),
-		leader:  gauge("holdfast.leader", "{leader}", "1 while this process leads, 0 while it is a candidate."),
 		waits:   histogram("holdfast.lock.wait.duration", "s", "Duration of the calls that acquire a lock.", durations),
 		holds:   histogram("holdfast.lock.hold.duration", "s", "Time from the grant of a lock to its release or loss.", durations),
 		leaseLeft: histogram("holdfast.lease.left", "s", "Validity that was left when a renewal was confirmed.",
@@ -61,10 +60,7 @@ func newMetrics(meter metric.Meter) *metrics {
 		primaryChanges: counter("holdfast.primary.changes", "{change}", "New Redis primaries that a Locker found, after a failover or a restart."),
 		primaryLocks:   counter("holdfast.primary.locks", "{lock}", "Locks that were kept or lost when Redis got a new primary."),
 	}
-	_, jobsErr := meter.Float64ObservableGauge("holdfast.job.last_success", metric.WithUnit("s"),
-		metric.WithDescription("Planned time of a job's latest success, since the Unix epoch; 0 if there is none."),
-		metric.WithFloat64Callback(m.jobs.observe))
-	if err := errors.Join(append(errs, jobsErr)...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		otel.Handle(err)
 	}
 	return m
@@ -83,7 +79,7 @@ func (s *series) with(extra attribute.KeyValue) metric.MeasurementOption {
 }
 
 // seriesOf returns a series. A new one begins with zeros: Prometheus does not see the first increase of a
-// counter that begins at 1, and a candidate that has never led must say so.
+// counter that begins at 1.
 func (m *metrics) seriesOf(ctx context.Context, name, kind string) *series {
 	id := seriesID{name, kind}
 	found, ok := m.series.Load(id)
@@ -105,7 +101,7 @@ var lossKinds = []holdfast.LossKind{
 func (m *metrics) addHeld(ctx context.Context, s *series, n int64) {
 	m.held.Add(ctx, n, s.attributes)
 	if s.kind == kindLeader {
-		m.leader.Add(ctx, n, metric.WithAttributes(nameKey.String(s.name)))
+		m.states.addLeader(s.name, leader{terms: n})
 	}
 }
 
@@ -153,56 +149,3 @@ func serverAttributes(addr string) []attribute.KeyValue {
 
 // maxAddressLength is enough for any DNS name.
 const maxAddressLength = 255
-
-// maxJobs bounds the memory of a process that makes up keys of jobs without end.
-const maxJobs = 10_000
-
-// jobs remembers the latest success of each job.
-type jobs struct {
-	mu    sync.Mutex
-	byKey map[string]job
-}
-
-type job struct {
-	name        string
-	lastSuccess time.Time
-}
-
-func (j *jobs) record(name string, status holdfast.JobStatus) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.byKey == nil {
-		j.byKey = make(map[string]job)
-	}
-	known, ok := j.byKey[status.Key]
-	switch {
-	case !ok && len(j.byKey) >= maxJobs:
-	case ok && status.LastSuccess.Before(known.lastSuccess): // a slow call read the record earlier, or it has expired
-	default:
-		j.byKey[status.Key] = job{name, status.LastSuccess}
-	}
-}
-
-// observe reports for each name the job that succeeded longest ago, so that a healthy job cannot hide a failing one.
-func (j *jobs) observe(_ context.Context, observer metric.Float64Observer) error {
-	for name, at := range j.oldestByName() {
-		seconds := 0.0
-		if !at.IsZero() {
-			seconds = float64(at.UnixMilli()) / 1000
-		}
-		observer.Observe(seconds, metric.WithAttributes(nameKey.String(name)))
-	}
-	return nil
-}
-
-func (j *jobs) oldestByName() map[string]time.Time {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	oldest := make(map[string]time.Time)
-	for _, job := range j.byKey {
-		if at, ok := oldest[job.name]; !ok || job.lastSuccess.Before(at) {
-			oldest[job.name] = job.lastSuccess
-		}
-	}
-	return oldest
-}

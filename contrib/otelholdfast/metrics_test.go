@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/contrib/otelholdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
 func TestWaitsAndHolds(t *testing.T) {
@@ -135,7 +136,7 @@ func TestLeader(t *testing.T) {
 		require.Equal(t, map[string]float64{"scheduler": 0}, second.values("holdfast.leader"))
 		stopFirst()
 		synctest.Wait()
-		require.Equal(t, map[string]float64{"scheduler": 0}, first.values("holdfast.leader"))
+		require.Empty(t, first.values("holdfast.leader"), "it is no candidate any more")
 		require.Equal(t, map[string]float64{"scheduler": 1}, second.values("holdfast.leader"))
 	})
 }
@@ -167,6 +168,22 @@ func TestJobs(t *testing.T) {
 		run(s, "sync:a", errors.New("failed"))
 		run(s, "sync:b", nil)
 		require.Equal(t, map[string]float64{"report": now(), "sync": success}, s.values("holdfast.job.last_success"))
+	})
+}
+
+func TestJobsOfSeveralInstruments(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		other, server := holdfasttest.New(otelholdfast.Instrument(otelholdfast.WithMeterProvider(s.meters)))
+		defer other.Close()
+		nothing, hourly := func(context.Context) error { return nil }, holdfast.EachTick(time.Hour)
+		require.NoError(t, other.Do(t.Context(), "backup", nothing, hourly))
+		server.Refuse(errors.New("WRONGPASS"))
+		for _, key := range []string{"backup", "report", "sync:a"} {
+			require.ErrorIs(t, other.Do(t.Context(), key, nothing, hourly), holdfast.ErrUnavailable)
+		}
+		require.NoError(t, s.Do(t.Context(), "sync:b", nothing, hourly))
+		require.Equal(t, map[string]float64{"backup": float64(time.Now().Unix()), "report": 0, "sync": 0}, s.values("holdfast.job.last_success"))
+		require.NotEmpty(t, s.span("holdfast.hold sync").InstrumentationScope().Version)
 	})
 }
 

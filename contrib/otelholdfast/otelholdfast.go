@@ -12,6 +12,8 @@ package otelholdfast
 import (
 	"context"
 	"errors"
+	"runtime/debug"
+	"sync"
 
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
@@ -23,6 +25,18 @@ import (
 
 // ScopeName is the instrumentation scope of the metrics and spans.
 const ScopeName = "github.com/holdfast-go/holdfast/contrib/otelholdfast"
+
+// version returns the version of this module in the running program.
+var version = sync.OnceValue(func() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, module := range info.Deps {
+			if module.Path == ScopeName {
+				return module.Version
+			}
+		}
+	}
+	return "(devel)"
+})
 
 // Attributes of metrics and spans.
 const (
@@ -84,19 +98,21 @@ func Instrument(opts ...Option) holdfast.Option {
 	}
 	o := &observer{
 		names:   &namer{custom: c.name},
-		metrics: newMetrics(c.meters.Meter(ScopeName)),
-		tracer:  c.tracers.Tracer(ScopeName),
+		metrics: newMetrics(c.meters.Meter(ScopeName, metric.WithInstrumentationVersion(version()))),
+		tracer:  c.tracers.Tracer(ScopeName, trace.WithInstrumentationVersion(version())),
 		linker:  newLinker(),
 	}
 	return holdfast.AddObserver(holdfast.Observer{
-		WaitStarted:    o.waitStarted,
-		WaitEnded:      o.waitEnded,
-		HoldStarted:    o.holdStarted,
-		HoldEnded:      o.holdEnded,
-		Labels:         o.labels,
-		RenewalEnded:   o.renewalEnded,
-		JobChecked:     o.jobChecked,
-		PrimaryChanged: o.metrics.primaryChanged,
+		WaitStarted:     o.waitStarted,
+		WaitEnded:       o.waitEnded,
+		HoldStarted:     o.holdStarted,
+		HoldEnded:       o.holdEnded,
+		Labels:          o.labels,
+		RenewalEnded:    o.renewalEnded,
+		CampaignStarted: func(e holdfast.LockEvent) { o.addCampaigns(e, 1) },
+		CampaignEnded:   func(e holdfast.LockEvent) { o.addCampaigns(e, -1) },
+		JobChecked:      o.jobChecked,
+		PrimaryChanged:  o.metrics.primaryChanged,
 	})
 }
 
@@ -139,6 +155,9 @@ func (o *observer) waitEnded(ctx context.Context, e holdfast.WaitEnd) {
 	op, outcome := operationFrom(ctx), waitOutcome(e)
 	op.stopLinking()
 	o.metrics.waitEnded(ctx, op.series, e, outcome)
+	if e.Job && e.Err != nil && outcome != skipped { // JobChecked does not follow if the record could not be read
+		o.metrics.states.recordJob(op.series.name, holdfast.JobStatus{Key: e.Key})
+	}
 	endWait(op.span, e, outcome)
 }
 
@@ -172,7 +191,11 @@ func (o *observer) renewalEnded(ctx context.Context, e holdfast.Renewal) {
 }
 
 func (o *observer) jobChecked(_ context.Context, e holdfast.JobStatus) {
-	o.metrics.jobs.record(o.names.name(e.Key, true), e)
+	o.metrics.states.recordJob(o.names.name(e.Key, true), e)
+}
+
+func (o *observer) addCampaigns(e holdfast.LockEvent, n int64) {
+	o.metrics.states.addLeader(o.names.name(e.Key, true), leader{campaigns: n})
 }
 
 // The values of the attribute holdfast.kind.

@@ -437,6 +437,27 @@ func TestSlowServerClockIsLogged(t *testing.T) {
 	})
 }
 
+func TestTimerThatDisagreesWithTheScheduleIsLoggedOnce(t *testing.T) {
+	scheduleBubble(t, func(t *testing.T, l *Locker, log logLines) {
+		daily := eachMultipleOf(24 * time.Hour)
+		tickOfCall(t, l, "done", daily)
+		running := startJob(t, l, "running", 4*time.Hour, nil, daily)
+		time.Sleep(5 * time.Minute)
+		require.ErrorIs(t, l.Do(t.Context(), "done", noWork, daily), ErrTickSkipped)
+		require.Empty(t, log, "a replica may be late")
+		time.Sleep(3 * time.Hour)
+		tickOfCall(t, l, "due", daily)
+		require.Empty(t, log, "nothing was dropped")
+		for _, key := range []string{"done", "running"} {
+			for range 3 {
+				require.ErrorIs(t, l.Do(t.Context(), key, noWork, daily), ErrTickSkipped)
+			}
+			requireLogged(t, log, "far from any planned time.*time zone.*key="+key)
+		}
+		require.NoError(t, <-running)
+	})
+}
+
 type clocklessStore struct{ *steppedStore }
 
 func (clocklessStore) UsesCallerClock() {}

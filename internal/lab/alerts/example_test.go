@@ -1,4 +1,4 @@
-package otelholdfast_test
+package alerts_test
 
 import (
 	"context"
@@ -20,7 +20,7 @@ import (
 )
 
 // Metrics for Prometheus, through the exporter of OpenTelemetry.
-func Example_prometheus() {
+func Example() {
 	server, err := miniredis.Run()
 	if err != nil {
 		log.Fatal(err)

@@ -1,0 +1,27 @@
+rule_files: [../../../../contrib/otelholdfast/alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series: # the replica that knew of the latest success is restarted
+      - series: holdfast_job_last_success_seconds{holdfast_name="report", instance="a"}
+        values: 1x3 stale
+      - series: holdfast_job_last_success_seconds{holdfast_name="report", instance="b"}
+        values: -900000x41
+    promql_expr_test:
+      - expr: count(ALERTS)
+        eval_time: 40m
+        exp_samples: []
+
+  - interval: 1m
+    input_series: # they begin at 1
+      - series: holdfast_lock_losses_total{holdfast_name="order", holdfast_reason="broken"}
+        values: _x10 1x30
+      - series: holdfast_lease_left_share_bucket{holdfast_name="order", le="0.3"}
+        values: _x10 1x30
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{}', value: 2}]
+      - expr: count(ALERTS)
+        eval_time: 20m
+        exp_samples: []
