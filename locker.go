@@ -95,6 +95,7 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		Subscribed:     l.subscribed,
 		Failing:        func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
 		PrimaryChanged: l.primaryChanged,
+		Held:           l.heldKeys,
 		Restored:       l.locksRestored,
 	})
 	l, err := l.useStore(s, opts)

@@ -301,8 +301,9 @@ func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 // has a member that has switched detection off with [WithDeadlockAfter], or lacks the permissions for it. A cycle
 // may be missed if one of its members holds very many locks.
 //
-// Like [Locker.List] it scans all keys of each primary, until ctx is canceled. It returns ErrInvalid unless the store
-// is one Redis or in memory, and ErrUnavailable if the store fails.
+// It scans the keys as [Locker.List] does. Beyond 100,000 it asks the waiting processes instead, as a [Survey] does, unless one of
+// them runs an older version or does not answer; waiters that may not subscribe are then missed. It returns ErrInvalid unless
+// the store is one Redis or in memory, and ErrUnavailable if the store fails.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
 	if err := l.check(ctx); err != nil {
 		return nil, err
@@ -318,6 +319,10 @@ func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err er
 	if err != nil {
 		return nil, withContext(ctx, unavailable("look for deadlocks", l.config.prefix, err))
 	}
+	return deadlockWaits(found), nil
+}
+
+func deadlockWaits(found [][]deadlock.Edge) (cycles [][]DeadlockWait) {
 	for _, edges := range found {
 		var cycle []DeadlockWait
 		for _, e := range edges {
@@ -325,7 +330,7 @@ func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err er
 		}
 		cycles = append(cycles, cycle)
 	}
-	return cycles, nil
+	return cycles
 }
 
 func deadlockWait(e deadlock.Edge) DeadlockWait {

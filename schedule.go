@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 )
 
@@ -145,7 +148,7 @@ type JobInfo struct {
 
 // Jobs returns the state of the jobs with these keys, sorted by key. Without keys it returns all jobs under the
 // Locker's prefix that have been attempted or are running. A monitor should name its jobs: one whose records have
-// expired is not among all. Jobs scans the server's keys as [Locker.List] does, and changes nothing.
+// expired is not among all. Jobs scans the server's keys as [Locker.List] does, and changes nothing; [Survey.Jobs] needs no scan.
 //
 // On etcd and ZooKeeper, Holder is known only for OnSchedule.
 // Errors: [ErrUnavailable]; [ErrInvalid], also for a store that cannot remember ticks or, without keys, list them.
@@ -157,28 +160,49 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	if l.features.ticks == nil || (listsAll && l.features.tickLister == nil) {
 		return nil, unsupported("Jobs")
 	}
-	tickHolders, err := l.tickHolders(ctx)
-	if err != nil {
-		return nil, err
+	tickHolders := make(map[string]string)
+	if l.features.inspector != nil {
+		for info, err := range l.List(ctx, "?*"+tickInfix+"*") {
+			if err != nil {
+				return nil, err
+			}
+			addTickHolder(tickHolders, info)
+		}
 	}
+	return l.jobs(ctx, keys, tickHolders, func(ctx context.Context) ([]string, error) {
+		return l.features.tickLister.ListTicks(ctx, l.config.prefix)
+	})
+}
+
+// parallelJobs is how many jobs are read at once.
+const parallelJobs = 16
+
+// jobs reads the jobs with these keys. Without keys it reads those that are running, and those whose records listTicks returns.
+func (l *Locker) jobs(ctx context.Context, keys []string, tickHolders map[string]string, listTicks func(context.Context) ([]string, error)) ([]JobInfo, error) {
+	listsAll := len(keys) == 0
 	if listsAll {
-		keys, err = l.recordedJobs(ctx)
+		recorded, err := l.recordedJobs(ctx, listTicks)
 		if err != nil {
 			return nil, err
 		}
-		for key := range tickHolders {
-			keys = append(keys, key)
-		}
+		keys = slices.AppendSeq(recorded, maps.Keys(tickHolders))
 	}
 	var jobs []JobInfo
-	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
-		info, recorded, err := l.jobInfo(ctx, key)
-		if err != nil {
+	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(keys))), parallelJobs) {
+		infos, recorded, errs := make([]JobInfo, len(batch)), make([]bool, len(batch)), make([]error, len(batch))
+		var wg sync.WaitGroup
+		for i, key := range batch {
+			wg.Go(func() { infos[i], recorded[i], errs[i] = l.jobInfo(ctx, key) }) // ends with ctx
+		}
+		wg.Wait()
+		if err := cmp.Or(errs...); err != nil {
 			return nil, err
 		}
-		info.Holder = cmp.Or(info.Holder, tickHolders[key])
-		if !listsAll || recorded || info.Holder != "" {
-			jobs = append(jobs, info)
+		for i, info := range infos {
+			info.Holder = cmp.Or(info.Holder, tickHolders[info.Key])
+			if !listsAll || recorded[i] || info.Holder != "" {
+				jobs = append(jobs, info)
+			}
 		}
 	}
 	return jobs, nil
@@ -188,10 +212,10 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 const listJobsLimit = 5 * time.Minute
 
 // recordedJobs returns the keys of the jobs that have a record.
-func (l *Locker) recordedJobs(ctx context.Context) (keys []string, err error) {
+func (l *Locker) recordedJobs(ctx context.Context, listTicks func(context.Context) ([]string, error)) (keys []string, err error) {
 	var records []string
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: listJobsLimit, other: func(ctx context.Context) (err error) {
-		records, err = l.features.tickLister.ListTicks(ctx, l.config.prefix)
+		records, err = listTicks(ctx)
 		return err
 	}})
 	if err != nil {
@@ -206,23 +230,16 @@ func (l *Locker) recordedJobs(ctx context.Context) (keys []string, err error) {
 	return keys, nil
 }
 
-// tickHolders returns who holds the lock of a tick, by the key of the job.
-func (l *Locker) tickHolders(ctx context.Context) (map[string]string, error) {
-	holders := make(map[string]string)
-	if l.features.inspector == nil {
-		return holders, nil
+// addTickHolder adds a lock's holder under the key of its job, if it is the lock of a tick.
+func addTickHolder(holders map[string]string, info LockInfo) {
+	at := strings.LastIndex(info.Key, tickInfix)
+	if at <= 0 || identity.GivenUp(info.Owner) {
+		return
 	}
-	for info, err := range l.List(ctx, "?*"+tickInfix+"*") {
-		if err != nil {
-			return nil, err
-		}
-		at := strings.LastIndex(info.Key, tickInfix)
-		_, err = time.Parse(time.RFC3339Nano, info.Key[at+len(tickInfix):])
-		if err == nil && !identity.GivenUp(info.Owner) {
-			holders[info.Key[:at]] = info.Holder
-		}
+	_, err := time.Parse(time.RFC3339Nano, info.Key[at+len(tickInfix):])
+	if err == nil {
+		holders[info.Key[:at]] = info.Holder
 	}
-	return holders, nil
 }
 
 // jobInfo reads the records of a job, and the holder of its key. recorded reports whether it has any record.
@@ -278,5 +295,6 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 			return withContext(ctx, unavailable("forget the latest tick of", key, err))
 		}
 	}
+	l.updateIndex(ctx, func(ctx context.Context, s contract.Surveyor) { s.UnindexJob(ctx, l.config.prefix, key) })
 	return nil
 }

@@ -93,6 +93,7 @@ type features struct {
 	leaderFeed    contract.LeaderFeed
 	connections   contract.Connections
 	restorer      contract.Restorer
+	surveyor      contract.Surveyor
 	deadlocks     deadlock.Store
 }
 
@@ -126,6 +127,7 @@ func featuresOf(s Store) (f features) {
 	f.leaderFeed, _ = s.(contract.LeaderFeed)
 	f.connections, _ = s.(contract.Connections)
 	f.restorer, _ = s.(contract.Restorer)
+	f.surveyor, _ = s.(contract.Surveyor)
 	f.deadlocks, _ = s.(deadlock.Store)
 	return f
 }

@@ -439,6 +439,7 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
 		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}
+	j.index(ctx, keep)
 	return nil
 }
 
@@ -447,7 +448,11 @@ var attempted = time.UnixMilli(1)
 
 // recordFailure records the tick of a failure, or attempted. It tries once: only [Locker.Jobs] reads that record.
 func (j *job) recordFailure(ctx context.Context, r tickRecord, tick time.Time) {
-	_ = j.recordOnce(ctx, j.full+failureSuffix, tick, j.memory(r.now))
+	keep := j.memory(r.now)
+	err := j.recordOnce(ctx, j.full+failureSuffix, tick, keep)
+	if err == nil {
+		j.index(ctx, keep)
+	}
 }
 
 // recordAttemptSoon makes a job without a success visible even if its process is killed in each run. It does not

@@ -48,6 +48,8 @@ type watchdog struct {
 	listensFor *Lock         // the lock for which it is subscribed, and so for all; see listenForBreaks
 	channel    string        // where
 	searchAt   clock.Instant // when it looks for one again
+
+	attendance attendance
 }
 
 // arm puts a live lock into the watchdog's care; l.mu is held.
@@ -98,6 +100,7 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 	lost := l.takeExpired(now)
 	batches := l.takeDue(now)
 	l.listenForBreaks(now)
+	l.attendSurveys(now)
 	if d.next = d.expiries.Next(now.Add(maxSleep)); d.calls < l.callLimit() { // else an answer wakes it
 		d.next = d.renewals.Next(d.next)
 	}

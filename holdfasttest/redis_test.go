@@ -168,6 +168,6 @@ func TestRedlockInMemory(t *testing.T) {
 
 // isCounter reports whether a key is to stay.
 func isCounter(key string) bool {
-	return strings.HasSuffix(strings.TrimSuffix(key, "{}"), ":fence") || key == "holdfast:floor" ||
+	return strings.HasSuffix(strings.TrimSuffix(key, "{}"), ":fence") || key == "holdfast:floor" || key == "holdfast:jobs" ||
 		strings.HasSuffix(key, ":readers") || strings.HasSuffix(key, ":tick:done") || strings.HasSuffix(key, ":about")
 }

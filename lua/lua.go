@@ -54,6 +54,8 @@ var (
 	Lead = join("read", "others", "lead")
 	// Tick reads and raises the latest tick of a job.
 	Tick = join("read", "place", "others", "tick")
+	// Index adds a job to the index of its prefix.
+	Index = join("place", "index")
 	// Forget deletes the latest tick of a job.
 	Forget = join("read", "others", "forget")
 

@@ -68,8 +68,8 @@ func TestAskedWhetherHeld(t *testing.T) {
 		k := hold(t, l, "k")
 		require.NoError(t, client.Persist(t.Context(), "k").Err())
 		time.Sleep(2 * subscribeAfter)
-		require.NotEmpty(t, m.PubSubChannels(""))
-		require.Equal(t, 1, m.Publish(m.PubSubChannels("")[0], "-1 0 "+k.Owner()))
+		require.Len(t, channels(client), 1)
+		require.Equal(t, 1, m.Publish(channels(client)[0], "-1 0 "+k.Owner()))
 		time.Sleep(time.Second)
 		require.True(t, m.Exists("k"))
 		releaseHeld(t, k)
@@ -107,7 +107,7 @@ func TestBreakWhileAnotherMasterHangs(t *testing.T) {
 	others := []*redistest.Server{set.Nodes[(at+1)%3], set.Nodes[(at+2)%3]}
 	k := hold(t, newTestLocker(t, set.Client()), "k", WithTTL(time.Hour))
 	redistest.Eventually(t, patience, "the holder listens", func() bool {
-		return len(set.Nodes[at].Admin().PubSubShardChannels(t.Context(), "holdfast:*").Val()) == 1
+		return len(channels(set.Nodes[at].Admin())) == 1
 	})
 	operator := newTestLocker(t, set.Client())
 	require.NoError(t, hold(t, operator, "{k}:first").Release(), "its client knows the cluster")

@@ -85,7 +85,7 @@ func TestQueueSubscriberKilled(t *testing.T) {
 func TestQueueFrozenSubscription(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 		l, other := newTestLocker(t, n.client(t)), memLocker(t, m)
-		subscribes := faultproxy.Command("SUBSCRIBE")
+		subscribes := func(cmd []string) bool { return faultproxy.Command("SUBSCRIBE")(cmd) && cmd[1] != rollChannel }
 		frozen := n.onNext(subscribes, faultproxy.Hang())
 		k := hold(t, other, "k")
 		waiting := lineUp(t.Context(), 5, l, other) // the frozen Locker's between those of the other one, which must tell it

@@ -29,10 +29,13 @@ import (
 // message that their lock was broken, however slow the machine is.
 var unsubscribed = WithRenewEvery(subscribeAfter)
 
-// channels returns those of ours that a server has subscribers for.
+const rollChannel = "holdfast:roll"
+
+// channels returns those of Lockers and leaders that a server has subscribers for.
 func channels(c *redis.Client) []string {
 	ctx := context.Background()
-	return append(c.PubSubChannels(ctx, "holdfast:*").Val(), c.PubSubShardChannels(ctx, "holdfast:"+"*").Val()...)
+	all := append(c.PubSubChannels(ctx, "holdfast:*").Val(), c.PubSubShardChannels(ctx, "holdfast:*").Val()...)
+	return slices.DeleteFunc(all, func(channel string) bool { return channel == rollChannel })
 }
 
 // subscribedTo waits until a server has subscribers on n channels of ours.
@@ -102,7 +105,7 @@ func TestQueueSubscriptionsEnd(t *testing.T) {
 	l := newTestLocker(t, s.Client())
 	const keys = 50
 	listeners := func() int {
-		return strings.Count(s.Admin().ClientList(context.Background()).Val(), "sub=1")
+		return strings.Count(s.Admin().ClientList(context.Background()).Val(), " flags=P ")
 	}
 	for range 2 {
 		var wg sync.WaitGroup

@@ -116,8 +116,8 @@ func TestManyWaitersKeepTheirSubscription(t *testing.T) {
 		}
 		far.Store(true)
 		var subscribed atomic.Int64
-		m.Server().SetPreHook(func(_ *server.Peer, cmd string, _ ...string) bool {
-			if cmd == "SUBSCRIBE" {
+		m.Server().SetPreHook(func(_ *server.Peer, cmd string, args ...string) bool {
+			if cmd == "SUBSCRIBE" && args[0] != rollChannel {
 				subscribed.Add(1)
 			}
 			return false

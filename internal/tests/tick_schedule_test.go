@@ -296,7 +296,7 @@ func TestTokensGrowFromTickToTick(t *testing.T) {
 					fenced = WithFencing(counter)
 				}
 				run(t, memLocker(t, m), tick, fenced)
-				require.Len(t, m.Keys(), 1+strings.Count(fmt.Sprint(m.Keys()), ":tick:done"), "one counter beside the records")
+				require.Len(t, m.Keys(), 2+strings.Count(fmt.Sprint(m.Keys()), ":tick:done"), "one counter beside the records and their index")
 			})
 		}
 	}
@@ -352,7 +352,7 @@ func TestJobsThatHaveNeverSucceeded(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []JobInfo{{Key: "blocked"}, {Key: "fails", LastFailure: midnight}, {Key: "panics", LastFailure: midnight}}, jobs)
 		for _, key := range m.Keys() {
-			require.True(t, strings.HasSuffix(key, ":tick:planned:tick:done"), "older releases would list %q as a job", key)
+			require.True(t, key == "holdfast:jobs" || strings.HasSuffix(key, ":tick:planned:tick:done"), "older releases would list %q as a job", key)
 		}
 
 		tickOfCall(t, l, "fails", hourly)
@@ -384,7 +384,7 @@ func TestSuccessRecordsNoAttempt(t *testing.T) {
 		tickOfCall(t, l, "job", EachTick(time.Minute))
 		time.Sleep(time.Minute)
 		require.NoError(t, <-startJob(t, l, "job", time.Second, nil, EachTick(time.Minute)))
-		require.Equal(t, []string{"job:tick:done"}, m.Keys())
+		require.Equal(t, []string{"holdfast:jobs", "job:tick:done"}, m.Keys())
 	})
 }
 

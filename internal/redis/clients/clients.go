@@ -4,7 +4,10 @@ package clients
 import (
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
+	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
@@ -161,6 +164,19 @@ func Scan(ctx context.Context, server redis.Cmdable, cursor uint64, match string
 		return nil, 0, err
 	}
 	return cmd.Result()
+}
+
+// KeyCount returns how many keys the database of a server has, or 0 if it does not tell. Users may run INFO, but not DBSIZE.
+func KeyCount(ctx context.Context, server redis.UniversalClient) (keys int64) {
+	db := 0
+	if c, ok := server.(interface{ Options() *redis.Options }); ok {
+		db = c.Options().DB
+	}
+	info, _ := bound.Run(ctx, func(ctx context.Context) (string, error) { return server.Info(ctx, "keyspace").Result() })
+	_, rest, _ := strings.Cut(info, fmt.Sprintf("\ndb%d:keys=", db))
+	number, _, _ := strings.Cut(rest, ",")
+	keys, _ = strconv.ParseInt(number, 10, 64)
+	return keys
 }
 
 // Password returns the password in the client's options, if it has one there.

@@ -65,6 +65,9 @@ func TickPattern(prefix string) string { return Tick(QuoteGlob(prefix) + "*") }
 // OfTick returns the job that has this [Tick].
 func OfTick(tick string) string { return strings.TrimSuffix(tick, tickSuffix) }
 
+// JobIndex returns the key of the index of the jobs with a prefix.
+func JobIndex(prefix string) string { return prefix + "holdfast:jobs" }
+
 // Companions are the keys that stand beside a lock, in its slot.
 type Companions struct{ Queue, Waiters, Fence string }
 

@@ -113,6 +113,9 @@ func (l *Listener) write(c *conn) error {
 		changes := c.changes
 		c.changes = nil
 		l.mu.Unlock()
+		if c.ctx.Err() != nil { // its last channels have ended together, and need no command
+			return c.ctx.Err()
+		}
 		for _, ch := range changes {
 			send := off
 			if ch.on {

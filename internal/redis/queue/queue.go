@@ -10,6 +10,8 @@ import (
 	"container/list"
 	"context"
 	"hash/maphash"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -141,6 +143,13 @@ func (q *Queue) Contended(key string) bool {
 	defer q.mu.Unlock()
 	c := q.contention(key)
 	return q.keyQueues[key] != nil || c.key == key && clock.Early() < c.until
+}
+
+// Keys returns the keys that have waiters.
+func (q *Queue) Keys() []string {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Collect(maps.Keys(q.keyQueues))
 }
 
 // Contend notes that several want key.

@@ -52,14 +52,19 @@ type listPage struct {
 	unread error
 }
 
+// readPage is holders, but returns when ctx is canceled.
+func (s *Store) readPage(ctx context.Context, pipeline func() redis.Pipeliner, keys []string) (listPage, error) {
+	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
+		p.held, p.unread, err = s.holders(ctx, pipeline, keys)
+		return p, err
+	})
+}
+
 // List implements [store.Inspector].
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
 	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
-		found, err := bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
-			p.held, p.unread, err = s.holders(ctx, c, keys)
-			return p, err
-		})
+		found, err := s.readPage(ctx, c.Pipeline, keys)
 		if err != nil {
 			return false, err
 		}
@@ -79,33 +84,66 @@ func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(sto
 	return err
 }
 
+// pagesBeforeRoll is from how many pages on a roll call replaces the scan for queues, which also finds waiters that cannot answer.
+const pagesBeforeRoll = 10
+
 // contended returns the keys with a prefix that somebody waits for.
 func (s *Store) contended(ctx context.Context, prefix string) (keys []string, err error) {
+	pages := 0
 	err = s.scan(ctx, "*:queue*", func(_ redis.UniversalClient, queues []string) (bool, error) {
 		for _, queue := range queues {
 			if key, ok := keyspace.OfQueue(queue); ok && strings.HasPrefix(key, prefix) {
 				keys = append(keys, key)
 			}
 		}
-		return true, nil
+		pages++
+		if pages != pagesBeforeRoll || !s.allAttend(ctx) {
+			return true, nil
+		}
+		called, incomplete := s.callRoll(ctx, prefix)
+		for key, as := range called {
+			if as != roleHeld {
+				keys = append(keys, key)
+			}
+		}
+		return incomplete != nil, nil
 	})
 	return keys, err
 }
 
+// readValues reads the start of each key. Most may be data, of any size: what is longer than a lock's value is none.
+func readValues(ctx context.Context, pipe redis.Pipeliner, keys []string) ([]*redis.StringCmd, error) {
+	values := make([]*redis.StringCmd, len(keys))
+	for i, key := range keys {
+		values[i] = pipe.GetRange(ctx, key, 0, identity.MaxOwner)
+	}
+	return values, flush(ctx, pipe)
+}
+
+// locksAmong returns the keys whose values are those of a Locker, and why one could not be read.
+func locksAmong(ctx context.Context, c redis.UniversalClient, keys []string) (locks []string, err error) {
+	values, err := readValues(ctx, c.Pipeline(), keys)
+	for i, read := range values {
+		if identity.IsOwner(read.Val()) {
+			locks = append(locks, keys[i])
+		}
+		if err == nil && read.Err() != nil && !isNoLock(read.Err()) {
+			err = fmt.Errorf("%q: %w", keys[i], read.Err())
+		}
+	}
+	return locks, err
+}
+
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []string) (held []store.LockState, unread, err error) {
+func (s *Store) holders(ctx context.Context, pipeline func() redis.Pipeliner, keys []string) (held []store.LockState, unread, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
 	}
-	pipe := c.Pipeline()
-	values := make([]*redis.StringCmd, len(keys))
-	for i, key := range keys {
-		// Most may be data, of any size: what is longer than a lock's value is none.
-		values[i] = pipe.GetRange(ctx, key, 0, identity.MaxOwner)
-	}
-	if err := flush(ctx, pipe); err != nil {
+	values, err := readValues(ctx, pipeline(), keys)
+	if err != nil {
 		return nil, nil, err
 	}
+	pipe := pipeline()
 	lefts := make([]*redis.DurationCmd, len(keys))
 	queues := map[string]*redis.ZSliceCmd{}
 	for i, key := range keys {
@@ -124,7 +162,7 @@ func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []str
 		if lefts[i] != nil {
 			err = lefts[i].Err()
 		}
-		text, refused := refusal.Text(err)
+		_, refused := refusal.Text(err)
 		switch {
 		case err == nil:
 			if lefts[i] != nil && lefts[i].Val() != gone {
@@ -134,20 +172,19 @@ func (s *Store) holders(ctx context.Context, c redis.UniversalClient, keys []str
 				}
 				held = append(held, store.LockState{Key: key, Holders: holders})
 			}
-		case slices.ContainsFunc(noLock, func(code string) bool { return refusal.Says(text, code) }):
+		case isNoLock(err):
 		case !refused:
 			return nil, nil, err
 		case unread == nil:
 			unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, s.addWaiters(ctx, c, held, queues)
+	return held, unread, s.addWaiters(ctx, pipeline(), held, queues)
 }
 
 // addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
 // refuses to show counts as empty: listing locks does not require permission to read it.
-func (s *Store) addWaiters(ctx context.Context, c redis.UniversalClient, held []store.LockState, queues map[string]*redis.ZSliceCmd) error {
-	pipe := c.Pipeline()
+func (s *Store) addWaiters(ctx context.Context, pipe redis.Pipeliner, held []store.LockState, queues map[string]*redis.ZSliceCmd) error {
 	entries := map[int]*redis.MapStringStringCmd{}
 	var now *redis.Cmd
 	for i, lock := range held {
@@ -173,5 +210,8 @@ func (s *Store) addWaiters(ctx context.Context, c redis.UniversalClient, held []
 	return nil
 }
 
-// noLock are the answers for a key that is no string, or has gone to another server.
-var noLock = []string{"WRONGTYPE", "MOVED", "ASK"}
+// isNoLock reports whether err is the reply for a key that is no string, or has gone to another server.
+func isNoLock(err error) bool {
+	text, _ := refusal.Text(err)
+	return slices.ContainsFunc([]string{"WRONGTYPE", "MOVED", "ASK"}, func(code string) bool { return refusal.Says(text, code) })
+}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
@@ -25,6 +26,11 @@ const (
 	brokenCall    = -1
 )
 
+// newID returns the ID in a Locker's channels. Its first letter tells it from those of releases that ignore roll calls.
+func newID() string { return "r" + identity.Random(8)[1:] }
+
+func (s *Store) id() string { return s.channel[len(channelPrefix):] }
+
 func (s *Store) manyChannels() bool {
 	return s.Client.Kind == clients.Cluster || s.Client.Kind == clients.Ring
 }
@@ -33,7 +39,7 @@ func (s *Store) channelOf(key string) string {
 	if !s.manyChannels() {
 		return s.channel
 	}
-	return channelPrefix + "{" + keyspace.Tag(key) + "}:" + s.channel[len(channelPrefix):]
+	return channelPrefix + "{" + keyspace.Tag(key) + "}:" + s.id()
 }
 
 func (s *Store) shardedChannels() bool {
@@ -55,11 +61,15 @@ func (s *Store) address(key string) (verb, channel string) {
 func (s *Store) Subscribe(key string) (channel string) {
 	channel = s.channelOf(key)
 	s.listener.Use(channel)
+	s.attendSoon()
 	return channel
 }
 
 // Unsubscribe ends one Subscribe.
-func (s *Store) Unsubscribe(channel string) { s.listener.Leave(channel) }
+func (s *Store) Unsubscribe(channel string) {
+	s.listener.Leave(channel)
+	s.stopAttending()
+}
 
 // Missed implements [queue.Server].
 func (s *Store) Missed(channel string) { s.listener.Missed(channel) }
@@ -90,11 +100,16 @@ func (s *Store) subscriptionFailed(err error, sharded bool) (final bool) {
 
 // message takes in a message, which may come from anybody.
 func (s *Store) message(channel, text string) {
-	if text == "" {
-		return
+	switch {
+	case text == "":
+	case channel == rollChannel:
+		s.answerQuestion(text)
+	case strings.HasPrefix(channel, rollChannel):
+		s.rolls.receive(text)
+	default:
+		s.handOverMessage(text)
+		s.followers.tell(channel, text)
 	}
-	s.handOverMessage(text)
-	s.followers.tell(channel, text)
 }
 
 func (s *Store) handOverMessage(text string) {

@@ -34,6 +34,7 @@ var (
 	leadScript         = script.New(lua.Lead)
 	tickScript         = script.New(lua.Tick)
 	forgetScript       = script.New(lua.Forget)
+	indexScript        = script.New(lua.Index)
 	noteScript         = script.New(lua.Note)
 	timeScript         = script.New(lua.Time)
 	primaryScript      = script.New(lua.Primary)

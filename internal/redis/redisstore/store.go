@@ -11,7 +11,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
-	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
@@ -29,6 +28,9 @@ type Events struct {
 	Broken     func(owner string)                               // a message says that this lock was broken
 	Subscribed func(channel string)                             // messages of a channel come from now on
 	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
+
+	// Held returns the keys that have been held for a while: by leaders, and by others.
+	Held func() (leads, holds []string)
 
 	// PrimaryChanged says that a new primary was found, and returns the live locks. The Locker must accept no grant any more that
 	// it has asked for before. Restored follows when the fate of those locks is known.
@@ -51,6 +53,9 @@ type Store struct {
 	probe                               probe
 	followers                           followers
 	formerWaiters                       formerWaiters
+	attendance                          attendance
+	rolls                               rolls
+	indexedJobs                         indexedJobs
 	failover
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
@@ -84,13 +89,15 @@ var (
 	_ contract.LeaderFeed    = (*Store)(nil)
 	_ contract.Connections   = (*Store)(nil)
 	_ contract.Restorer      = (*Store)(nil)
+	_ contract.Surveyor      = (*Store)(nil)
 	_ deadlock.Store         = (*Store)(nil)
 )
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
 func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
-	s := &Store{Client: client, ctx: ctx, group: g, events: events, channel: channelPrefix + identity.Random(8)}
+	s := &Store{Client: client, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
+	s.attendance.inFlight = make(chan struct{}, maxAnswersInFlight)
 	s.innerKind = clients.Of(client.Inner).Kind
 	s.router = link.NewRouter(ctx, client, g, s.newGuard)
 	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals

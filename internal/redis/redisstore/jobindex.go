@@ -1,0 +1,85 @@
+package redisstore
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Jobs are idle most of the time, so no roll call finds them. Each prefix has an index of them instead. Its entries are
+// hints: the records decide whether a job exists.
+
+const (
+	maxIndexedJobs = 10_000
+
+	// indexEvery is how often a Store writes the entry of one job at most. So the entry may expire that much before the record.
+	indexEvery = 10 * time.Minute
+)
+
+// indexedJobs are the jobs that a Store has lately added to their index, by full key.
+type indexedJobs struct {
+	mu    sync.Mutex
+	keys  map[string]bool
+	until clock.Instant // then they are forgotten
+}
+
+// add reports whether key is new.
+func (j *indexedJobs) add(key string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if now := clock.Now(); j.keys == nil || now >= j.until || len(j.keys) >= maxIndexedJobs {
+		j.keys, j.until = make(map[string]bool), now.Add(indexEvery)
+	}
+	known := j.keys[key]
+	j.keys[key] = true
+	return !known
+}
+
+func (j *indexedJobs) remove(key string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	delete(j.keys, key)
+}
+
+// IndexJob implements [contract.Surveyor].
+func (s *Store) IndexJob(ctx context.Context, prefix, key string, keep time.Duration) {
+	if s.indexedJobs.add(prefix + key) {
+		_, _ = s.run(ctx, s.ordinary, indexScript, repeatable, 1, keyspace.JobIndex(prefix), key, clock.Millis(keep), maxIndexedJobs)
+	}
+}
+
+// UnindexJob implements [contract.Surveyor].
+func (s *Store) UnindexJob(ctx context.Context, prefix, key string) {
+	s.indexedJobs.remove(prefix + key)
+	_ = s.ordinary.Process(ctx, redis.NewIntCmd(ctx, "zrem", keyspace.JobIndex(prefix), key))
+}
+
+// Ticks implements [contract.Survey].
+func (v *survey) Ticks(ctx context.Context) ([]string, error) {
+	index := keyspace.JobIndex(v.prefix)
+	indexed, err := bound.Run(ctx, func(ctx context.Context) ([]string, error) {
+		return fromPrimary(ctx, v.s, index, v.s.Client.Pipeline().ZRange(ctx, index, 0, maxIndexedJobs-1)).Result()
+	})
+	if err != nil {
+		return nil, v.s.grade(err)
+	}
+	if len(indexed) == maxIndexedJobs {
+		return nil, fmt.Errorf("the index has room for only %d jobs", maxIndexedJobs)
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	keys := slices.Collect(maps.Keys(v.jobs))
+	for _, key := range indexed {
+		keys = append(keys, v.prefix+key)
+	}
+	return keys, nil
+}

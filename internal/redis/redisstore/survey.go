@@ -1,0 +1,225 @@
+package redisstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	// readBatch is how many locks are read in one round trip.
+	readBatch = 1000
+
+	// maxForeign is how many awaited keys a listing reads one by one, because their values are not a Locker's.
+	maxForeign = 100
+)
+
+// survey implements [contract.Survey].
+type survey struct {
+	s      *Store
+	prefix string
+
+	scanning sync.Mutex // held during a step of the scan
+	pass     pass
+	began    clock.Instant // of that pass
+
+	mu         sync.Mutex
+	locks      map[string]role // the keys that may be held
+	jobs       map[string]bool // those whose records the scan has seen
+	seenAt     clock.Instant   // when the latest pass began that has ended without an error
+	overflowed bool            // a key was dropped since the latest listing
+}
+
+// Survey implements [contract.Surveyor].
+func (s *Store) Survey(prefix string) contract.Survey {
+	return &survey{s: s, prefix: prefix, locks: make(map[string]role), jobs: make(map[string]bool)}
+}
+
+// Scan implements [contract.Survey].
+func (v *survey) Scan(ctx context.Context) (float64, error) {
+	v.scanning.Lock()
+	defer v.scanning.Unlock()
+	if v.pass.cursors == nil {
+		v.began = clock.Now()
+	}
+	// The prefix is also inside the name of a queue, by which alone the lock of another library can be told from data.
+	done, err := v.pass.step(ctx, v.s.Client, "*"+keyspace.QuoteGlob(v.prefix)+"*", v.examine)
+	if done == 1 && err == nil {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.seenAt = v.began
+	}
+	return done, v.s.grade(err)
+}
+
+// examine remembers the locks and jobs among the keys of one SCAN.
+func (v *survey) examine(ctx context.Context, c redis.UniversalClient, keys []string) error {
+	found := make(map[string]role)
+	var candidates, jobs []string
+	for _, key := range keys {
+		if lock, ok := keyspace.OfQueue(key); ok && strings.HasPrefix(lock, v.prefix) {
+			found[lock] = roleAwaited
+		}
+		if !strings.HasPrefix(key, v.prefix) {
+			continue
+		}
+		if job := keyspace.OfTick(key); job != key {
+			jobs = append(jobs, job)
+		}
+		candidates = append(candidates, key)
+	}
+	locks, err := bound.Run(ctx, func(ctx context.Context) ([]string, error) { return locksAmong(ctx, c, candidates) })
+	for _, key := range locks {
+		found[key] = max(found[key], roleHeld)
+	}
+	v.remember(found, jobs)
+	return err
+}
+
+func (v *survey) remember(locks map[string]role, jobs []string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for key, as := range locks {
+		known, ok := v.locks[key]
+		if !ok && len(v.locks) >= roomFor(as) {
+			v.overflowed = true
+			continue
+		}
+		v.locks[key] = max(known, as)
+	}
+	for _, job := range jobs {
+		if len(v.jobs) < maxRollKeys {
+			v.jobs[job] = true
+		}
+	}
+}
+
+// Locks implements [contract.Survey].
+func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map[string]bool, err error) {
+	started := clock.Now()
+	called, rollErr := v.s.callRoll(ctx, v.prefix)
+	v.remember(called, nil)
+	v.mu.Lock()
+	known, overflowed := maps.Clone(v.locks), v.overflowed
+	v.overflowed = false
+	if v.seenAt != 0 && started.Sub(v.seenAt) < time.Second { // the scan has just found all that a missing answer could name
+		rollErr = nil
+	}
+	v.mu.Unlock()
+
+	held, err = v.read(ctx, known)
+	if err == nil {
+		v.forgetFree(known, held)
+	}
+	leaders = make(map[string]bool)
+	for key, as := range called {
+		if as == roleLed {
+			leaders[key] = true
+		}
+	}
+	if overflowed && err == nil {
+		err = fmt.Errorf("there are more than %d locks", roomFor(roleHeld))
+	}
+	return held, leaders, cmp.Or(err, rollErr)
+}
+
+// forgetFree forgets the keys that were read and are not held.
+func (v *survey) forgetFree(read map[string]role, held []store.LockState) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for key := range read {
+		delete(v.locks, key)
+	}
+	for _, lock := range held {
+		v.locks[lock.Key] = roleHeld
+		if len(lock.Waiters) > 0 {
+			v.locks[lock.Key] = roleAwaited
+		}
+	}
+}
+
+// read returns those of some keys that are held. It asks all servers at once, so that one that hangs hides no other's locks.
+func (v *survey) read(ctx context.Context, known map[string]role) (held []store.LockState, err error) {
+	byServer, err := bound.Run(ctx, func(ctx context.Context) (map[any][]string, error) {
+		byServer := make(map[any][]string)
+		for key := range known {
+			server := v.s.ServerOf(ctx, key)
+			byServer[server] = append(byServer[server], key)
+		}
+		return byServer, nil
+	})
+	var (
+		mu sync.Mutex
+		wg sync.WaitGroup
+	)
+	for _, keys := range byServer {
+		wg.Go(func() { // ends with ctx
+			found, failure := v.s.readLocks(ctx, keys)
+			if failure == nil {
+				found, failure = v.addForeign(ctx, found, slices.DeleteFunc(keys, func(key string) bool { return known[key] != roleAwaited }))
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			held, err = append(held, found...), cmp.Or(err, failure)
+		})
+	}
+	wg.Wait()
+	return held, err
+}
+
+// readLocks returns those of some keys on one server that are held by a Locker.
+func (s *Store) readLocks(ctx context.Context, keys []string) (held []store.LockState, err error) {
+	var unread error
+	for batch := range slices.Chunk(slices.Clone(keys), readBatch) {
+		page, err := s.readPage(ctx, func() redis.Pipeliner {
+			pipe := s.Client.Pipeline()
+			if s.Client.Sharded() {
+				timeScript.ByText(ctx, pipe, batch[:1]) // see fromPrimary
+			}
+			return pipe
+		}, batch)
+		if err != nil {
+			return held, s.grade(err)
+		}
+		held, unread = append(held, page.held...), cmp.Or(unread, page.unread)
+	}
+	return held, s.grade(unread)
+}
+
+// addForeign adds to held the awaited keys that another library holds.
+func (v *survey) addForeign(ctx context.Context, held []store.LockState, awaited []string) ([]store.LockState, error) {
+	listed := make(map[string]bool, len(held))
+	for _, lock := range held {
+		listed[lock.Key] = true
+	}
+	awaited = slices.DeleteFunc(awaited, func(key string) bool { return listed[key] })
+	for _, key := range awaited[:min(len(awaited), maxForeign)] {
+		lock, err := v.s.Inspect(ctx, key)
+		if err != nil && !isData(err) {
+			return held, err
+		}
+		if len(lock.Holders) > 0 && len(lock.Waiters) > 0 {
+			held = append(held, lock)
+		}
+	}
+	return held, nil
+}
+
+// Deadlocks implements [contract.Survey].
+func (v *survey) Deadlocks(ctx context.Context, keys []string) ([][]deadlock.Edge, error) {
+	return v.s.cyclesAmong(ctx, keys, v.prefix)
+}

@@ -1,0 +1,270 @@
+package tests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// ownerOfTheDead is the value of a lock for which nobody answers.
+const ownerOfTheDead = "dead/0b0e7a4e-6f3b-4c57-9d3e-0c5a4f1b2c3d"
+
+func surveyOf(t *testing.T, l *Locker) *Survey {
+	s, err := l.Survey()
+	require.NoError(t, err)
+	return s
+}
+
+// surveyed returns the sorted keys that a survey finds. Those of leaders end in "!".
+func surveyed(t require.TestingT, s *Survey) (keys []string) {
+	locks, err := s.Locks(context.Background())
+	require.NoError(t, err)
+	for _, info := range locks {
+		if info.Holders[0].Leads {
+			info.Key += "!"
+		}
+		keys = append(keys, info.Key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+func surveyedJobs(t require.TestingT, s *Survey) (keys []string) {
+	jobs, err := s.Jobs(context.Background(), nil)
+	require.NoError(t, err)
+	for _, job := range jobs {
+		keys = append(keys, job.Key)
+	}
+	return keys
+}
+
+func untilCanceled(ctx context.Context) error {
+	<-ctx.Done()
+	return nil
+}
+
+// fillCache gives a server n keys that are no locks.
+func fillCache(t *testing.T, s *redistest.Server, n int) {
+	const script = `for i = 1, ARGV[1] do redis.call('SET', 'cache:' .. i, 'x') end return 1`
+	require.NoError(t, s.Client(func(o *redis.Options) { o.ReadTimeout = patience }).Eval(t.Context(), script, nil, n).Err())
+}
+
+func TestSurveyNeedsNoScan(t *testing.T) {
+	service := regexp.MustCompile(`(?m)^ACL SETUSER locks on >password (.*)$`).FindStringSubmatch(manualText(t))[1]
+	clients := map[string]func(t *testing.T) redis.UniversalClient{
+		"a service's permissions": func(t *testing.T) redis.UniversalClient {
+			redistest.NeedVersion(t, 6, 2)
+			s := redistest.Start(t)
+			t.Cleanup(func() {
+				for _, entry := range s.Admin().ACLLog(context.Background(), 100).Val() {
+					assert.Contains(t, []string{"client|setinfo", "client"}, entry.Object, "in the ACL LOG") // go-redis's handshake
+				}
+			})
+			return aclUser(t, s, strings.Fields(service)...)
+		},
+		"sentinel": func(t *testing.T) redis.UniversalClient {
+			redistest.Long(t)
+			return redistest.StartSentinel(t).Client()
+		},
+		"cluster": func(t *testing.T) redis.UniversalClient {
+			redistest.Long(t)
+			return redistest.StartCluster(t, 3).Client(func(o *redis.ClusterOptions) { o.ReadOnly = true })
+		},
+		"ring": func(t *testing.T) redis.UniversalClient {
+			redistest.Long(t)
+			return realRing(t, redistest.StartN(t, 2))
+		},
+	}
+	for name, connect := range clients {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client, ctx := connect(t), t.Context()
+			process := func(prefix string) *Locker {
+				return newTestLocker(t, client, WithPrefix(prefix), WithDeadlockAfter(Unlimited), WithWait(Unlimited))
+			}
+			a, b := process("lock:"), process("lock:")
+			acquiring(hold(t, a, "left").Context(), a, hold(t, b, "right\xff").Key())
+			acquiring(hold(t, b, "third").Context(), b, "left")
+			hold(t, process("lock:"), "renewed often", WithRenewEvery(100*time.Millisecond))
+			hold(t, process("lock:billing:"), "readers", Shared())
+			require.NoError(t, client.Set(ctx, "lock:foreign", "token of another library", time.Hour).Err())
+			acquiring(ctx, process("lock:"), "foreign")
+			inBackground(func() error { return b.Lead(ctx, "scheduler", untilCanceled) })
+			cron := process("lock:")
+			require.NoError(t, cron.Do(ctx, "export", noWork, EachTick(time.Hour)))
+			require.Error(t, cron.Do(ctx, "import", func(context.Context) error { return io.EOF }, EachTick(time.Hour)))
+			require.NoError(t, cron.Close())
+
+			survey := surveyOf(t, process("lock:"))
+			require.EventuallyWithT(t, func(c *assert.CollectT) {
+				want := []string{"billing:readers", "foreign", "left", "renewed often", "right\xff", "scheduler!", "third"}
+				require.Equal(c, want, surveyed(c, survey))
+			}, patience, 100*time.Millisecond)
+			require.Equal(t, []string{"export", "import"}, surveyedJobs(t, survey))
+		})
+	}
+}
+
+func TestSurveyFindsALockWithinASecond(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		survey := surveyOf(t, memLocker(t, m))
+		k := hold(t, memLocker(t, m), "held")
+		require.NoError(t, m.Set("awaited", ownerOfTheDead))
+		acquiring(t.Context(), memLocker(t, m), "awaited")
+		time.Sleep(time.Second)
+		require.Equal(t, []string{"awaited", "held"}, surveyed(t, survey))
+
+		require.NoError(t, k.Release())
+		require.Equal(t, []string{"awaited"}, surveyed(t, survey))
+	})
+}
+
+func TestShortLocksAndWaitsDoNotAttendRollCalls(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		subscriptions := n.watch("SUBSCRIBE", rollChannel)
+		a, b := newTestLocker(t, n.client(t)), newTestLocker(t, n.client(t))
+		for range 10 {
+			k := hold(t, a, "k")
+			waiter := acquiring(t.Context(), b, "k")
+			time.Sleep(300 * time.Millisecond)
+			require.NoError(t, handOver(t, k, waiter, time.Second).Release())
+			time.Sleep(time.Second)
+		}
+		require.Zero(t, subscriptions.Load())
+		hold(t, a, "k")
+		time.Sleep(time.Second)
+		require.EqualValues(t, 1, subscriptions.Load())
+	})
+}
+
+func TestSurveyReportsASilentProcess(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		hold(t, memLocker(t, m), "k")
+		time.Sleep(time.Second)
+		survey := surveyOf(t, memLocker(t, m))
+		require.Equal(t, []string{"k"}, surveyed(t, survey))
+
+		silent := closeAtEnd(t, memClient(t, m).Subscribe(t.Context(), rollChannel))
+		silent.Channel() // reads, and does not answer
+		time.Sleep(time.Second)
+		locks, err := survey.Locks(t.Context())
+		requireError(t, err, ErrUnavailable)
+		require.ErrorContains(t, err, "1 of 2 processes have not answered")
+		require.Len(t, locks, 1)
+	})
+}
+
+func TestRollCallsAreBoundedAndPutWaitsFirst(t *testing.T) {
+	s, ctx := parallelServer(t), t.Context()
+	l := newTestLocker(t, s.Client(), WithWait(Unlimited))
+	for i := range 300 {
+		hold(t, l, fmt.Sprintf("%01000d", i))
+	}
+	awaited := strings.Repeat("x", 1000)
+	require.NoError(t, s.Admin().Set(ctx, awaited, ownerOfTheDead, time.Hour).Err())
+	acquiring(ctx, l, awaited)
+
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, text := range []string{"{", `{"asker":"x"}`, `{"prefix":7}`, "-1 0 owner"} {
+			require.NoError(c, s.Admin().Publish(ctx, rollChannel, text).Err())
+		}
+		locks, err := surveyOf(t, l).Locks(ctx)
+		require.ErrorContains(c, err, "no room for 39 locks")
+		require.Len(c, locks, 262)
+		require.True(c, slices.ContainsFunc(locks, func(info LockInfo) bool { return info.Key == awaited }))
+	}, patience, 100*time.Millisecond)
+}
+
+func TestScanKeepsItsPlaceAndRemembersWhatItFound(t *testing.T) {
+	s, ctx := parallelServer(t), t.Context()
+	fillCache(t, s, 45_000)
+	admin := s.Admin()
+	require.NoError(t, admin.MSet(ctx, "lock:dead", ownerOfTheDead, "lock:data", "7", "other:lock:k", ownerOfTheDead, "lock:old:tick:done", 1000).Err())
+	client, failNext := s.Client(), false
+	client.AddHook(redistest.Hook(func(cmds []redis.Cmder, send func() error) error {
+		if cmds[0].Name() == "scan" && failNext {
+			return errors.New("out of order")
+		}
+		return send()
+	}))
+	survey := surveyOf(t, newTestLocker(t, client, WithPrefix("lock:")))
+	require.Empty(t, surveyedJobs(t, survey))
+
+	for _, want := range []float64{0.22, 0.44, -1, 0.66, 0.88, 1, 0.22} {
+		failNext = want < 0
+		done, err := survey.Scan(ctx)
+		if failNext {
+			requireError(t, err, ErrUnavailable)
+			continue
+		}
+		require.NoError(t, err)
+		require.InDelta(t, want, done, 0.01)
+	}
+	require.EventuallyWithT(t, func(c *assert.CollectT) { require.Equal(c, []string{"dead"}, surveyed(c, survey)) }, patience, time.Millisecond)
+	require.Equal(t, []string{"old"}, surveyedJobs(t, survey))
+	require.EqualValues(t, 6, s.CommandStats()["scan"])
+}
+
+func TestDeadlocksAsksInsteadOfScanningManyKeys(t *testing.T) {
+	s, ctx := parallelServer(t), t.Context()
+	fillCache(t, s, 150_000)
+	process := func() *Locker { return newTestLocker(t, s.Client(), WithDeadlockAfter(Unlimited), WithWait(Unlimited)) }
+	a, b, operator := process(), process(), process()
+	left, right := hold(t, a, "left"), hold(t, b, "right")
+	acquiring(left.Context(), a, "right")
+	acquiring(right.Context(), b, "left")
+	scans := func(t require.TestingT) int64 {
+		s.ResetStats()
+		cycles, err := operator.Deadlocks(ctx)
+		require.NoError(t, err)
+		require.Len(t, cycles, 1)
+		return s.CommandStats()["scan"]
+	}
+	require.EventuallyWithT(t, func(c *assert.CollectT) { require.EqualValues(c, 10, scans(c)) }, patience, 100*time.Millisecond)
+
+	earlier := closeAtEnd(t, s.Client().Subscribe(ctx, "holdfast:0123456789abcdef"))
+	_, err := earlier.Receive(ctx)
+	require.NoError(t, err)
+	require.Greater(t, scans(t), int64(14), "beside a Locker of an earlier release")
+}
+
+func TestIndexOfJobsFollowsTheirRecords(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, ctx := memLocker(t, m, WithPrefix("lock:")), t.Context()
+		run := func(key string) { require.NoError(t, l.Do(ctx, key, noWork, EachTick(time.Hour))) }
+		indexed := func() []string {
+			keys, _ := m.ZMembers("lock:holdfast:jobs")
+			return keys
+		}
+		run("retired")
+		run("forgotten")
+		require.NoError(t, l.ForgetTick(ctx, "forgotten"))
+		require.Equal(t, []string{"retired"}, indexed())
+		for range 25 {
+			time.Sleep(time.Hour)
+			run("hourly")
+		}
+		require.Equal(t, []string{"hourly"}, indexed())
+
+		m.Del("lock:holdfast:jobs")
+		time.Sleep(time.Hour)
+		run("hourly")
+		require.Equal(t, []string{"hourly"}, surveyedJobs(t, surveyOf(t, l)))
+		time.Sleep(25 * time.Hour)
+		require.Empty(t, indexed())
+	})
+}
