@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
@@ -9,20 +10,28 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
+
+	"golang.org/x/text/encoding/unicode"
 )
 
 // Where a password can come from, as messages name it.
 const (
-	fromURL      advice = "the URL"
-	fromFile     advice = "--password-file"
-	fromVariable advice = "$REDISCLI_AUTH"
+	fromURL  advice = "the URL"
+	fromFile advice = "--password-file"
 )
+
+// passwordVariables are those of redis-cli and valkey-cli. The first one that is set counts.
+var passwordVariables = []string{"REDISCLI_AUTH", "VALKEYCLI_AUTH"}
+
+const byteOrderMark = "\ufeff"
 
 // access is what flags and variables add to each URL.
 type access struct {
 	password  string
 	source    advice      // of the password
+	known     []string    // the passwords of all variables and the file
 	overrides bool        // the password replaces one in the URL
 	tls       *tls.Config // nil: the URL decides whether to use TLS
 }
@@ -35,8 +44,11 @@ type login struct {
 }
 
 // complete decides which password a URL uses. A lone word before the @ is the password, as for redis-cli,
-// unless there is a password elsewhere: then it is the user.
+// unless there is a different password elsewhere: then it is the user.
 func (a access) complete(l login) login {
+	if l.lone && slices.Contains(a.known, l.user) { // as a user, it would be written to the server's ACL LOG
+		l = login{password: l.user}
+	}
 	switch {
 	case a.password != "" && (l.password == "" || a.overrides):
 		l.password, l.source = a.password, a.source
@@ -58,13 +70,18 @@ func (a access) tlsConfig(secureScheme bool) *tls.Config {
 
 // loadAccess reads the password and the certificates.
 func (i *invocation) loadAccess() (a access, err error) {
-	a.password, a.source = strings.TrimRight(os.Getenv("REDISCLI_AUTH"), "\r\n"), fromVariable
+	for _, name := range slices.Backward(passwordVariables) {
+		if password := trimLine(os.Getenv(name)); password != "" {
+			a.password, a.source, a.known = password, advice("$"+name), append(a.known, password)
+		}
+	}
 	if i.passwordFile != "" {
 		a.source, a.overrides = fromFile, len(i.urls) == 0 // a flag beats $REDIS_URL
 		a.password, err = readPassword(i.passwordFile)
 		if err != nil {
 			return a, usage("--password-file: %v", err)
 		}
+		a.known = append(a.known, a.password)
 	}
 	a.tls, err = i.loadTLS()
 	return a, err
@@ -76,15 +93,41 @@ func readPassword(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	const byteOrderMark = "\ufeff"
-	password := strings.TrimRight(strings.TrimPrefix(string(data), byteOrderMark), "\r\n")
+	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) { // as PowerShell writes
+		data, err = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().Bytes(data)
+		if err != nil {
+			return "", err
+		}
+	}
+	password := trimLine(string(data))
 	switch {
 	case password == "":
 		return "", errors.New("the file is empty")
+	case strings.Contains(password, "\n") && strings.Contains(password, "\x00"):
+		return "", errors.New("the file seems to be UTF-16: save it as UTF-8")
 	case strings.Contains(password, "\n"):
 		return "", errors.New("the file has more than one line")
 	}
 	return password, nil
+}
+
+// trimLine removes what editors put around the only line of a file.
+func trimLine(text string) string {
+	return strings.TrimRight(strings.TrimPrefix(text, byteOrderMark), "\r\n")
+}
+
+// oddity names what is probably not meant as a part of the password, but may be. It returns "" if there is nothing.
+func (l login) oddity() advice {
+	bare, err := unquote(l.password)
+	switch {
+	case strings.Contains(l.password, "\x00"):
+		return "seems to be UTF-16: save it as UTF-8"
+	case strings.TrimFunc(l.password, isBlank) != l.password:
+		return "starts or ends with a space or an invisible character, which was sent as a part of it"
+	case err == nil && bare != l.password:
+		return "is in quotes, which were sent as a part of it"
+	}
+	return ""
 }
 
 // readSmallFile is [os.ReadFile] with a size limit, and without the path in its errors.
@@ -106,10 +149,10 @@ func readSmallFile(path string) (data []byte, err error) {
 
 // loadTLS returns the configuration that the TLS flags describe, or nil if none is given.
 func (i *invocation) loadTLS() (*tls.Config, error) {
-	if !i.tls && i.caFile == "" && i.certFile == "" && i.keyFile == "" {
+	if !i.tls && !i.insecure && i.sni == "" && i.caFile == "" && i.certFile == "" && i.keyFile == "" {
 		return nil, nil
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: i.sni, InsecureSkipVerify: i.insecure}
 	if i.caFile != "" {
 		pem, err := readSmallFile(i.caFile)
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"io"
 	"math/big"
@@ -67,7 +68,11 @@ func TestPasswordSources(t *testing.T) {
 		{userInfo: "sesame@", password: "sesame"},
 		{userInfo: "app:ses@me@", user: "app", password: "ses@me"},
 		{userInfo: "ses@me@", password: "ses@me"},
-		{variable: "sesame\n", password: "sesame"},
+		{variable: "\ufeffsesame\n", password: "sesame"},
+		{userInfo: "sesame@", variable: "sesame", password: "sesame"},
+		{userInfo: "sesame@", variable: "sesame", file: true, password: "sesame"},
+		{userInfo: "filed@", file: true, password: "filed"},
+		{userInfo: "app:@", variable: "app", user: "app", password: "app"},
 		{userInfo: "app@", variable: "sesame", user: "app", password: "sesame"},
 		{userInfo: "app:@", file: true, user: "app", password: "filed"},
 		{variable: "other", file: true, password: "filed"},
@@ -75,10 +80,11 @@ func TestPasswordSources(t *testing.T) {
 		{userInfo: ":sesame@", variable: "other", inEnv: true, password: "sesame"},
 		{userInfo: "app:other@", file: true, inEnv: true, user: "app", password: "filed"},
 	} {
-		for _, form := range forms {
+		for n, form := range forms {
 			url := strings.Replace(form, "%", test.userInfo, 1)
-			t.Setenv("REDISCLI_AUTH", test.variable)
-			t.Setenv("REDIS_URL", url)
+			t.Setenv(passwordVariables[n%2], test.variable)
+			t.Setenv(passwordVariables[1-n%2], "")
+			t.Setenv("REDIS_URL", "\ufeff"+url+"\r")
 			args := []string{"inspect", "k"}
 			if !test.inEnv {
 				args = append(args, "--url", url, "--url", url)
@@ -121,17 +127,52 @@ func TestLogin(t *testing.T) {
 	}
 }
 
+func TestPasswordFilesAsEditorsWriteThem(t *testing.T) {
+	t.Parallel()
+	url := " --url " + redistest.Start(t, redistest.WithConfig("requirepass", "pw")).Addr()
+	for content, want := range map[string]struct {
+		code int
+		text string
+	}{
+		"\xff\xfep\x00w\x00\r\x00\n\x00": {exitOK, "free"},
+		"\xfe\xff\x00p\x00w":             {exitOK, "free"},
+		"p\x00w\x00\r\x00\n\x00":         {exitUsage, "UTF-16"},
+		"p\x00w\x00":                     {exitUnavailable, "UTF-16"},
+		"\"pw\"\n":                       {exitUnavailable, "is in quotes"},
+		"pw \r\n":                        {exitUnavailable, "ends with a space"},
+	} {
+		expect(t, words("inspect k --password-file "+writeFile(t, content)+url), want.code, want.text)
+	}
+}
+
+func TestCertificateForAnotherName(t *testing.T) {
+	t.Parallel()
+	backend := redistest.Start(t).Addr()
+	commonName := certificateFor(t, &x509.Certificate{Subject: pkix.Name{CommonName: "localhost"}})
+	named := certificateFor(t, &x509.Certificate{DNSNames: []string{"redis.example"}})
+	for flag, c := range map[string]testCertificate{"--insecure": commonName, "--sni redis.example": named} {
+		addr, _ := c.secure(t, backend)
+		for _, url := range []string{addr, "rediss+cluster://" + addr, "rediss+sentinel://" + addr + "/main"} {
+			expectCause(t, "inspect k --url "+url+c.flags(), flag)
+		}
+		runInChild(t, "k --url "+addr+c.flags()+" "+flag+" -- true")
+	}
+}
+
 // testCertificate is its own authority, and valid for a server on 127.0.0.1 and for a client.
 type testCertificate struct{ certFile, keyFile string }
 
 func newTestCertificate(t *testing.T) testCertificate {
+	return certificateFor(t, &x509.Certificate{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}})
+}
+
+// certificateFor returns a certificate with the names of template.
+func certificateFor(t *testing.T, template *x509.Certificate) testCertificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, NotAfter: time.Now().Add(time.Hour),
-		IsCA: true, BasicConstraintsValid: true,
-	}
+	template.SerialNumber, template.NotAfter = big.NewInt(1), time.Now().Add(time.Hour)
+	template.IsCA, template.BasicConstraintsValid = true, true
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	must(t, err)
 	private, err := x509.MarshalPKCS8PrivateKey(key)
@@ -224,13 +265,15 @@ func TestTLS(t *testing.T) {
 func TestTLSOnCluster(t *testing.T) {
 	t.Parallel()
 	redistest.Long(t)
-	c, node := newTestCertificate(t), redistest.StartCluster(t, 1).Nodes[0]
+	c, node := certificateFor(t, &x509.Certificate{DNSNames: []string{"redis.example"}}), redistest.StartCluster(t, 1).Nodes[0]
 	addr, port := c.secure(t, node.Addr())
 	must(t, node.Admin().ConfigSet(t.Context(), "cluster-announce-port", port).Err())
 	redistest.Eventually(t, patience, "the node announces the proxy", func() bool {
 		return strings.Contains(node.Admin().ClusterNodes(t.Context()).Val(), ":"+port+"@")
 	})
-	runInChild(t, "k --url rediss+cluster://"+addr+c.flags()+" -- true")
+	for _, flag := range []string{" --sni redis.example", " --insecure"} {
+		runInChild(t, "k --url rediss+cluster://"+addr+c.flags()+flag+" -- true")
+	}
 }
 
 func TestSentinelMistakes(t *testing.T) {
@@ -243,6 +286,11 @@ func TestSentinelMistakes(t *testing.T) {
 		expectCause(t, url[1:]+"/wrong "+command, `knows no primary named "wrong", only "`+set.MasterName+`"`)
 	}
 	expectCause(t, "ls * --url redis+sentinel://"+set.Primary.Addr()+"/main", "is not a Sentinel")
+	for _, command := range []string{"ls *", "inspect k", "jobs", "run k -- true", "run k --cron @daily -- true"} {
+		for _, scheme := range []string{"redis://", "redis+cluster://"} {
+			expectCause(t, "--url "+scheme+sentinel.Addr()+" "+command, "is a Sentinel: use redis+sentinel://"+sentinel.Addr()+"/"+set.MasterName)
+		}
+	}
 
 	c := newTestCertificate(t)
 	primary, port := c.secure(t, set.Primary.Addr())
@@ -250,6 +298,7 @@ func TestSentinelMistakes(t *testing.T) {
 	expectCause(t, "ls *"+url+"/secured", primary+" requires TLS")
 	addr, _ := c.secure(t, sentinel.Addr())
 	runInChild(t, "k --url rediss+sentinel://"+addr+"/secured"+c.flags()+" -- true")
+	runInChild(t, "k --url rediss+sentinel://"+addr+"/secured --insecure --cert "+c.certFile+" --key "+c.keyFile+" -- true")
 }
 
 func TestNodeTimeoutIsNamed(t *testing.T) {

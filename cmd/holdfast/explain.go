@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -53,6 +54,9 @@ func (i *invocation) cause(ctx context.Context, t target, err error) advice {
 	if cause := t.causeInReply(err); cause != "" {
 		return cause
 	}
+	if strings.Contains(err.Error(), "unknown command") {
+		return i.probeForSentinel(ctx, t)
+	}
 	for _, addr := range t.addrs {
 		if cause := t.probeTLS(ctx, addr); cause != "" {
 			return cause
@@ -68,6 +72,8 @@ func (t target) causeInReply(err error) advice {
 		return "the server requires a password: use $REDISCLI_AUTH, --password-file or redis://:password@host"
 	case !strings.Contains(text, "WRONGPASS") && !strings.Contains(text, "invalid password"):
 	case t.password == "":
+	case t.oddity() != "":
+		return "the server rejected the password from " + t.source + ": it " + t.oddity()
 	case t.lone && t.user == "":
 		return "the word before the @ of the URL was sent as the password, and rejected; if it is the user, write redis://user:password@host"
 	case t.lone:
@@ -118,20 +124,57 @@ func (t target) probeTLS(ctx context.Context, addr string) advice {
 	if err == nil {
 		err = ping(ctx, conn) // in TLS 1.3 the server rejects a certificate only after the handshake
 	}
+	wrongName, isWrongName := errors.AsType[x509.HostnameError](err)
 	unverified := errors.As(err, new(*tls.CertificateVerificationError))
 	switch {
 	case t.tls == nil && (err == nil || unverified || wantsCertificate):
 		return name + " requires TLS: write rediss:// in place of redis://"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return "the TLS certificate of " + name + " is signed by an unknown authority: pass its CA with --cacert"
-	case errors.As(err, new(x509.HostnameError)):
-		return "the TLS certificate of " + name + " is for another host: use the name in the certificate"
+	case isWrongName:
+		return "the TLS certificate of " + name + " " + explainNames(wrongName.Certificate)
 	case err == nil || !wantsCertificate || errors.Is(err, os.ErrDeadlineExceeded) || ctx.Err() != nil:
 		return ""
 	case len(certificates) == 0:
 		return name + " requires a TLS client certificate: pass it with --cert and --key"
 	}
 	return name + " rejected the TLS client certificate of --cert"
+}
+
+// explainNames says what to do about a certificate that is not for the host that was dialed.
+func explainNames(c *x509.Certificate) advice {
+	var name string
+	switch {
+	case len(c.DNSNames) > 0:
+		name = c.DNSNames[0]
+	case len(c.IPAddresses) > 0:
+		name = c.IPAddresses[0].String()
+	default:
+		return "has only a common name, which does not identify a host: reissue it with a subjectAltName, or skip all checks of it with --insecure"
+	}
+	name = plainText(shellWord(strings.Replace(name, "*", "any", 1)))
+	return advice("is for another host: if you trust that one, pass --sni " + name)
+}
+
+// probeForSentinel finds out whether the first address of a target that is no Sentinel set is that of a Sentinel.
+func (i *invocation) probeForSentinel(ctx context.Context, t target) advice {
+	sentinel := redis.NewSentinelClient(&redis.Options{
+		Network: t.network, Addr: t.addrs[0], Username: t.user, Password: t.password, Dialer: dialTLS(t.tls, t.addrs),
+		ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: -1,
+	})
+	defer func() { _ = sentinel.Close() }() // it has only read
+	names, err := primaryNames(ctx, sentinel)
+	if err != nil {
+		return ""
+	}
+	scheme, master := "redis", "MASTER"
+	if t.tls != nil {
+		scheme = "rediss"
+	}
+	if len(names) == 1 {
+		master = i.shown(url.PathEscape(names[0]))
+	}
+	return advice(fmt.Sprintf("%s is a Sentinel: use %s+sentinel://%[1]s/%[3]s", quoteWord(t.addrs[0]), scheme, master))
 }
 
 // ping returns nil if a Redis server replies on conn, even with an error. It closes conn.
@@ -179,14 +222,21 @@ func (i *invocation) probeSentinels(ctx context.Context, t target) advice {
 
 // knownPrimaries returns a clause with the names that a Sentinel monitors, or "" if it does not list any.
 func knownPrimaries(ctx context.Context, sentinel *redis.SentinelClient) string {
-	cmd := redis.NewMapStringStringSliceCmd(ctx, "sentinel", "masters")
-	_ = sentinel.Process(ctx, cmd) // the names are optional
-	var names []string
-	for _, primary := range cmd.Val() {
-		names = append(names, fmt.Sprintf("%q", primary["name"]))
-	}
+	names, _ := primaryNames(ctx, sentinel) // they are optional
 	if len(names) == 0 {
 		return ""
 	}
+	for n, name := range names {
+		names[n] = fmt.Sprintf("%q", name)
+	}
 	return ", only " + strings.Join(names, ", ")
+}
+
+func primaryNames(ctx context.Context, sentinel *redis.SentinelClient) (names []string, err error) {
+	cmd := redis.NewMapStringStringSliceCmd(ctx, "sentinel", "masters")
+	err = sentinel.Process(ctx, cmd)
+	for _, primary := range cmd.Val() {
+		names = append(names, primary["name"])
+	}
+	return names, err
 }

@@ -44,15 +44,15 @@ take the lock on most of the servers, and other commands query each in turn.`,
 		set: func(i *invocation, text string) error { i.urls = append(i.urls, text); return nil },
 	}, {
 		name: "prefix", value: "PREFIX", summary: "the prefix that the services pass to WithPrefix",
-		details: "Keys are typed and shown without it.",
+		details: "Default: $HOLDFAST_PREFIX. Keys are typed and shown without it. With another prefix\nthan the services', run takes another lock, and does not wait for them.",
 		set:     func(i *invocation, text string) error { i.prefix = text; return nil },
 	}, {
 		name: "password-file", value: fileValue, summary: "read the password from a file",
 		details: `The first password found is used: in --url, in this file, in $REDIS_URL, in
-$REDISCLI_AUTH. Other users can see a password in --url in the process list.`,
+$REDISCLI_AUTH, in $VALKEYCLI_AUTH. Other users can see --url in the process list.`,
 		set: func(i *invocation, text string) (err error) { i.passwordFile, err = parsePath(text); return err },
 	}, {
-		name: "tls", summary: "use TLS whatever the URL says, as the next three flags also do",
+		name: "tls", summary: "use TLS whatever the URL says, as the next five flags also do",
 		set: func(i *invocation, text string) (err error) { i.tls, err = parseBool(text); return err },
 	}, {
 		name: "cacert", value: fileValue, summary: "trust these CA certificates (PEM) in place of the system's",
@@ -63,6 +63,12 @@ $REDISCLI_AUTH. Other users can see a password in --url in the process list.`,
 	}, {
 		name: "key", value: fileValue, summary: "the private key of --cert, unless that file contains it",
 		set: func(i *invocation, text string) (err error) { i.keyFile, err = parsePath(text); return err },
+	}, {
+		name: "sni", value: "NAME", summary: "the server's name, for TLS and for checking its certificate (default: the URL's)",
+		set: func(i *invocation, text string) error { i.sni = text; return nil },
+	}, {
+		name: "insecure", summary: "do not check the server's certificate, so that anybody on the way can pose as it",
+		set: func(i *invocation, text string) (err error) { i.insecure, err = parseBool(text); return err },
 	}, {
 		name: "timeout", value: durationValue, summary: "how long to wait for a reply (default 5s)",
 		details: "If a command finds nothing, it searches for similar keys for at most half of this.",

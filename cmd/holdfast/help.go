@@ -29,15 +29,17 @@ After SIGINT holdfast ends by that signal too, which shells report as 130.
 `
 
 const helpLs = `Lists the held locks whose keys match a Redis pattern, such as 'order:*' (quote it for the shell).
-Without a pattern it needs --prefix. It scans all keys of the server.
+Without a pattern it needs a prefix. It scans all keys of the server.
 
-TTL is what is left of the lease. AGE is the time since the holder asked for the lock, so it includes
-any wait. It is "-" if the holder uses an older holdfast, and "?" if the holder's clock is ahead of
+TTL is what is left of the lease. AGE is the time of the hold if the holder uses WithInspect or
+WithLabels, or is "holdfast run" on one server. Otherwise it begins with ≤, and includes any wait for
+the lock. It is "-" if the holder uses an older holdfast, and "?" if the holder's clock is ahead of
 the server's. For a lock with several holders, ls shows the one whose lease ends first and counts
 the others, as in "web-1 +2 (shared)". AGE is then that of the oldest.
 `
 
-const fieldsLs = `server, key, held, holder, owner, ttl_ms (omitted if there is no expiry), age_ms, waiters (a number).
+const fieldsLs = `server, key, held, holder, owner, ttl_ms (omitted if there is no expiry), age_ms, age_exact (omitted
+if age_ms includes the wait), waiters (a number).
 A lock that is not exclusive also has shared, or limit (the smallest) and places (those taken), and
 holders: a list of holder, owner, ttl_ms, limit, slots, token, since, host, pid, labels`
 
@@ -50,17 +52,17 @@ If nobody holds the key, inspect shows the full key that it checked, and held lo
 key: under another prefix, in another database, or matching KEY as a pattern.
 `
 
-const fieldsInspect = `the fields of ls except age_ms, and full_key, token, since (RFC 3339), host, pid, labels (an object).
+const fieldsInspect = `the fields of ls except the age, and full_key, token, since (RFC 3339), host, pid, labels (an object).
 waiters is a list of holder, owner, waits_ms, holds (a list of keys), shared, limit, places.
 A free lock can have similar (a list of full_key, db, holder) and search_incomplete (the reason)`
 
 const helpWatch = `Shows who holds the locks, what is left of each lease, and how many callers wait, until Ctrl-C.
-On a terminal it draws a table, in which a bar compares the lease with the longest seen. Otherwise it
+On a terminal it draws a table, and q quits; a bar compares the lease with the longest seen. Otherwise it
 prints a line whenever the holders or the number of waiters change. It misses a lock that is taken
 and released between two polls. Each poll queries each lock, so do not watch thousands.
 `
 
-const fieldsWatch = `the fields of ls except age_ms, and time (RFC 3339); one line for each change`
+const fieldsWatch = `the fields of ls except the age, and time (RFC 3339); one line for each change`
 
 const helpDeadlocks = `Shows the current deadlocks: each holder waits for the lock of the next, and the last for that of the
 first. Services resolve a deadlock themselves within seconds (see WithDeadlockAfter). If one persists,

@@ -23,6 +23,9 @@ const (
 	minEvery       = 50 * time.Millisecond
 )
 
+// prefixVariable is the default of --prefix.
+const prefixVariable = "HOLDFAST_PREFIX"
+
 // errHelp says that help was asked for.
 var errHelp = errors.New("help")
 
@@ -43,7 +46,8 @@ type invocation struct {
 	timeout time.Duration
 
 	passwordFile              string
-	tls                       bool
+	tls, insecure             bool
+	sni                       string
 	caFile, certFile, keyFile string
 
 	owner        string
@@ -74,7 +78,7 @@ type invocation struct {
 func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {
 	return &invocation{
 		stdin: stdin, stdout: stdout, stderr: stderr, timeout: defaultTimeout, ttl: defaultTTL, wait: -1, grace: -1,
-		conflict: exitNotAcquired, every: defaultEvery,
+		conflict: exitNotAcquired, every: defaultEvery, prefix: os.Getenv(prefixVariable),
 	}
 }
 
@@ -137,7 +141,10 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 	case f == nil && i.command != nil && i.command.runs && len(i.operands) > 1:
 		return nil, nil, usage("unknown flag --%s: %s takes KEY, then -- and the command with its flags", name, i.command.name)
 	case f == nil:
-		return nil, nil, unknownFlag(name, flags)
+		if !attached && len(rest) > 0 {
+			value = rest[0]
+		}
+		return nil, nil, unknownFlag(name, value, flags)
 	case attached:
 	case f.value == "":
 		value = "true"
@@ -192,7 +199,7 @@ func (i *invocation) check(dashes bool) error {
 	case c.name == "break" && i.owner == "":
 		return usage("break: --owner is missing: the OWNER that inspect shows")
 	case c.name == "ls" && n == 0 && i.prefix == "":
-		return usage("ls needs a PATTERN or --prefix; for all locks on the server: ls '*'")
+		return usage("ls needs a PATTERN or --prefix, or $HOLDFAST_PREFIX; for all locks on the server: ls '*'")
 	case c.name == "watch" && i.every < minEvery:
 		return usage("--every %v: must be at least %v", i.every, minEvery)
 	case i.timeout <= 0:
@@ -232,6 +239,9 @@ func (i *invocation) warnOfWhiteSpace() {
 		}
 	}
 	warn("prefix", i.prefix)
+	if strings.Trim(i.prefix, `"'`) != i.prefix && i.prefix == os.Getenv(prefixVariable) { // some env files keep them
+		i.warnf("warning: $%s contains quotes, which are part of the key: %s", prefixVariable, i.prefix)
+	}
 	for _, operand := range i.operands {
 		warn(i.command.operand, operand)
 	}

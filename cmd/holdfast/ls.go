@@ -12,13 +12,11 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
-// clockTolerance is how far a holder's clock may be ahead before its lock's age counts as unknown.
-const clockTolerance = time.Second
-
 // listJSON is a line of ls.
 type listJSON struct {
 	lockJSON
 	Age     *int64 `json:"age_ms,omitempty"`
+	Exact   bool   `json:"age_exact,omitempty"`
 	Waiters int    `json:"waiters"`
 }
 
@@ -36,6 +34,7 @@ func list(ctx context.Context, i *invocation) error {
 			}
 			return errors.Join(i.printList(s, infos, time.Now()), err)
 		}
+		s.addHoldTimes(ctx, infos, i.timeout)
 		err = i.printList(s, infos, s.now(ctx))
 		i.warnAll(s.partialView(ctx))
 		if len(infos) == 0 {
@@ -59,7 +58,7 @@ func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Ti
 	for _, info := range infos {
 		line := listJSON{lockJSON: newLockJSON(s.name, info), Waiters: len(info.Waiters)}
 		if age, known := ageOf(info, now); known {
-			line.Age = millis(age)
+			line.Age, line.Exact = millis(age.Duration), age.exact
 		}
 		if err := i.printJSON(line); err != nil {
 			return err
@@ -76,35 +75,6 @@ func (s *server) now(ctx context.Context) time.Time {
 		return time.Now()
 	}
 	return now
-}
-
-// ageOf returns the time since the oldest holder asked for a lock. It is negative if that holder's clock is ahead.
-func ageOf(info holdfast.LockInfo, now time.Time) (age time.Duration, known bool) {
-	var oldest time.Time
-	for _, h := range info.Holders {
-		if !h.Requested.IsZero() && (oldest.IsZero() || h.Requested.Before(oldest)) {
-			oldest = h.Requested
-		}
-	}
-	if oldest.IsZero() {
-		return 0, false
-	}
-	age = now.Sub(oldest)
-	if age > -clockTolerance {
-		age = max(age, 0)
-	}
-	return age, true
-}
-
-func ageText(info holdfast.LockInfo, now time.Time) string {
-	switch age, known := ageOf(info, now); {
-	case !known:
-		return "-"
-	case age < 0:
-		return "?"
-	default:
-		return short(age)
-	}
 }
 
 // held returns the locks that match a pattern, sorted. A key such as "a[1]" does not match itself, and is included

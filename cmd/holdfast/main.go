@@ -6,7 +6,8 @@
 // the completion scripts are made. url.go and access.go describe the servers, and server.go connects. Each subcommand
 // has a file of its name; forget is in jobs.go. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
 // watches it and the command, group_*.go signals its processes, and guard_*.go ends them if this
-// program is killed. similar.go searches for the key that was meant, and explain.go for the cause of a failed
+// program is killed. cron.go and zone.go plan the times of --cron.
+// similar.go searches for the key that was meant, and explain.go for the cause of a failed
 // connection. Text from servers passes through secrets.go and text.go.
 package main
 

@@ -80,6 +80,11 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 		case s := <-r.granted:
 			notifyUnlessIgnored(r.signals, otherSignals)
 			status := s.run(r.path)
+			if exitCode(status) == exitNoCommand { // from the kernel, or from env in the #! line
+				if problem := shebangProblem(r.path); problem != "" {
+					r.i.warnf("%s", problem)
+				}
+			}
 			if r.ended <- status; !s.runsAgain(status) {
 				return <-done
 			}
@@ -209,6 +214,9 @@ func (i *invocation) cannotRun(err error) error {
 	code := exitCannotRun
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
 		code = exitNoCommand
+		if strings.HasSuffix(i.argv[0], "\r") {
+			err = fmt.Errorf("%w; the name ends with a carriage return (CR): convert the calling script from CRLF to LF", err)
+		}
 	}
 	return &exitError{code: code, err: fmt.Errorf("%s: %w", i.command.name, err)}
 }

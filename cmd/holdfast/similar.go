@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -200,7 +201,7 @@ func (q *search) describe(k similarKey) string {
 	switch {
 	case sameKey && prefix == q.prefix:
 		text += fmt.Sprintf(" (select database %d in the URL)", k.DB)
-	case sameKey && prefix == "":
+	case sameKey && prefix == "" && os.Getenv(prefixVariable) == "":
 		text += " (leave out --prefix)"
 	case sameKey:
 		text += " (use --prefix " + shellWord(prefix) + ")"

@@ -188,10 +188,10 @@ func FuzzResembling(f *testing.F) {
 func TestAge(t *testing.T) {
 	now := time.Now()
 	for want, requested := range map[string][]time.Time{
-		"-":    {{}}, // an older release
-		"1m0s": {now.Add(-time.Second), {}, now.Add(-time.Minute)},
-		"0s":   {now.Add(clockTolerance / 2)},
-		"?":    {now.Add(time.Hour)},
+		"-":     {{}}, // an older release
+		"≤1m0s": {now.Add(-time.Second), {}, now.Add(-time.Minute)},
+		"≤0s":   {now.Add(clockTolerance / 2)},
+		"?":     {now.Add(time.Hour)},
 	} {
 		var info holdfast.LockInfo
 		for _, at := range requested {
@@ -199,6 +199,53 @@ func TestAge(t *testing.T) {
 		}
 		if got := ageText(info, now); got != want {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// After a long wait, the age is that of the hold if the holder has recorded it.
+func TestAgeOfAHolderThatHasWaited(t *testing.T) {
+	now := time.Now()
+	info := holdfast.LockInfo{Holders: []holdfast.HolderInfo{{Requested: now.Add(-time.Hour), Since: now.Add(-time.Second)}}}
+	if got := ageText(info, now); got != "1s" {
+		t.Error(got)
+	}
+
+	server := redistest.Start(t)
+	holdLock(t, server.Admin(), "plain")
+	holdLock(t, server.Admin(), "inspected", holdfast.WithInspect())
+	holdLock(t, server.Admin(), "inspected-reader", holdfast.WithInspect(), holdfast.Shared())
+	url := " --url " + server.Addr()
+	redistest.Eventually(t, patience, "the ages are exact", func() bool {
+		return strings.Count(expect(t, words("ls * --json"+url), 0).stdout, `"age_exact":true`) == 2
+	})
+	expect(t, words("ls inspected*"+url), 0, "!≤")
+	expect(t, words("ls plain"+url), 0, "≤")
+}
+
+func TestPrefixFromTheEnvironment(t *testing.T) {
+	server := redistest.Start(t)
+	holdLock(t, server.Admin(), "lock:order:7")
+	holdLock(t, server.Admin(), "bare")
+	t.Setenv("REDIS_URL", server.Addr())
+	t.Setenv("HOLDFAST_PREFIX", "lock:")
+	expect(t, words("run order:7 --wait 0 -- true"), exitNotAcquired, "keeper")
+	expect(t, words("ls"), 0, "\norder:7 ", "!bare")
+	expect(t, words("inspect bare"), 0, "(use --prefix '')")
+	expect(t, words("ls * --prefix="), 0, "\nlock:order:7 ")
+	t.Setenv("HOLDFAST_PREFIX", `"lock:"`)
+	expect(t, words("ls"), 0, "$HOLDFAST_PREFIX contains quotes")
+}
+
+func TestWatchDropsTheBarFirst(t *testing.T) {
+	const key, holder = "invoice:2031-05:customer:4711", "billing-7d9f8c6b5-x2x9z"
+	for name, want := range map[string]string{"b": "]", holder[:12]: key + "  " + holder[:12], holder + holder: "x9z +11"} {
+		info := holdfast.LockInfo{Holder: name, Owner: "o", TTL: time.Second}
+		info.Holders = slices.Repeat([]holdfast.HolderInfo{{Kind: holdfast.Kind{Limit: 20, Places: 1}}}, 12)
+		w := &watcher{seen: map[lockID]holdfast.LockInfo{{key: key[:min(len(key), 3*len(name))]}: info}}
+		row := w.rows(80)[1]
+		if columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 places)  1s") || !strings.Contains(row, want) {
+			t.Errorf("%q lacks its figures, or %q", row, want)
 		}
 	}
 }
@@ -212,7 +259,7 @@ func TestWatchKeepsFiguresOnNarrowTerminal(t *testing.T) {
 		}}
 		for width := 40; width < 130; width++ {
 			row := w.rows(width)[1]
-			if columns(row) > width || !strings.Contains(row, "  27.4s  12") || (width >= wideScreen && !strings.HasSuffix(row, "#]")) {
+			if columns(row) > width || !strings.Contains(row, "  27.4s  12") || (strings.Contains(row, "...") && strings.HasSuffix(row, "]")) {
 				t.Errorf("%d columns: %q", width, row)
 			}
 		}

@@ -21,16 +21,18 @@ func unknownCommand(name string) error {
 	return usage("unknown command %q", name)
 }
 
-// flagSynonyms maps the flags of other tools, redis-cli above all, to those that do their job here.
+// flagSynonyms maps the flags of other tools, redis-cli and flock above all, to those that do their job here.
 var flagSynonyms = map[string]string{
-	"u": "url", "uri": "url", "host": "url", "p": "url", "port": "url", "addr": "url", "server": "url", "redis": "url",
-	"n": "url", "db": "url", "user": "url", "a": "password-file", "pass": "password-file", "password": "password-file",
+	"u": "url", "uri": "url", "host": "url", "p": "prefix", "port": "url", "addr": "url", "server": "url", "redis": "url",
+	"db": "url", "user": "url", "a": "password-file", "pass": "password-file", "password": "password-file",
 	"ca": "cacert", "ssl": "tls", "namespace": "prefix", "o": "json", "output": "json", "format": "json",
 	"lease": "ttl", "expire": "ttl", "interval": "every", "force": "owner", "w": "wait", "q": "quiet",
+	"n": "wait 0", "nb": "wait 0", "nonblock": "wait 0", "no-wait": "wait 0", "e": "conflict-exit-code", "s": "shared",
 }
 
-// unknownFlag returns the usage error for a flag that is not among those accepted at its place.
-func unknownFlag(name string, accepted []flagSpec) error {
+// unknownFlag returns the usage error for a flag that is not among those accepted at its place. next is the word
+// after it.
+func unknownFlag(name, next string, accepted []flagSpec) error {
 	var owners []string
 	for _, c := range commands() {
 		if findFlag(c.flags, name) != nil {
@@ -45,9 +47,13 @@ func unknownFlag(name string, accepted []flagSpec) error {
 		meanings[f.name] = f.name
 	}
 	for word, meant := range flagSynonyms {
-		if findFlag(accepted, meant) != nil {
+		flag, _, _ := strings.Cut(meant, " ")
+		if findFlag(accepted, flag) != nil {
 			meanings[word] = meant
 		}
+	}
+	if isNumber(next) { // the port and the database of redis-cli
+		meanings["p"], meanings["n"] = "url", "url"
 	}
 	hint := `; a key that starts with a dash goes after "--"`
 	if meant := closest(name, meanings); meant != "" {

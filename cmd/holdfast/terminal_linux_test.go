@@ -313,6 +313,19 @@ func TestTerminalOutput(t *testing.T) {
 		s.see("status 0")
 	})
 
+	inSession(t, "Watch quits on q, also after a suspension", func(t *testing.T, s *session) {
+		s.enter(`before=$(stty -g); holdfast watch k --every 50ms`)
+		s.see("WAITERS")
+		s.keys(ctrlZ)
+		s.see("Stopped")
+		s.enter(`test "$before" = "$(stty -g)" && fg; echo status $?`)
+		s.see("WAITERS")
+		s.keys("q")
+		s.see("status 0")
+		s.enter(`test "$before" = "$(stty -g)" && echo rest''ored`)
+		s.see("restored")
+	})
+
 	inSession(t, "Run says for whom it waits", func(t *testing.T, s *session) {
 		lock := holdLock(t, s.server.Admin(), "lock:k")
 		s.enter(`holdfast run free k --prefix lock: --timeout 1m -- echo ha''s run`)

@@ -249,7 +249,7 @@ func TestWatchHasRoomForHolders(t *testing.T) {
 			w.seen[lockID{"s", name}] = holdfast.LockInfo{Key: name, Holder: "billing-3", Owner: "billing-3/1", TTL: 20 * time.Second}
 		}
 		for n, row := range w.rows(80) {
-			if columns(row) > 80 || n > 0 && !regexp.MustCompile(`  billing-3  20s +0 +\[#+\]$`).MatchString(row) {
+			if columns(row) > 80 || n > 0 && !regexp.MustCompile(`  billing-3  20s +0$`).MatchString(row) {
 				t.Errorf("%d columns: %q", columns(row), row)
 			}
 		}

@@ -54,6 +54,7 @@ func TestSuggestions(t *testing.T) {
 		"ls --prefx a": "did you mean --prefix?", "--ulr ls": "--url?", "run k --tttl=1s": "--ttl?", "run k --minhold": "--min-hold?",
 		"ls -u a": "--url?", "ls -a sesame": "--password-file?", "ls --password=sesame": "--password-file?", "ls --ca-cert a": "--cacert?",
 		"ls --ttl 1s": "only valid after the command run or lead", "inspect -mykey": `goes after "--"`, "ls --prefix": "needs a value",
+		"run k -n -- true": "--wait 0?", "run --nonblock k": "--wait 0?", "ls -p lock:": "--prefix?", "ls -p 6379": "--url?", "ls -n 2": "--url?",
 		"completion csh": "bash, zsh or fish",
 	} {
 		expect(t, words(typed), 2, want, "!sesame")

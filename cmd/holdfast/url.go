@@ -79,7 +79,7 @@ var (
 	errMaster   = advice("the name of the master is missing: redis+sentinel://host:port,host:port/MASTER")
 	errPath     = advice("its path cannot be read: redis://host:port/DATABASE, redis+sentinel://hosts/MASTER/DATABASE")
 	errDatabase = advice("the database must be a number")
-	errUnixTLS  = advice("a Unix socket does not use TLS: leave out --tls, --cacert, --cert and --key")
+	errUnixTLS  = advice("a Unix socket does not use TLS: leave out --tls and the other TLS flags")
 	errQuery    = advice("it has an option after ? that is unknown, or not for this scheme, or has a wrong value")
 )
 
@@ -128,14 +128,14 @@ func splitScheme(raw string) (scheme, rest string, err error) {
 	return "redis", strings.TrimPrefix(raw, "//"), nil
 }
 
-// unquote takes the quotes off that env files keep, and blanks.
+// unquote takes the quotes off that env files keep, and blanks, which include a byte order mark.
 func unquote(text string) (string, error) {
-	text = strings.TrimSpace(text)
+	text = strings.TrimFunc(text, isBlank)
 	for _, quote := range []string{`"`, `'`} {
 		before, after := strings.HasPrefix(text, quote), strings.HasSuffix(text, quote)
 		switch {
 		case before && after && len(text) > 1:
-			return strings.TrimSpace(text[1 : len(text)-1]), nil
+			return strings.TrimFunc(text[1:len(text)-1], isBlank), nil
 		case before || after:
 			return "", errQuote
 		}
@@ -266,7 +266,8 @@ func singleTarget(p parts, secured *tls.Config) (t target, err error) {
 		return t, errQuery
 	}
 	if secured != nil {
-		secured.ServerName, secured.InsecureSkipVerify = o.TLSConfig.ServerName, o.TLSConfig.InsecureSkipVerify
+		secured.ServerName = cmp.Or(secured.ServerName, o.TLSConfig.ServerName)
+		secured.InsecureSkipVerify = secured.InsecureSkipVerify || o.TLSConfig.InsecureSkipVerify
 	}
 	return target{name: addrs[0], network: "tcp", addrs: addrs, db: o.DB, tls: secured, login: p.login, options: o}, nil
 }
@@ -306,7 +307,7 @@ func dialTLS(secured *tls.Config, addrs []string) func(context.Context, string, 
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&tls.Dialer{Config: secured}).DialContext(ctx, network, addr)
 		n := slices.IndexFunc(addrs, isName)
-		if n < 0 || isName(addr) || !errors.As(err, new(x509.HostnameError)) {
+		if n < 0 || isName(addr) || secured.ServerName != "" || !errors.As(err, new(x509.HostnameError)) {
 			return conn, err
 		}
 		named := secured.Clone()

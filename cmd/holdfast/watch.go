@@ -21,8 +21,7 @@ import (
 const (
 	barWidth   = 20
 	minBar     = 5
-	wideScreen = 80 // columns from which long names are shortened to make room for the bar
-	keepRows   = 3  // of a terminal: title, heading, and the line that says that more follows
+	keepRows   = 3 // of a terminal: title, heading, and the line that says that more follows
 	homeCursor = "\x1b[H"
 	restOfLine = "\x1b[K"
 	restOfAll  = "\x1b[J"
@@ -81,6 +80,10 @@ func watch(ctx context.Context, i *invocation) error {
 		}
 		if first {
 			w.checkOperand(ctx, now)
+			if i.terminal() != nil && !i.json {
+				restore := quitOnKey(i.stdin, stop)
+				defer restore()
+			}
 		} else if anyHeld(now) {
 			w.notes = nil
 		}
@@ -294,7 +297,8 @@ func (w *watcher) wrap(messages []string, width int) (lines []string) {
 	return lines
 }
 
-// rows returns the table for a terminal of that width. The figures always fit; the bars get the room that is left.
+// rows returns the table for a terminal of that width. The bars get the room that is left, and names are
+// shortened only when there is none. Figures never are.
 func (w *watcher) rows(width int) []string {
 	ids := w.ids(w.seen)
 	rows := [][]string{{"SERVER", "KEY", "HOLDER", "TTL", "WAITERS"}}
@@ -312,11 +316,13 @@ func (w *watcher) rows(width int) []string {
 		}
 	}
 	const figures, barFrame = 2, between + len("[]")
-	room := width
-	if width >= wideScreen {
-		room -= barWidth + barFrame
+	holder := len(rows[0]) - figures - 1
+	narrow(rows, holder+1, width)
+	for n, id := range ids {
+		if info := w.seen[id]; !info.Free() {
+			rows[n+1][holder] = holdersCell(info, columns(rows[n+1][holder]))
+		}
 	}
-	narrow(rows, len(rows[0])-figures, room)
 	lines := align(rows)
 	used := 0
 	for _, line := range lines {
@@ -329,6 +335,20 @@ func (w *watcher) rows(width int) []string {
 		}
 	}
 	return lines
+}
+
+// holdersCell is holdersText in at most so many columns. It shortens only the name, or else omits the counts.
+func holdersCell(info holdfast.LockInfo, most int) string {
+	name, whole := quoteCell(info.Holder), holdersText(info, quoteCell)
+	counts := whole[len(name):]
+	switch room := most - columns(counts); {
+	case columns(whole) <= most:
+		return whole
+	case room < minCell:
+		return elide(name, most)
+	default:
+		return elide(name, room) + counts
+	}
 }
 
 // bar shows what is left of a lease, in size characters.

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+const (
+	// clockTolerance is how far a holder's clock may be ahead before its lock's age counts as unknown.
+	clockTolerance = time.Second
+
+	parallelInspections = 16
+)
+
+// addHoldTimes fills in since when the listed locks are held, which only Inspect reports. A lock that is not
+// inspected within limit, or has changed hands meanwhile, stays as it is.
+func (s *server) addHoldTimes(ctx context.Context, infos []holdfast.LockInfo, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var wg sync.WaitGroup
+	for first := range min(parallelInspections, len(infos)) {
+		wg.Go(func() { // ends with ctx
+			for n := first; n < len(infos) && ctx.Err() == nil; n += parallelInspections {
+				if !kindOf(infos[n]).Exclusive() { // List has the times of readers and places
+					continue
+				}
+				inspected, err := s.locker.Inspect(ctx, infos[n].Key)
+				if err == nil && inspected.Owner == infos[n].Owner {
+					infos[n].Holders = inspected.Holders
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// age is for how long a lock has been held. It is negative if the holder's clock is ahead.
+type age struct {
+	time.Duration
+	exact bool // else it counts from the request, and so includes the wait
+}
+
+// ageOf returns the age of the oldest hold.
+func ageOf(info holdfast.LockInfo, now time.Time) (oldest age, known bool) {
+	for _, h := range info.Holders {
+		start := cmp.Or(h.Since, h.Requested)
+		if !start.IsZero() && (!known || now.Sub(start) > oldest.Duration) {
+			oldest, known = age{now.Sub(start), !h.Since.IsZero()}, true
+		}
+	}
+	if oldest.Duration > -clockTolerance {
+		oldest.Duration = max(oldest.Duration, 0)
+	}
+	return oldest, known
+}
+
+func ageText(info holdfast.LockInfo, now time.Time) string {
+	switch age, known := ageOf(info, now); {
+	case !known:
+		return "-"
+	case age.Duration < 0:
+		return "?"
+	case age.exact:
+		return short(age.Duration)
+	default:
+		return "≤" + short(age.Duration)
+	}
+}
