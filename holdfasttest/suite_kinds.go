@@ -276,4 +276,12 @@ func jobs(s *suite) {
 	must(l.ForgetTick(ctx, key))
 	must(l.ForgetTick(ctx, key))
 	recorded(time.Time{}, "after ForgetTick")
+
+	_ = l.Do(ctx, key, func(context.Context) error { return errors.New("failed") }, holdfast.ForTick(planned), holdfast.WithWait(time.Minute))
+	all, err := l.Jobs(ctx, key)
+	must(err)
+	if !all[0].LastFailure.Equal(planned) || !all[0].LastTick.IsZero() {
+		s.t.Errorf("after a failure for %v, Jobs returns %+v", planned, all[0])
+	}
+	must(l.ForgetTick(ctx, key))
 }
