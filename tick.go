@@ -226,18 +226,7 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 			j.warn("ticks missed: no planned time from first_missed until this tick has succeeded", slog.Time("first_missed", first))
 		}
 	}
-	if r.last.IsZero() {
-		stop := j.recordAttemptSoon(ctx, r)
-		defer stop()
-	}
-	failed := true // also if fn panics
-	defer func() {
-		if failed {
-			j.recordFailure(ctx, r, j.tick)
-		}
-	}()
-	err = fn(ctx)
-	failed = err != nil
+	err = j.attempt(ctx, r, fn)
 	if errors.Is(err, ErrTickSkipped) {
 		return nestedSkip{err}
 	}
@@ -245,6 +234,23 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 		return err
 	}
 	return j.record(ctx, j.memory(r.now))
+}
+
+// attempt calls fn, and records its failure.
+func (j *job) attempt(ctx context.Context, r tickRecord, fn func(context.Context) error) error {
+	failed := true // also if fn panics
+	defer func() {
+		if failed {
+			j.recordFailure(ctx, r, j.tick)
+		}
+	}()
+	if r.last.IsZero() {
+		stop := j.recordAttemptSoon(ctx, r)
+		defer stop()
+	}
+	err := fn(ctx)
+	failed = err != nil
+	return err
 }
 
 // nestedSkip is an error that may match ErrTickSkipped because of another job. It hides
