@@ -12,12 +12,12 @@ const (
 	// backgroundWait is how long a reading waits for a call. A later reading gets the outcome of a slower one.
 	backgroundWait = 500 * time.Millisecond
 
-	// A call is repeated no sooner than after backgroundRestFactor times as long as it took.
-	backgroundRestFactor = 20
-	maxRetryAfter        = 30 * time.Second
+	// A call is repeated after restFactor times as long as it took; unless it scans, at the latest after maxRest.
+	restFactor = 20
+	maxRest    = 30 * time.Second
 
 	// maxOverdue is for how long an outcome stands in for its successor.
-	maxOverdue = time.Minute
+	maxOverdue = 10 * time.Second
 )
 
 var errPending = errors.New("no outcome yet")
@@ -25,9 +25,9 @@ var errPending = errors.New("no outcome yet")
 // background makes a costly call on behalf of readings, less often than they happen and without delaying
 // them. It is not safe for concurrent use.
 type background[T any] struct {
-	call  func(context.Context) (T, error)
 	every time.Duration // the least time between calls
 	bad   func(T) bool  // optional: whether a value is checked again as soon as a failure is
+	scans bool          // a call goes through all keys
 
 	latest   outcome[T]
 	inFlight chan outcome[T] // nil if there is no call
@@ -41,42 +41,47 @@ type outcome[T any] struct {
 }
 
 // get returns the latest outcome, or errPending if there is no recent one. It starts a call if one is due.
-func (b *background[T]) get() outcome[T] {
+func (b *background[T]) get(call func(context.Context) (T, error)) outcome[T] {
 	select {
 	case b.latest = <-b.inFlight:
 		b.inFlight = nil
 	default:
 	}
 	if b.inFlight == nil && !time.Now().Before(b.latest.due) {
-		b.start()
+		b.start(call)
 		select {
 		case b.latest = <-b.inFlight:
 			b.inFlight = nil
 		case <-time.After(backgroundWait):
 		}
 	}
-	if time.Since(b.latest.due) > maxOverdue {
+	if b.inFlight != nil && time.Since(b.latest.due) > maxOverdue {
 		return outcome[T]{result: result[T]{err: errPending}}
 	}
 	return b.latest
 }
 
-func (b *background[T]) start() {
+func (b *background[T]) start(call func(context.Context) (T, error)) {
 	inFlight := make(chan outcome[T], 1)
 	b.inFlight = inFlight
-	go func() { inFlight <- b.run() }() // ends with backgroundTimeout
+	settings := *b
+	go func() { inFlight <- settings.run(call) }() // ends with backgroundTimeout
 }
 
-func (b *background[T]) run() outcome[T] {
+func (b *background[T]) run(call func(context.Context) (T, error)) outcome[T] {
 	ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
 	defer cancel()
 	started := time.Now()
-	value, err := b.call(ctx)
+	value, err := call(ctx)
 	now := time.Now()
-	rest := max(b.every, backgroundRestFactor*now.Sub(started))
-	failed := err != nil || (b.bad != nil && b.bad(value))
-	if failed && ctx.Err() == nil { // a call that has timed out was the most costly of all
-		rest = min(rest, maxRetryAfter)
+	rest := restFactor * now.Sub(started)
+	if !b.scans {
+		rest = min(rest, maxRest)
+	}
+	if failed := err != nil || (b.bad != nil && b.bad(value)); failed {
+		rest = max(rest, min(b.every, maxRest))
+	} else {
+		rest = max(rest, b.every)
 	}
 	return outcome[T]{result: result[T]{value, err}, at: now, due: now.Add(rest)}
 }

@@ -14,42 +14,46 @@ func TestSlowCallsAreRareAndDoNotDelayReadings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const took = 3 * time.Second
 		calls := 0
-		b := background[int]{call: func(context.Context) (int, error) {
+		b := background[int]{scans: true}
+		call := func(context.Context) (int, error) {
 			time.Sleep(took)
 			calls++
 			return calls, nil
-		}}
+		}
 		start := time.Now()
-		require.ErrorIs(t, b.get().err, errPending)
+		require.ErrorIs(t, b.get(call).err, errPending)
 		require.Equal(t, backgroundWait, time.Since(start))
 
-		for range backgroundRestFactor {
+		for range restFactor {
 			time.Sleep(took)
-			require.Equal(t, 1, b.get().value)
+			require.Equal(t, 1, b.get(call).value)
 		}
 		time.Sleep(took)
-		require.Equal(t, 1, b.get().value, "while the next call is in flight")
+		require.Equal(t, 1, b.get(call).value, "while the next call is in flight")
 
 		time.Sleep(time.Hour)
-		require.ErrorIs(t, b.get().err, errPending, "an old outcome is not shown as current")
+		require.ErrorIs(t, b.get(call).err, errPending, "an old outcome is not shown as current")
 		time.Sleep(took)
-		require.Equal(t, 3, b.get().value)
+		require.Equal(t, 3, b.get(call).value)
 	})
 }
 
 func TestWhenCallsAreRepeated(t *testing.T) {
+	hang := func(ctx context.Context) (bool, error) { <-ctx.Done(); return false, ctx.Err() }
 	for name, c := range map[string]struct {
-		call func(context.Context) (bool, error)
-		want time.Duration
+		call  func(context.Context) (bool, error)
+		scans bool
+		want  time.Duration
 	}{
-		"good":      {func(context.Context) (bool, error) { return false, nil }, time.Minute},
-		"bad":       {func(context.Context) (bool, error) { return true, nil }, maxRetryAfter},
-		"failed":    {func(context.Context) (bool, error) { return false, io.EOF }, maxRetryAfter},
-		"timed out": {func(ctx context.Context) (bool, error) { <-ctx.Done(); return false, ctx.Err() }, backgroundRestFactor * backgroundTimeout},
+		"good":             {func(context.Context) (bool, error) { return false, nil }, false, time.Minute},
+		"bad":              {func(context.Context) (bool, error) { return true, nil }, false, maxRest},
+		"failed":           {func(context.Context) (bool, error) { return false, io.EOF }, false, maxRest},
+		"timed out":        {hang, false, maxRest},
+		"a scan timed out": {hang, true, restFactor * backgroundTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := background[bool]{call: c.call, every: time.Minute, bad: func(bad bool) bool { return bad }}
-			got := b.run()
+			b := background[bool]{scans: c.scans, every: time.Minute, bad: func(bad bool) bool { return bad }}
+			got := b.run(c.call)
 			require.Equal(t, c.want, got.due.Sub(got.at), name)
 		})
 	}

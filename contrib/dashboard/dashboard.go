@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -29,6 +30,7 @@ type config struct {
 	longHold  time.Duration
 	longQueue int
 	leaders   []string
+	maxAges   map[string]time.Duration // of jobs, by key
 }
 
 // WithBreaking lets viewers break locks, see [holdfast.Locker.Break]. Each break is logged to slog.Default.
@@ -56,9 +58,23 @@ func WithLongQueue(n int) Option {
 }
 
 // WithLeaders names keys of [holdfast.Locker.Lead]. On one Redis the page finds leaders by itself; the other
-// stores do not mark them. A key that is named is also shown while nobody leads it.
+// stores do not mark them. A key that is named is a problem whenever nobody leads it; another only for an hour after
+// the page has seen its leader.
 func WithLeaders(keys ...string) Option {
 	return optionFunc(func(c *config) { c.leaders = append(c.leaders, keys...) })
+}
+
+// WithJobs names jobs, see [holdfast.OnSchedule], that are overdue unless a tick has succeeded within maxAge. The page
+// finds jobs and their failures by itself, but not their schedules. It panics unless maxAge is positive.
+func WithJobs(maxAge time.Duration, keys ...string) Option {
+	if maxAge <= 0 {
+		panic(fmt.Sprintf("dashboard: WithJobs(%v): must be positive", maxAge))
+	}
+	return optionFunc(func(c *config) {
+		for _, key := range keys {
+			c.maxAges[key] = maxAge
+		}
+	})
 }
 
 // New returns a handler that serves the page for the locks with the prefix of locker. It ignores the path
@@ -70,7 +86,7 @@ func New(locker *holdfast.Locker, opts ...Option) http.Handler {
 	if locker == nil {
 		panic("dashboard: nil Locker")
 	}
-	cfg := config{longHold: time.Minute, longQueue: 10}
+	cfg := config{longHold: time.Minute, longQueue: 10, maxAges: make(map[string]time.Duration)}
 	for _, opt := range opts {
 		opt.apply(&cfg)
 	}
@@ -89,7 +105,8 @@ type handler struct {
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// ServeHTTP routes by the query, because the handler cannot know which paths reach it.
+// ServeHTTP routes by the query, because the handler cannot know which paths reach it. The page's own requests begin with
+// a word without a value, so that what a login leaves in the URL, such as state=x, is not mistaken for one.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Security-Policy", contentSecurityPolicy)
@@ -98,14 +115,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header.Set("Referrer-Policy", "same-origin")
 	header.Set("Cache-Control", "no-store")
 
+	route, _, _ := strings.Cut(r.URL.RawQuery, "&")
 	switch query := r.URL.Query(); {
-	case query.Has("break"):
+	case route == "break":
 		h.serveBreak(w, r)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		methodNotAllowed(w, "GET, HEAD")
-	case query.Has("state"):
+	case route == "state":
 		h.serveState(w, r)
-	case query.Has("file"):
+	case query.Has("file") && len(query) == 1:
 		serveFile(w, r, query.Get("file"))
 	default:
 		serveFile(w, r, "index.html")
@@ -125,6 +143,9 @@ type stateReply struct {
 	*state
 	Age       millis `json:"age"` // since the reading began
 	RefreshIn millis `json:"refreshIn"`
+
+	Matches *matches `json:"matches,omitempty"` // of the parameter filter
+	Opened  *lookup  `json:"opened,omitempty"`  // by the parameter lock, an ID
 }
 
 func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
@@ -132,9 +153,17 @@ func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	s, err := h.cache.get(ctx)
 	if err != nil {
-		s = unavailableState(h.locker.Prefix(), fmt.Errorf("no reply within %v", replyTimeout))
+		s = unavailableState(h.locker.Prefix(), fmt.Errorf("no reply within %v", replyTimeout), time.Time{})
 	}
+	reply, query := stateReply{state: s}, r.URL.Query()
+	if filter := query.Get("filter"); filter != "" && s.CanList {
+		reply.Matches = h.search(ctx, s, filter)
+	}
+	var key id
+	if key.UnmarshalText([]byte(query.Get("lock"))) == nil && key != "" && s.CanList {
+		reply.Opened = h.lookUp(ctx, s, string(key))
+	}
+	reply.Age, reply.RefreshIn = toMillis(time.Since(s.started)), toMillis(time.Until(s.expires))
 	w.Header().Set("Content-Type", "application/json")
-	reply := stateReply{state: s, Age: toMillis(time.Since(s.started)), RefreshIn: toMillis(time.Until(s.expires))}
 	_ = json.NewEncoder(w).Encode(reply) // fails only if the viewer has left
 }

@@ -37,6 +37,14 @@ func TestWorksWhereverItIsMounted(t *testing.T) {
 	})
 }
 
+func TestQueryOfALoginShowsThePage(t *testing.T) {
+	inWorld(t, func(w world) {
+		for _, query := range []string{"state=x&code=y", "code=y&state=x", "state=", "break=1", "file=a&next=b", "filter=order"} {
+			require.Equal(w, "text/html; charset=utf-8", get(New(w.locker), "/?"+query).Header().Get("Content-Type"), query)
+		}
+	})
+}
+
 func TestServesOnlyItsFiles(t *testing.T) {
 	inWorld(t, func(w world) {
 		page := New(w.locker)
@@ -63,4 +71,5 @@ func TestImpossibleArgumentsPanic(t *testing.T) {
 	require.Panics(t, func() { New(nil) })
 	require.Panics(t, func() { WithLongHold(0) })
 	require.Panics(t, func() { WithLongQueue(0) })
+	require.Panics(t, func() { WithJobs(0, "export") })
 }

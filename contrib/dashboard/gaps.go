@@ -1,12 +1,13 @@
 package dashboard
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"os"
 	"slices"
-
-	"github.com/holdfast-go/holdfast"
+	"strings"
+	"time"
 )
 
 // gap is something that the page does not show.
@@ -15,40 +16,111 @@ type gap struct {
 
 	// Blind is set if the gap may hide a problem. The page then gives no all-clear.
 	Blind bool `json:"blind,omitempty"`
+
+	// Error is set if a call has failed, to the error as the library words it.
+	Error string `json:"error,omitempty"`
 }
 
+// part is something that a reading reads, and that can fail by itself.
+type part string
+
+const (
+	partStore     part = "The store"
+	partLocks     part = "Some locks"
+	partScan      part = "The keys that only a scan finds"
+	partDeadlocks part = "Deadlocks"
+	partDetails   part = "Labels and exact ages"
+	partLeaders   part = "Some leaders"
+	partJobs      part = "The jobs"
+	partChecks    part = "The server checks"
+)
+
 func blind(format string, args ...any) gap {
-	const maxLength = 300 // errors quote keys, which may be long
-	text := []rune(fmt.Sprintf(format, args...))
-	if len(text) > maxLength {
-		text = slices.Concat(text[:maxLength/2], []rune("…"), text[len(text)-maxLength/2:])
+	return gap{Text: fmt.Sprintf(format, args...), Blind: true}
+}
+
+// failure returns the gap of a part that could not be read. lastRead is zero if it never could.
+func failure(p part, err error, lastRead time.Time) gap {
+	g := blind("%s could not be read: %s.%s", p, explain(err), lastReadText(lastRead))
+	g.Error = shorten(err.Error())
+	return g
+}
+
+func lastReadText(at time.Time) string {
+	if at.IsZero() {
+		return ""
 	}
-	return gap{Text: string(text), Blind: true}
+	return fmt.Sprintf(" Last read %v ago.", time.Since(at).Round(time.Second))
+}
+
+// explain words an error for an operator. The library's errors may hide their causes from errors.Is, so it also goes by the text.
+func explain(err error) string {
+	text := err.Error()
+	says := func(phrases ...string) bool {
+		return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(text, phrase) })
+	}
+	switch {
+	case says("connection refused"):
+		return "the server refuses connections"
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), says("deadline exceeded", "i/o timeout"):
+		return "no reply came in time"
+	}
+	return shorten(strings.TrimSuffix(strings.TrimPrefix(text, "holdfast: "), "."))
+}
+
+// shorten drops the middle of a long text: errors quote keys, which may be long.
+func shorten(text string) string {
+	const maxLength = 300
+	runes := []rune(text)
+	if len(runes) <= maxLength {
+		return text
+	}
+	return string(runes[:maxLength/2]) + "…" + string(runes[len(runes)-maxLength/2:])
 }
 
 func gapsOf(found *reading) []gap {
-	return slices.Concat(lockGaps(found), deadlockGaps(found), leaderGaps(found), jobGaps(found), diagnosisGaps(found))
+	return slices.Concat(failures(found), lockGaps(found), deadlockGaps(found), leaderGaps(found), jobGaps(found), diagnosisGaps(found))
+}
+
+func failures(found *reading) (gaps []gap) {
+	for _, p := range []struct {
+		part part
+		err  error
+	}{
+		{partLocks, found.listErr},
+		{partScan, found.scan.err},
+		{partDeadlocks, found.deadlocks.err},
+		{partDetails, found.inspectErr},
+		{partLeaders, found.leaderErr},
+		{partJobs, found.jobs.err},
+		{partChecks, found.diagnosis.err},
+	} {
+		switch {
+		case p.err == nil:
+		case unsupported(p.err) && p.part != partLeaders: // leaders are read only if they are named or were seen
+		case errors.Is(p.err, errPending):
+			gaps = append(gaps, blind("%s are still being read.%s", p.part, lastReadText(found.lastRead[p.part])))
+		default:
+			gaps = append(gaps, failure(p.part, p.err, found.lastRead[p.part]))
+		}
+	}
+	return gaps
 }
 
 func lockGaps(found *reading) (gaps []gap) {
-	switch {
+	switch scan := found.scan; {
 	case unsupported(found.listErr):
 		return []gap{blind("This store cannot list its locks, their holders or their waiters.")}
-	case found.timedOut:
-		gaps = append(gaps, blind("The scan was stopped after %v, before it had seen all keys, so locks may be missing. "+
-			"A prefix makes it faster.", scanTimeout))
-	case found.listErr != nil:
-		gaps = append(gaps, blind("A part of the store could not be read, so locks may be missing: %v", found.listErr))
-	}
-	if found.omitted > 0 {
-		gaps = append(gaps, blind("%d of %d locks are left out. The page keeps those with the most waiters, and then the oldest; "+
-			"holdfast ls prints all.", found.omitted, found.total))
+	case scan.err != nil || scan.whole:
+	case !scan.covered:
+		gaps = append(gaps, blind("The scan has covered %.0f%% of the keys. Until it ends, locks of older versions, "+
+			"dead holders and other libraries may be missing, and so may jobs of older versions.", 100*scan.done))
+	default:
+		gaps = append(gaps, gap{Text: fmt.Sprintf("Locks that are shorter than a second may be missing. The latest scan of all keys "+
+			"ended %v ago, and the next has covered %d%%.", time.Since(scan.endedAt).Round(time.Second), int(100*scan.done)%100)})
 	}
 	if found.afterOutage {
 		gaps = append(gaps, blind("The store was unavailable less than %v ago. If it has restarted or failed over, it may have lost locks.", outageMemory))
-	}
-	if found.inspectErr != nil {
-		gaps = append(gaps, blind("Some locks lack their labels, and perhaps their waiters: %v", found.inspectErr))
 	}
 	return gaps
 }
@@ -64,16 +136,14 @@ func ageGaps(locks []lock) []gap {
 	if unknown == 0 {
 		return nil
 	}
-	return []gap{blind("The age of %d of the locks is not known: their holders run an older version, or their clocks are ahead. "+
-		"It counts from when this page first saw them.", unknown)}
+	return []gap{blind("The age of %d of the locks is not known: their holders run an older version or another library, or their clocks "+
+		"are ahead. It counts from when this page first saw them.", unknown)}
 }
 
 func deadlockGaps(found *reading) []gap {
 	switch d := found.deadlocks; {
 	case unsupported(d.err):
 		return []gap{blind("This store cannot show queues or deadlocks.")}
-	case d.err != nil:
-		return []gap{blind("The search for deadlocks has failed: %v", d.err)}
 	case len(d.value) > maxDeadlocks:
 		return []gap{blind("%d of %d deadlocks are left out; holdfast deadlocks prints all.", len(d.value)-maxDeadlocks, len(d.value))}
 	}
@@ -81,11 +151,6 @@ func deadlockGaps(found *reading) []gap {
 }
 
 func leaderGaps(found *reading) []gap {
-	for _, key := range slices.Sorted(maps.Keys(found.leaders)) {
-		if err := found.leaders[key].err; err != nil && !errors.Is(err, holdfast.ErrNotHeld) {
-			return []gap{blind("Some leaders could not be read: %v", err)}
-		}
-	}
 	// The only store that marks leaders, one Redis, is also the only one that has a diagnosis.
 	if unsupported(found.diagnosis.err) && len(found.leaders) == 0 {
 		return []gap{{Text: "This store does not mark leaders. Name their keys with dashboard.WithLeaders, or holdfast serve --leader."}}
@@ -97,10 +162,6 @@ func jobGaps(found *reading) []gap {
 	switch j := found.jobs; {
 	case unsupported(j.err):
 		return []gap{{Text: "This store cannot list jobs."}}
-	case errors.Is(j.err, errPending):
-		return []gap{{Text: "The search for jobs is still running."}}
-	case j.err != nil:
-		return []gap{blind("The jobs could not be read: %v", j.err)}
 	case len(j.value) > maxJobs:
 		return []gap{{Text: fmt.Sprintf("%d of %d jobs are left out; holdfast jobs prints all.", len(j.value)-maxJobs, len(j.value))}}
 	}
@@ -108,13 +169,8 @@ func jobGaps(found *reading) []gap {
 }
 
 func diagnosisGaps(found *reading) []gap {
-	switch err := found.diagnosis.err; {
-	case unsupported(err):
+	if unsupported(found.diagnosis.err) {
 		return []gap{{Text: "The page runs server checks only on one Redis. For a majority, run holdfast doctor."}}
-	case errors.Is(err, errPending):
-		return []gap{blind("The server checks are still running.")}
-	case err != nil:
-		return []gap{blind("The server checks have failed: %v", err)}
 	}
 	return nil
 }

@@ -15,7 +15,9 @@ const clockTolerance = time.Second
 type history struct {
 	now          time.Time // of the latest reading
 	holds        map[holdKey]sighting
-	lastComplete time.Time // when the latest reading began that has listed all locks
+	began        time.Time       // when that began
+	held         map[string]bool // the keys of those holds
+	lastComplete time.Time       // when the latest reading began that has listed all locks
 }
 
 type holdKey struct{ key, owner string }
@@ -26,24 +28,32 @@ type sighting struct {
 	longestTTL time.Duration // the store has only what is left of a lease, so this stands for its length
 }
 
-// record notes the holds of a reading, and forgets all others.
+// record notes the holds of a reading, and forgets all others. Copies of h stay as they are.
 func (h *history) record(found *reading, now time.Time) {
-	holds := make(map[holdKey]sighting)
+	holds, held := make(map[holdKey]sighting), make(map[string]bool)
 	for key, info := range found.locks {
+		held[key] = true
 		for _, holder := range info.Holders {
-			hold := holdKey{key, holder.Owner}
-			seen, ok := h.holds[hold]
-			if !ok {
-				seen = sighting{absent: h.lastComplete, firstSeen: now}
-			}
-			seen.longestTTL = max(seen.longestTTL, holder.TTL)
-			holds[hold] = seen
+			holds[holdKey{key, holder.Owner}] = h.sightingAt(now, key, holder)
 		}
 	}
-	h.now, h.holds = now, holds
-	if found.complete() {
+	h.now, h.holds, h.began, h.held = now, holds, found.started, held
+	if found.exhaustive() {
 		h.lastComplete = found.started
 	}
+}
+
+// sightingAt returns what is known of a hold that is seen at now.
+func (h *history) sightingAt(now time.Time, key string, holder holdfast.HolderInfo) sighting {
+	seen, ok := h.holds[holdKey{key, holder.Owner}]
+	if !ok {
+		seen = sighting{absent: h.lastComplete, firstSeen: now}
+		if h.held[key] { // by others
+			seen.absent = h.began
+		}
+	}
+	seen.longestTTL = max(seen.longestTTL, holder.TTL)
+	return seen
 }
 
 // age is for how long a lock has been held.
@@ -60,9 +70,9 @@ const (
 	atMost  bound = "atMost"
 )
 
-// age returns the age of a hold in the latest reading.
+// age returns the age of a hold at h.now.
 func (h *history) age(key string, holder holdfast.HolderInfo) age {
-	seen := h.holds[holdKey{key, holder.Owner}]
+	seen := h.sightingAt(h.now, key, holder)
 	claimed := cmp.Or(holder.Since, holder.Requested)
 	switch {
 	case claimed.IsZero() || claimed.After(seen.firstSeen.Add(clockTolerance)):
@@ -77,5 +87,5 @@ func (h *history) age(key string, holder holdfast.HolderInfo) age {
 
 // lease returns the longest TTL that was seen of a hold.
 func (h *history) lease(key string, holder holdfast.HolderInfo) time.Duration {
-	return h.holds[holdKey{key, holder.Owner}].longestTTL
+	return h.sightingAt(h.now, key, holder).longestTTL
 }

@@ -3,6 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -10,61 +11,69 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
-// listing is the locks that matter most among those that List has returned.
-type listing struct {
-	locks    map[string]holdfast.LockInfo // by key
-	total    int                          // how many List has returned
-	omitted  int                          // how many of them are not in locks
-	listErr  error                        // why List has not returned all
-	timedOut bool                         // listErr is due to scanTimeout
+// maxListed is how many locks a reading takes from List. A Survey has the same bound.
+const maxListed = 50_000
 
-	holderWaits bool // some waiter holds a lock, as in each deadlock
+// listing is the locks that one reading has found.
+type listing struct {
+	locks   map[string]holdfast.LockInfo // by key
+	listErr error                        // why some may be missing
+	scan    scanStatus
 }
 
-// complete reports whether each lock that was held throughout the scan is in the listing.
-func (l *listing) complete() bool { return l.listErr == nil && l.omitted == 0 }
+// complete reports whether each lock that has been held for a while is in the listing.
+func (l *listing) complete() bool { return l.listErr == nil && l.scan.covered }
 
-// listLocks goes through all locks and keeps maxLocks of them.
-func listLocks(locker *holdfast.Locker) listing {
-	deadline := time.Now().Add(scanTimeout)
-	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+// exhaustive reports whether even each short lock that was held throughout the reading is in the listing.
+func (l *listing) exhaustive() bool { return l.listErr == nil && l.scan.whole }
+
+func (l *listing) all() []holdfast.LockInfo { return slices.Collect(maps.Values(l.locks)) }
+
+// surveyLocks finds the locks on one Redis.
+func surveyLocks(s *scanner) listing {
+	l := listing{locks: make(map[string]holdfast.LockInfo), scan: s.advance()}
+	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
 	defer cancel()
-	l := listing{locks: make(map[string]holdfast.LockInfo)}
-	for info, err := range locker.List(ctx, "*") {
-		if err != nil {
-			// A socket's deadline may pass just before ctx is canceled.
-			l.listErr, l.timedOut = err, !time.Now().Before(deadline)
-			break
-		}
+	found, err := s.survey.Locks(ctx)
+	for _, info := range found {
 		l.locks[info.Key] = info
-		l.holderWaits = l.holderWaits || slices.ContainsFunc(info.Waiters, holdsLocks)
-		if len(l.locks) == 4*maxLocks {
-			l.trim()
-		}
 	}
-	l.trim()
-	l.total = len(l.locks) + l.omitted
+	l.listErr = err
 	return l
 }
 
-func holdsLocks(w holdfast.WaiterInfo) bool { return len(w.Holds) > 0 }
-
-// trim drops all but maxLocks locks. It keeps those with the most waiters, and then the oldest.
-func (l *listing) trim() {
-	if len(l.locks) <= maxLocks {
-		return
+// listLocks finds the locks on other stores, which go through all their keys each time.
+func listLocks(locker *holdfast.Locker) listing {
+	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
+	defer cancel()
+	l := listing{locks: make(map[string]holdfast.LockInfo), scan: scanStatus{covered: true, whole: true}}
+	for info, err := range locker.List(ctx, "*") {
+		if err == nil && len(l.locks) == maxListed {
+			err = fmt.Errorf("there are more than %d locks", maxListed)
+		}
+		if err != nil {
+			l.listErr = err
+			break
+		}
+		l.locks[info.Key] = info
 	}
-	ranked := slices.SortedFunc(maps.Values(l.locks), func(a, b holdfast.LockInfo) int {
+	return l
+}
+
+// foremost returns the keys of the maxLocks locks that matter most: those with the most waiters, and then the oldest.
+func (l *listing) foremost() (keys []string) {
+	ranked := l.all()
+	slices.SortFunc(ranked, func(a, b holdfast.LockInfo) int {
 		return cmp.Or(
 			cmp.Compare(len(b.Waiters), len(a.Waiters)),
 			earliestRequest(a).Compare(earliestRequest(b)),
 			cmp.Compare(a.Key, b.Key),
 		)
 	})
-	for _, info := range ranked[maxLocks:] {
-		delete(l.locks, info.Key)
-		l.omitted++
+	for _, info := range first(ranked, maxLocks) {
+		keys = append(keys, info.Key)
 	}
+	return keys
 }
 
 // earliestRequest returns when the oldest holder asked for a lock. It is zero if that is not known.

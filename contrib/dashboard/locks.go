@@ -57,7 +57,7 @@ const (
 
 func (l lock) mayBeOld() bool { return l.Kind == kindLeader || l.Kind == kindJob || l.Kind == kindKept }
 
-// problem is the worst thing that is wrong with a lock.
+// problem is the worst thing that is wrong with a lock or a job.
 type problem string
 
 const (
@@ -70,26 +70,29 @@ const (
 
 // locksOf returns the locks of a reading, the oldest first.
 func locksOf(found *reading, h *history, cfg config) (locks []lock) {
-	deadlocked := deadlockedKeys(found)
-	for key, info := range found.locks {
-		l := lock{
-			Key:         nameOf(key),
-			Kind:        kindOf(found, info),
-			Holders:     holdersOf(info, h),
-			HolderCount: len(info.Holders),
-			Waiters:     waitersOf(info),
-			WaiterCount: len(info.Waiters),
-		}
-		l.Problem = problemOf(l, cfg)
-		if deadlocked[key] {
-			l.Problem = inDeadlock
-		}
-		locks = append(locks, l)
+	for _, info := range found.locks {
+		locks = append(locks, lockOf(found, info, h, cfg))
 	}
 	slices.SortFunc(locks, func(a, b lock) int {
 		return cmp.Or(olderFirst(a.Holders[0], b.Holders[0]), cmp.Compare(a.Key.ID, b.Key.ID))
 	})
 	return locks
+}
+
+func lockOf(found *reading, info holdfast.LockInfo, h *history, cfg config) lock {
+	l := lock{
+		Key:         nameOf(info.Key),
+		Kind:        kindOf(found, info),
+		Holders:     holdersOf(info, h),
+		HolderCount: len(info.Holders),
+		Waiters:     waitersOf(info),
+		WaiterCount: len(info.Waiters),
+	}
+	l.Problem = problemOf(l, cfg)
+	if found.deadlocked[info.Key] {
+		l.Problem = inDeadlock
+	}
+	return l
 }
 
 func olderFirst(a, b holder) int { return cmp.Compare(b.Age.Value, a.Age.Value) }
@@ -118,7 +121,7 @@ func kindOf(found *reading, info holdfast.LockInfo) string {
 		return kindKept
 	case h.Detached:
 		return "detached"
-	case leads:
+	case leads || h.Leads:
 		return kindLeader
 	case isJob(found, info.Key):
 		return kindJob
@@ -152,7 +155,7 @@ func isJob(found *reading, key string) bool {
 		}
 		key = key[:at] // an auxiliary lock of a job
 	}
-	return slices.ContainsFunc(found.jobs.value, func(j holdfast.JobInfo) bool { return j.Key == key })
+	return found.hasJob(key)
 }
 
 func holdersOf(info holdfast.LockInfo, past *history) (holders []holder) {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -41,12 +42,21 @@ func get(h http.Handler, target string) *httptest.ResponseRecorder {
 }
 
 // view returns the state as a viewer gets it.
-func view(t require.TestingT, h http.Handler) *state {
-	reply := get(h, "/?state")
+func view(t require.TestingT, h http.Handler) *state { return viewWith(t, h, nil).state }
+
+func viewWith(t require.TestingT, h http.Handler, parameters url.Values) stateReply {
+	reply := get(h, "/?state&"+parameters.Encode())
 	require.Equal(t, http.StatusOK, reply.Code)
-	var s state
-	require.NoError(t, json.Unmarshal(reply.Body.Bytes(), &s))
-	return &s
+	decoded := stateReply{state: new(state)}
+	require.NoError(t, json.Unmarshal(reply.Body.Bytes(), &decoded))
+	return decoded
+}
+
+func keysOf(locks []lock) (keys []string) {
+	for _, l := range locks {
+		keys = append(keys, l.Key.Text)
+	}
+	return keys
 }
 
 func (s *state) lock(t require.TestingT, key string) lock {

@@ -13,20 +13,23 @@ import (
 )
 
 const (
-	scanTimeout   = 5 * time.Second // for each call that goes through all keys
+	listTimeout   = 5 * time.Second // for all locks, and again for the deadlocks
 	detailTimeout = 3 * time.Second // for the calls about single keys, all together
-	parallelCalls = 4
+	parallelCalls = 8
 
-	// After a reading the store is left alone for restFactor times as long as the reading took.
-	restFactor = 5
-	minRest    = 2 * time.Second
-	maxRest    = 30 * time.Second
+	minRest = 2 * time.Second
+
+	// restPerLock is for how long one Redis is left alone for each holder that was read: about 50 times what that costs it.
+	restPerLock = 250 * time.Microsecond
 
 	// outageMemory is for how long the page mentions an outage that it has seen.
 	outageMemory = time.Minute
 
 	// diagnoseEvery is long because Diagnose opens connections and writes probe keys.
 	diagnoseEvery = 5 * time.Minute
+
+	// probeKey is read to learn whether the store replies.
+	probeKey = "dashboard"
 )
 
 // reader reads the store. The cache never calls it concurrently.
@@ -34,17 +37,19 @@ type reader struct {
 	locker *holdfast.Locker
 	config config
 
-	history        history
-	lastOutage     time.Time
-	findsDeadlocks bool // the store is known to support Deadlocks
-	jobs           background[[]holdfast.JobInfo]
-	diagnosis      background[*holdfast.Diagnosis]
+	scanner    *scanner // nil unless the store is one Redis
+	history    history
+	leaders    seenLeaders
+	lastRead   map[part]time.Time
+	lastOutage time.Time
+	servers    []string // as of the latest diagnosis
+	jobs       background[[]holdfast.JobInfo]
+	diagnosis  background[*holdfast.Diagnosis]
 }
 
 func newReader(locker *holdfast.Locker, cfg config) *reader {
-	r := &reader{locker: locker, config: cfg}
-	r.jobs.call = func(ctx context.Context) ([]holdfast.JobInfo, error) { return locker.Jobs(ctx) }
-	r.diagnosis.call, r.diagnosis.every = locker.Diagnose, diagnoseEvery
+	r := &reader{locker: locker, config: cfg, scanner: newScanner(locker), leaders: make(seenLeaders), lastRead: make(map[part]time.Time)}
+	r.diagnosis.every = diagnoseEvery
 	r.diagnosis.bad = func(d *holdfast.Diagnosis) bool { return d.Err() != nil }
 	return r
 }
@@ -58,94 +63,124 @@ type result[T any] struct {
 // unsupported reports whether an error says that the store lacks a feature.
 func unsupported(err error) bool { return errors.Is(err, holdfast.ErrInvalid) }
 
-// reading is one look at the store. Each part may have failed by itself.
+// reading is one look at the store. Each part may have failed by itself. It is not changed once it is in a state.
 type reading struct {
 	started     time.Time
-	afterOutage bool // within outageMemory
+	afterOutage bool               // within outageMemory
+	lastRead    map[part]time.Time // when each part was last read without an error
 
 	listing
-	deadlocks result[[][]holdfast.DeadlockWait]
-	leaders   map[string]result[holdfast.Leader]
-	jobs      outcome[[]holdfast.JobInfo]
-	diagnosis outcome[*holdfast.Diagnosis]
-
+	deadlocks  result[[][]holdfast.DeadlockWait]
+	deadlocked map[string]bool // the keys in them
+	leaders    map[string]result[holdfast.Leader]
+	leaderErr  error // the first
+	jobs       outcome[[]holdfast.JobInfo]
+	diagnosis  outcome[*holdfast.Diagnosis]
 	inspectErr error // the first; such a lock has only what List returns
 }
 
 // read returns the current state of the store.
 func (r *reader) read() *state {
 	found := &reading{started: time.Now(), afterOutage: time.Since(r.lastOutage) < outageMemory}
-	found.listing = listLocks(r.locker)
+	found.listing = r.findLocks()
+	rest := r.restAfter(found)
 	if err := r.outage(found.listing); err != nil {
-		r.lastOutage = time.Now()
-		r.jobs.forget() // another server may come back
-		r.diagnosis.forget()
-		s := unavailableState(r.locker.Prefix(), err)
-		if !found.timedOut { // the store may have scanned all keys before it refused one
-			s.expires = time.Now().Add(restAfter(time.Since(found.started)))
-		}
-		return s
+		return r.unavailable(err)
 	}
 	found.deadlocks = r.findDeadlocks(found.listing)
+	found.deadlocked = deadlockedKeys(found)
 	r.readDetails(found)
 	r.history.record(found, time.Now())
 	took := time.Since(found.started)
 
-	found.jobs, found.diagnosis = r.jobs.get(), r.diagnosis.get()
-	if unsupported(found.listErr) && errors.Is(found.jobs.err, holdfast.ErrUnavailable) {
-		return unavailableState(r.locker.Prefix(), found.jobs.err)
-	}
-	s := newState(found, &r.history, r.config)
-	s.Prefix, s.Took = printable(r.locker.Prefix()), toMillis(took)
-	s.expires = time.Now().Add(restAfter(took))
+	r.jobs.scans = r.scanner == nil && !unsupported(found.listErr)
+	found.jobs, found.diagnosis = r.jobs.get(r.jobsCall(found.listing)), r.diagnosis.get(r.locker.Diagnose)
+	r.noteSuccesses(found)
+	s := newState(found, r.history, r.config)
+	s.Prefix, s.Servers, s.Took = printable(r.locker.Prefix()), r.servers, toMillis(took)
+	s.expires = time.Now().Add(rest)
 	return s
 }
 
-// restAfter returns for how long the store is left alone after a reading.
-func restAfter(took time.Duration) time.Duration { return min(max(restFactor*took, minRest), maxRest) }
-
-// outage returns an error if a listing is empty because the store does not answer.
-func (r *reader) outage(l listing) error {
-	switch {
-	case l.listErr == nil || unsupported(l.listErr) || l.total > 0:
-		return nil
-	case !l.timedOut:
-		return l.listErr
+func (r *reader) findLocks() listing {
+	if r.scanner != nil && r.scanner.isOutdated() {
+		r.scanner = newScanner(r.locker)
 	}
-	// A store with very many keys times out too, but it answers for a single key.
-	ctx, cancel := context.WithTimeout(context.Background(), detailTimeout)
-	defer cancel()
-	_, err := r.locker.Inspect(ctx, "dashboard")
-	if err != nil {
-		return l.listErr
+	if r.scanner == nil {
+		return listLocks(r.locker)
 	}
-	return nil
+	return surveyLocks(r.scanner)
 }
 
-// findDeadlocks scans the store again, unless the listing shows that there can be no deadlock.
-func (r *reader) findDeadlocks(l listing) (found result[[][]holdfast.DeadlockWait]) {
-	if r.findsDeadlocks && l.listErr == nil && !l.holderWaits {
-		return found
+// restAfter returns for how long the store is left alone after a listing that has just ended.
+func (r *reader) restAfter(found *reading) time.Duration {
+	if r.scanner == nil {
+		return max(restFactor*time.Since(found.started), minRest)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), scanTimeout)
+	const groupWeight = 8 // a lock with readers or places is read by a script
+	weight := 0
+	for _, info := range found.locks {
+		weight += len(info.Holders) + len(info.Waiters)
+		if !info.Holders[0].Exclusive() {
+			weight += groupWeight
+		}
+	}
+	return max(time.Duration(weight)*restPerLock, minRest)
+}
+
+// outage returns an error if a listing is empty and the store does not reply for a single key either.
+func (r *reader) outage(l listing) error {
+	if l.listErr == nil || len(l.locks) > 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), detailTimeout)
 	defer cancel()
-	found.value, found.err = r.locker.Deadlocks(ctx)
-	r.findsDeadlocks = !unsupported(found.err)
+	_, err := r.locker.Inspect(ctx, probeKey)
+	if unsupported(err) {
+		_, err = r.locker.Leader(ctx, probeKey) // on etcd and ZooKeeper this needs a quorum
+	}
+	if unsupported(err) {
+		_, err = r.locker.Jobs(ctx, probeKey)
+	}
+	if unsupported(err) || errors.Is(err, holdfast.ErrNotHeld) {
+		return nil
+	}
+	return err
+}
+
+// unavailable returns the state of an outage, and forgets what may be untrue of the server that comes back.
+func (r *reader) unavailable(err error) *state {
+	r.lastOutage = time.Now()
+	r.scanner = newScanner(r.locker)
+	r.jobs.forget()
+	r.diagnosis.forget()
+	s := unavailableState(r.locker.Prefix(), err, r.lastRead[partStore])
+	s.Servers = r.servers
+	return s
+}
+
+func (r *reader) findDeadlocks(l listing) (found result[[][]holdfast.DeadlockWait]) {
+	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
+	defer cancel()
+	if r.scanner != nil {
+		found.value, found.err = r.scanner.survey.Deadlocks(ctx, l.all())
+	} else {
+		found.value, found.err = r.locker.Deadlocks(ctx)
+	}
 	return found
 }
 
-// readDetails adds what List does not return: labels, exact ages, and leaders.
+// readDetails adds what a listing lacks: labels, exact ages, and leaders.
 func (r *reader) readDetails(found *reading) {
 	ctx, cancel := context.WithTimeout(context.Background(), detailTimeout)
 	defer cancel()
 
-	keys := slices.Collect(maps.Keys(found.locks))
+	keys := found.foremost()
 	for _, cycle := range first(found.deadlocks.value, maxDeadlocks) {
 		for _, wait := range first(cycle, maxSteps) {
 			keys = append(keys, wait.Key)
 		}
 	}
-	leaderKeys := slices.Clone(r.config.leaders)
 	for key, inspected := range callEach(ctx, keys, r.locker.Inspect) {
 		switch info := inspected.value; {
 		case inspected.err != nil:
@@ -154,12 +189,35 @@ func (r *reader) readDetails(found *reading) {
 			delete(found.locks, key)
 		default:
 			found.locks[key] = info
-			if info.Holders[0].Leads {
-				leaderKeys = append(leaderKeys, key)
-			}
 		}
 	}
-	found.leaders = callEach(ctx, leaderKeys, r.locker.Leader)
+	r.readLeaders(found)
+}
+
+// noteSuccesses records which parts of a reading have succeeded.
+func (r *reader) noteSuccesses(found *reading) {
+	note := func(p part, at time.Time, err error) {
+		if err == nil {
+			r.lastRead[p] = at
+		}
+	}
+	note(partStore, found.started, nil)
+	note(partLocks, found.started, found.listErr)
+	note(partScan, found.scan.endedAt, nil)
+	note(partDeadlocks, found.started, found.deadlocks.err)
+	note(partDetails, found.started, found.inspectErr)
+	note(partLeaders, found.started, found.leaderErr)
+	note(partJobs, found.jobs.at, found.jobs.err)
+	note(partChecks, found.diagnosis.at, found.diagnosis.err)
+	found.lastRead = maps.Clone(r.lastRead)
+
+	if found.diagnosis.err == nil {
+		r.servers = nil
+		for _, f := range found.diagnosis.value.Findings {
+			r.servers = append(r.servers, f.Server)
+		}
+		r.servers = slices.Compact(r.servers) // findings are sorted by server
+	}
 }
 
 // callEach calls fn once for each distinct key, a few at a time.

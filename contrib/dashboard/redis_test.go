@@ -1,7 +1,10 @@
 package dashboard
 
 import (
+	"context"
 	"fmt"
+	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -37,7 +40,7 @@ func eventually(t *testing.T, locker *holdfast.Locker, check func(c *assert.Coll
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		h := New(locker)
 		s := view(c, h)
-		if slices.ContainsFunc(s.Gaps, func(g gap) bool { return strings.Contains(g.Text, "still running") }) {
+		if slices.ContainsFunc(s.Gaps, func(g gap) bool { return strings.Contains(g.Text, "still being read") }) {
 			time.Sleep(minRest)
 			s = view(c, h)
 		}
@@ -146,7 +149,7 @@ func TestClusterWithoutOneMasterIsIncomplete(t *testing.T) {
 	eventually(t, newLocker(t, client), func(c *assert.CollectT, s *state) {
 		require.NotEmpty(c, s.Locks, "those of the other masters")
 		require.False(c, s.Complete)
-		require.Contains(c, s.blindSpots(), "locks may be missing")
+		require.Contains(c, s.blindSpots(), "could not be read")
 	})
 }
 
@@ -167,7 +170,7 @@ func TestCostToRedis(t *testing.T) {
 	count := redistest.EachCommand(func(cmd redis.Cmder) {
 		commands.Add(1)
 		switch text := cmd.String(); {
-		case strings.HasPrefix(text, "scan 0 match * "):
+		case strings.HasPrefix(text, "scan 0 "):
 			scans.Add(1)
 		case strings.HasPrefix(text, "config get maxmemory-policy"):
 			diagnoses.Add(1)
@@ -198,26 +201,104 @@ func TestCostToRedis(t *testing.T) {
 	})
 }
 
-func TestScanThatTimesOutIsNoAllClear(t *testing.T) {
-	endlessKeys := func(cmds []redis.Cmder, send func() error) error {
-		err := send()
-		if scan, ok := cmds[0].(*redis.ScanCmd); ok && err == nil {
-			time.Sleep(time.Second)
-			scan.SetVal(nil, 1)
+// manyKeys makes each scan take this many steps of 10 ms, and find its keys in the last. It adds that time to spent.
+func manyKeys(steps int, spent *time.Duration) redistest.Hook {
+	taken := 0
+	return func(cmds []redis.Cmder, send func() error) error {
+		scan, ok := cmds[0].(*redis.ScanCmd)
+		if !ok {
+			return send()
 		}
-		return err
+		time.Sleep(10 * time.Millisecond)
+		*spent += 10 * time.Millisecond
+		taken++
+		if taken%steps != 0 {
+			scan.SetVal(nil, 1)
+			return nil
+		}
+		scan.Args()[1] = 0 // the cursor
+		return send()
 	}
-	inMiniredis(t, endlessKeys, func(t *testing.T, locker *holdfast.Locker) {
-		page := New(locker)
-		s := view(t, page)
-		require.Empty(t, s.Unavailable)
-		require.False(t, s.Complete)
-		require.Contains(t, s.blindSpots(), "The scan was stopped after 5s")
+}
 
-		start := time.Now()
-		time.Sleep(20 * time.Second)
-		view(t, page)
-		require.Equal(t, 20*time.Second, time.Since(start), "a slow reading is followed by a long rest")
-		time.Sleep(backgroundTimeout)
+func TestBesideMillionsOfKeys(t *testing.T) {
+	var spent time.Duration
+	inMiniredis(t, manyKeys(500, &spent), func(t *testing.T, locker *holdfast.Locker) {
+		held, err := locker.Acquire(t.Context(), "order", holdfast.WithMaxHold(holdfast.Unlimited))
+		require.NoError(t, err)
+		defer held.Release()
+		left, err := locker.Acquire(t.Context(), "left behind", holdfast.WithTTL(time.Hour))
+		require.NoError(t, err)
+		require.NoError(t, left.Detach())
+		require.NoError(t, locker.Do(t.Context(), "export", nothing, holdfast.EachTick(time.Hour)))
+		go func() { _ = locker.Lead(t.Context(), "scheduler", forever) }()
+		time.Sleep(time.Second)
+
+		page, opened := New(locker), time.Now()
+		s := view(t, page)
+		require.Less(t, time.Since(opened), time.Second)
+		require.ElementsMatch(t, []string{"order", "scheduler"}, keysOf(s.Locks))
+		require.Len(t, s.Leaders, 1)
+		require.Len(t, s.Jobs, 1)
+		require.False(t, s.Complete)
+		require.Contains(t, s.blindSpots(), "The scan has covered")
+		require.Equal(t, []string{"left behind"}, keysOf(viewWith(t, page, url.Values{"filter": {"left behind"}}).Matches.Locks))
+
+		for time.Since(opened) < 4*time.Minute {
+			time.Sleep(minRest)
+			s = view(t, page)
+		}
+		require.Less(t, spent, time.Since(opened)/30)
+		require.ElementsMatch(t, []string{"order", "scheduler", "left behind"}, keysOf(s.Locks))
+		require.True(t, s.Complete)
+		require.Empty(t, s.blindSpots())
+
+		time.Sleep(2 * scanMemory)
+		require.False(t, view(t, page).Complete, "an old scan does not count")
 	})
+}
+
+func pass(_ []redis.Cmder, send func() error) error { return send() }
+
+func TestLeaderThatHasStoppedIsMissed(t *testing.T) {
+	inMiniredis(t, pass, func(t *testing.T, locker *holdfast.Locker) {
+		ctx, stop := context.WithCancel(t.Context())
+		go func() { _ = locker.Lead(ctx, "scheduler", forever) }()
+		time.Sleep(time.Second)
+		page := New(locker)
+		require.NotEmpty(t, view(t, page).Leaders[0].Holder)
+
+		stop()
+		time.Sleep(time.Minute)
+		require.Equal(t, []leader{{Key: nameOf("scheduler")}}, view(t, page).Leaders)
+		time.Sleep(leaderMemory)
+		require.Empty(t, view(t, page).Leaders)
+	})
+}
+
+func TestFailedPartSaysWhenItWasLastRead(t *testing.T) {
+	var failing atomic.Bool
+	timeOut := func(cmds []redis.Cmder, send func() error) error {
+		if failing.Load() && strings.HasPrefix(cmds[0].String(), "zrange holdfast:jobs") {
+			return fmt.Errorf("read tcp: %w", os.ErrDeadlineExceeded)
+		}
+		return send()
+	}
+	inMiniredis(t, timeOut, func(t *testing.T, locker *holdfast.Locker) {
+		page := New(locker)
+		require.Empty(t, view(t, page).blindSpots())
+		failing.Store(true)
+		time.Sleep(28 * time.Second)
+		require.Equal(t, "The jobs could not be read: no reply came in time. Last read 28s ago.", view(t, page).blindSpots())
+	})
+}
+
+func TestAddressOutlastsTheServer(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	page := New(newLocker(t, server.Client(func(o *redis.Options) { o.DialerRetries, o.MaxRetries = 1, -1 })))
+	require.Eventually(t, func() bool { return len(view(t, page).Servers) > 0 }, 2*time.Minute, 20*time.Millisecond)
+	server.Kill()
+	require.Eventually(t, func() bool { return view(t, page).Unavailable != "" }, 2*time.Minute, 20*time.Millisecond)
+	require.Equal(t, []string{server.Addr()}, view(t, page).Servers)
 }

@@ -1,8 +1,6 @@
 package dashboard
 
 import (
-	"errors"
-	"maps"
 	"slices"
 	"time"
 
@@ -15,73 +13,81 @@ const (
 	maxHolders   = 10 // of one lock
 	maxWaiters   = 10 // of one lock
 	maxHolds     = 5  // of one waiter
+	maxLeaders   = 1000
 	maxJobs      = 100
 	maxDeadlocks = 5
 	maxSteps     = 12 // of one deadlock
 	maxWaits     = 30 // in the drawing, beside those of deadlocks
+	maxGroups    = 6
+	maxExamples  = 3 // of one group
 )
 
 // state is all that the page shows. It is not changed once it is in the cache.
 type state struct {
 	started, expires time.Time
 
-	Prefix      string `json:"prefix"`
-	Unavailable string `json:"unavailable,omitempty"` // why the store cannot be read; nothing below is set then
+	// For a viewer's search.
+	found   *reading
+	history history
+	all     []lock
+
+	Prefix      string   `json:"prefix"`
+	Servers     []string `json:"servers,omitempty"`
+	Unavailable string   `json:"unavailable,omitempty"` // why the store cannot be read; only Gaps is set below then
 
 	Took     millis `json:"took"` // the reading; the next one will take about as long
 	CanBreak bool   `json:"canBreak"`
 	CanList  bool   `json:"canList"`
-	Complete bool   `json:"complete"` // a lock that is not in Locks is free
+	Complete bool   `json:"complete"` // no lock that has been held for a while is missing from the counts
 	Gaps     []gap  `json:"gaps,omitempty"`
 
-	Deadlocks []deadlock `json:"deadlocks,omitempty"`
-	Locks     []lock     `json:"locks,omitempty"` // the oldest first
-	Omitted   int        `json:"omitted"`         // locks
+	Counts    map[problem]int `json:"counts,omitempty"`
+	Deadlocks []deadlock      `json:"deadlocks,omitempty"`
+	Groups    []group         `json:"groups,omitempty"`
+	Locks     []lock          `json:"locks,omitempty"` // the oldest first; if some are omitted, those with the most waiters
+	Omitted   int             `json:"omitted"`         // locks
 
 	Waits        []wait `json:"waits,omitempty"`
 	OmittedWaits int    `json:"omittedWaits"`
 
 	Leaders    []leader           `json:"leaders,omitempty"`
-	Jobs       []job              `json:"jobs,omitempty"`
-	JobsAgo    millis             `json:"jobsAgo"` // the age of Jobs
+	Jobs       []job              `json:"jobs,omitempty"` // those with a problem first
+	JobsAgo    millis             `json:"jobsAgo"`        // the age of Jobs
 	Findings   []holdfast.Finding `json:"findings,omitempty"`
 	CheckedAgo millis             `json:"checkedAgo"` // the age of Findings
 }
 
-type leader struct {
-	Key          name   `json:"key"`
-	Holder       string `json:"holder,omitempty"` // empty if nobody leads
-	Announcement string `json:"announcement,omitempty"`
-	Term         int64  `json:"term,omitempty,string"` // may be too large for a JavaScript number
-}
-
-type job struct {
-	Key       name   `json:"key"`
-	LastTick  string `json:"lastTick,omitempty"`
-	Age       millis `json:"age"` // negative if LastTick is in the future
-	RunningOn string `json:"runningOn,omitempty"`
-}
-
-func unavailableState(prefix string, err error) *state {
+func unavailableState(prefix string, err error, lastRead time.Time) *state {
 	now := time.Now()
-	return &state{started: now, expires: now.Add(minRest), Prefix: printable(prefix), Unavailable: err.Error()}
+	return &state{
+		started: now, expires: now.Add(minRest),
+		Prefix: printable(prefix), Unavailable: err.Error(), Gaps: []gap{failure(partStore, err, lastRead)},
+	}
 }
 
-func newState(found *reading, h *history, cfg config) *state {
+func newState(found *reading, h history, cfg config) *state {
+	locks, jobs := locksOf(found, &h, cfg), jobsOf(found, cfg)
+	if len(locks) > maxLocks {
+		locks = byWaiters(locks)
+	}
 	s := &state{
 		started:   found.started,
+		found:     found,
+		history:   h,
+		all:       locks,
 		CanBreak:  cfg.canBreak,
 		CanList:   !unsupported(found.listErr),
 		Complete:  found.complete(),
-		Gaps:      gapsOf(found),
+		Gaps:      slices.Concat(gapsOf(found), ageGaps(locks)),
+		Counts:    countProblems(found, locks, jobs),
 		Deadlocks: deadlocksOf(found, h.now),
-		Locks:     locksOf(found, h, cfg),
-		Omitted:   found.omitted,
+		Groups:    first(groupsOf(locks), maxGroups),
+		Locks:     first(locks, maxLocks),
+		Omitted:   max(0, len(locks)-maxLocks),
 		Leaders:   leadersOf(found),
-		Jobs:      jobsOf(found),
+		Jobs:      first(jobs, maxJobs),
 	}
-	s.Gaps = append(s.Gaps, ageGaps(s.Locks)...)
-	s.Waits, s.OmittedWaits = waitsOf(found, s.Locks)
+	s.Waits, s.OmittedWaits = waitsOf(found, locks)
 	if found.jobs.err == nil {
 		s.JobsAgo = toMillis(time.Since(found.jobs.at))
 	}
@@ -89,31 +95,4 @@ func newState(found *reading, h *history, cfg config) *state {
 		s.Findings, s.CheckedAgo = found.diagnosis.value.Findings, toMillis(time.Since(found.diagnosis.at))
 	}
 	return s
-}
-
-func leadersOf(found *reading) (leaders []leader) {
-	for _, key := range slices.Sorted(maps.Keys(found.leaders)) {
-		l := found.leaders[key]
-		if l.err != nil && !errors.Is(l.err, holdfast.ErrNotHeld) {
-			continue // it is among the gaps
-		}
-		leaders = append(leaders, leader{
-			Key:          nameOf(key),
-			Holder:       printable(l.value.Holder),
-			Announcement: printable(l.value.Announcement),
-			Term:         int64(l.value.Term),
-		})
-	}
-	return leaders
-}
-
-func jobsOf(found *reading) (jobs []job) {
-	for _, j := range first(found.jobs.value, maxJobs) {
-		view := job{Key: nameOf(j.Key), Age: millis(j.Age.Milliseconds()), RunningOn: printable(j.Holder)}
-		if !j.LastTick.IsZero() {
-			view.LastTick = j.LastTick.UTC().Format(time.RFC3339)
-		}
-		jobs = append(jobs, view)
-	}
-	return jobs
 }

@@ -1,8 +1,10 @@
 package dashboard
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -101,7 +103,7 @@ func TestNoAllClearJustAfterAnOutage(t *testing.T) {
 }
 
 func TestGapsShortenLongKeys(t *testing.T) {
-	text := blind("inspect %q: no permission", strings.Repeat("я", 3000)).Text
+	text := explain(fmt.Errorf("holdfast: inspect %q: no permission", strings.Repeat("я", 3000)))
 	require.Regexp(t, `^inspect "я{100,150}…я{100,150}": no permission$`, text)
 }
 
@@ -165,9 +167,8 @@ func TestPageIsBounded(t *testing.T) {
 
 		s := view(w, New(w.locker))
 		require.Len(w, s.Locks, maxLocks)
-		require.Equal(w, "oldest", s.Locks[0].Key.Text)
-		require.False(w, s.Complete)
-		require.Contains(w, s.blindSpots(), "802 of 1002 locks are left out")
+		require.Equal(w, []string{"youngest", "oldest"}, keysOf(s.Locks[:2]))
+		require.Equal(w, 802, s.Omitted)
 		contended := s.lock(w, "youngest")
 		require.Equal(w, []int{maxHolders, 3 * maxHolders, maxWaiters, 2 * maxWaiters},
 			[]int{len(contended.Holders), contended.HolderCount, len(contended.Waiters), contended.WaiterCount})
@@ -256,11 +257,102 @@ func TestAgesAreBoundedByWhatWasSeen(t *testing.T) {
 	}
 	for name, test := range tests {
 		var h history
-		h.record(&reading{started: start}, start) // the lock is free
+		h.record(&reading{started: start, listing: listing{scan: scanStatus{whole: true}}}, start) // the lock is free
 		held := listing{locks: map[string]holdfast.LockInfo{"order": {Holders: []holdfast.HolderInfo{test.holder}}}}
 		for _, now := range []time.Time{start.Add(2 * time.Second), start.Add(12 * time.Second)} {
 			h.record(&reading{started: now, listing: held}, now)
 		}
 		require.Equal(t, test.want, h.age("order", test.holder), name)
 	}
+}
+
+func TestNextHolderIsNoOlderThanThePreviousReading(t *testing.T) {
+	start := time.Now()
+	heldBy := func(holder holdfast.HolderInfo) listing {
+		return listing{locks: map[string]holdfast.LockInfo{"order": {Holders: []holdfast.HolderInfo{holder}}}}
+	}
+	next := holdfast.HolderInfo{Owner: "next", Requested: start.Add(-time.Hour)}
+	var h history // no reading is exhaustive, as on a large server
+	h.record(&reading{started: start, listing: heldBy(holdfast.HolderInfo{Owner: "stuck"})}, start)
+	h.record(&reading{started: start.Add(minRest), listing: heldBy(next)}, start.Add(minRest))
+	require.Equal(t, age{2000, atMost}, h.age("order", next))
+}
+
+func TestEqualProblemsAreGroupedAndAllAreCounted(t *testing.T) {
+	inWorld(t, func(w world) {
+		batch := w.process("batch")
+		for i := range 1000 {
+			w.hold(batch, fmt.Sprint("order:", i))
+		}
+		w.hold(w.process("other"), "report")
+		w.queue(w.Context(), w.process("customer"), "order:711")
+		time.Sleep(2 * time.Minute)
+
+		s := view(w, New(w.locker))
+		require.Equal(w, 1001, s.Counts[longHold])
+		var groups []string
+		for _, g := range s.Groups {
+			groups = append(groups, fmt.Sprint(g.Count, " ", keysOf(g.Examples)))
+		}
+		require.Equal(w, []string{"1 [order:711]", "999 [order:0 order:1 order:10]", "1 [report]"}, groups)
+	})
+}
+
+func TestProblemsOfJobs(t *testing.T) {
+	inWorld(t, func(w world) {
+		run := func(key string, err error) {
+			_ = w.locker.Do(w.Context(), key, func(context.Context) error { return err }, holdfast.EachTick(time.Minute))
+		}
+		run("late", nil)
+		run("broken", nil)
+		run("mended", io.EOF)
+		for range 78 {
+			time.Sleep(time.Minute)
+			run("hopeless", io.EOF)
+		}
+		run("broken", io.EOF)
+		run("mended", nil)
+		for i := range maxJobs {
+			run(fmt.Sprint("a", i), nil)
+		}
+
+		s := view(w, New(w.locker, WithJobs(time.Hour, "late", "mended", "unheard of")))
+		got := make(map[string]problem)
+		for _, j := range s.Jobs[:5] {
+			got[j.Key.Text] = j.Problem
+		}
+		require.Equal(w, map[string]problem{"broken": failingJob, "hopeless": failingJob, "late": overdueJob, "unheard of": overdueJob, "a0": ""}, got)
+		require.Equal(w, map[problem]int{inDeadlock: 0, failingJob: 2, overdueJob: 2}, s.Counts)
+	})
+	require.Equal(t, unfinishedJob, problemOfJob(holdfast.JobInfo{}, 0))
+	require.Equal(t, overdueJob, problemOfJob(holdfast.JobInfo{LastTick: time.Now(), Age: -2 * time.Hour}, time.Hour))
+}
+
+// consensusStore has what etcd and ZooKeeper have. Like them, it does not fail without a quorum, but waits.
+type consensusStore struct {
+	jobStore
+	store.LeaderReader
+}
+
+func TestLossAndReturnOfAQuorum(t *testing.T) {
+	inWorld(t, func(w world) {
+		require.NoError(w, w.locker.Do(w.Context(), "export", nothing, holdfast.EachTick(time.Hour)))
+		s := w.locker.Store()
+		locker, err := holdfast.NewWithStore(consensusStore{jobStore{s, s.(store.TickStore), s.(store.TickLister)}, s.(store.LeaderReader)},
+			holdfast.WithPrefix("app:"))
+		require.NoError(w, err)
+		defer locker.Close()
+		page := New(locker)
+		require.Len(w, view(w, page).Jobs, 1)
+
+		w.server.Hang()
+		for range 10 {
+			time.Sleep(minRest)
+			require.NotEmpty(w, view(w, page).Unavailable)
+		}
+		require.Equal(w, "The store could not be read: no reply came in time. Last read 50s ago.", view(w, page).blindSpots())
+		w.server.Answer()
+		time.Sleep(minRest)
+		require.Len(w, view(w, page).Jobs, 1)
+	})
 }

@@ -4,6 +4,8 @@
 const retryAfter = 2000;
 const requestTimeout = 25000;
 const grace = 4000; // how late a refresh may be before the page stops calling itself current
+const maxAge = 15000; // of a reading that counts as current, even if no newer one is due
+const typingPause = 200;
 
 const page = {
   state: null, // the latest reading; null before the first and after a failure
@@ -31,41 +33,40 @@ async function refresh() {
     receive(await fetchState(AbortSignal.any([request.signal, AbortSignal.timeout(requestTimeout)])));
   } catch (error) {
     if (request.signal.aborted) return;
-    fail("This page’s server does not answer", error.message);
+    fail("This page’s server does not answer", `${error.message}.`);
   }
   page.timer = setTimeout(refresh, page.state?.refreshIn ?? retryAfter);
   render();
 }
 
 async function fetchState(signal) {
-  const response = await fetch(endpoint("state"), { signal });
+  const response = await fetch(endpoint(`state&${new URLSearchParams({ filter: byId("filter").value, lock: openedID() })}`), { signal });
   if (!response.ok) throw new Error(`Status ${response.status}`);
-  const empty = { gaps: [], deadlocks: [], locks: [], waits: [], leaders: [], jobs: [], findings: [] };
+  const empty = { servers: [], counts: {}, groups: [], gaps: [], deadlocks: [], locks: [], waits: [], leaders: [], jobs: [], findings: [] };
   return { ...empty, ...await response.json() };
 }
 
 function receive(state) {
   update(byId("scope"), scopeView(state));
   if (state.unavailable) {
-    fail("The store cannot be read", state.unavailable);
+    fail("The store cannot be read", state.gaps[0].text, state.unavailable);
     return;
   }
   Object.assign(page, { state, failure: null, receivedAt: Date.now() });
   page.timeline.record(state);
 }
 
-/** Names what the page looks at. Only the server checks know the address. */
-function scopeView({ prefix, findings }) {
-  const servers = [...new Set(findings.map((finding) => finding.server))];
+/** Names what the page looks at. */
+function scopeView({ prefix, servers }) {
   return [
     prefix ? ["prefix ", html("code", {}, prefix)] : "no prefix",
     servers.length > 0 && [" on ", servers.length === 1 ? html("code", {}, servers[0]) : plural(servers.length, "server")],
   ];
 }
 
-function fail(title, cause) {
+function fail(title, cause, error) {
   page.state = null;
-  page.failure = { level: "bad", title, text: `${cause}. Locks may still be held. This page keeps trying.` };
+  page.failure = { level: "bad", title, error, text: `${cause} Locks may still be held. This page keeps trying.` };
 }
 
 /** Reports whether the latest reading should have been replaced by now. */
@@ -74,51 +75,72 @@ function isOverdue() {
   return state !== null && Date.now() > receivedAt + state.refreshIn + state.took + grace;
 }
 
+function readingAge() {
+  return page.state.age + Date.now() - page.receivedAt;
+}
+
+function isCurrent() {
+  return page.state !== null && !isOverdue() && readingAge() <= maxAge;
+}
+
 function render() {
   const { state } = page;
-  const problems = state ? problemsOf(state) : [];
-  const verdict = currentVerdict(problems);
-  document.title = `${verdict.title} · holdfast`;
-  update(byId("verdict"), verdictView(verdict));
   byId("reading").hidden = !state;
   byId("reading").classList.toggle("overdue", isOverdue());
-  if (state) renderReading(state, problems);
-  renderFreshness();
+  if (state) renderReading(state, problemsOf(state));
+  renderStatus();
   renderDetail();
 }
 
-function currentVerdict(problems) {
+function currentVerdict() {
   if (!page.state) return page.failure ?? { level: "unknown", title: "Reading the locks…" };
   if (isOverdue()) return { level: "unknown", title: "Waiting for a new reading", text: "What you see below is not current." };
-  return verdictOf(page.state, problems);
+  return verdictOf(page.state, isCurrent());
 }
 
 function renderReading(state, problems) {
   // The drawing explains problems. Without any it goes last, where its changes do not move the table.
   const drawing = drawingView(state);
   const troubled = problems.length > 0;
-  update(byId("attention"), gapsView(state.gaps.filter((gap) => gap.blind)), troubled && html("div", { class: "trouble" }, problemsView(problems), drawing));
+  update(byId("attention"), gapsView(state.gaps.filter((gap) => gap.blind)), troubled && html("div", { class: "trouble" }, problemsView(problems, state), drawing));
   update(byId("panels"),
     html("div", { class: "columns" }, leadersView(state), jobsView(state), checksView(state)),
     !troubled && drawing,
     html("footer", {}, state.gaps.filter((gap) => !gap.blind).map((gap) => note(gap.text))));
   byId("locks").hidden = !state.canList;
   update(byId("lock-count"), lockCountInWords(state));
-  update(byId("lock-table"), lockTableView(state, byId("filter").value));
+  update(byId("lock-table"), lockTableView(state));
 }
 
-function renderFreshness() {
-  const { state } = page;
-  const age = state && state.age + Date.now() - page.receivedAt;
-  const live = state && !isOverdue();
-  update(byId("freshness"), html("span", { class: live ? "ok" : "unknown" },
-    state ? `read ${formatAgo(age)}` : "no current reading"));
+/** Shows the headline and the age of the reading, which change with time alone. */
+function renderStatus() {
+  const verdict = currentVerdict();
+  document.title = `${verdict.title} · holdfast`;
+  update(byId("verdict"), verdictView(verdict));
+
+  const partial = page.state?.gaps.some((gap) => gap.error);
+  update(byId("freshness"), html("span", { class: isCurrent() && !partial ? "ok" : "unknown" },
+    page.state ? `${partial ? "partly read" : "read"} ${formatAgo(readingAge())}` : "no current reading"));
 }
 
-/** Shows the lock that the URL's fragment names. */
+/** Returns the ID of the lock that the URL's fragment names. A fragment with other characters, as after a login, names none. */
+function openedID() {
+  return /^#([\w-]+)$/.exec(location.hash)?.[1] ?? "";
+}
+
+/** Puts the filter into the URL, and asks the server after a pause in the typing. */
+function filterChanged() {
+  const url = new URL(location.href);
+  url.search = byId("filter").value && new URLSearchParams({ filter: byId("filter").value });
+  history.replaceState(null, "", url);
+  page.request?.abort();
+  clearTimeout(page.timer);
+  page.timer = setTimeout(refresh, typingPause);
+}
+
 function renderDetail() {
   const dialog = byId("detail");
-  const id = location.hash.slice(1);
+  const id = openedID();
   if (!id) {
     dialog.close();
     return;
@@ -130,6 +152,7 @@ function renderDetail() {
 function closeDetail() {
   history.replaceState(null, "", location.href.split("#")[0]);
   byId("detail").close();
+  update(byId("detail-notice"));
 }
 
 document.addEventListener("click", ({ target }) => {
@@ -142,10 +165,22 @@ document.addEventListener("visibilitychange", () => {
   render();
   refresh();
 });
-window.addEventListener("hashchange", renderDetail);
+document.addEventListener("click", ({ target }) => {
+  const filter = target.closest("[data-filter]")?.dataset.filter;
+  if (!filter) return;
+  byId("filter").value = filter;
+  byId("locks").scrollIntoView();
+  filterChanged();
+});
+window.addEventListener("hashchange", () => {
+  update(byId("detail-notice"));
+  renderDetail();
+  refresh();
+});
 byId("detail").addEventListener("cancel", closeDetail);
-byId("filter").addEventListener("input", render);
+byId("filter").value = new URLSearchParams(location.search).get("filter") ?? "";
+byId("filter").addEventListener("input", filterChanged);
 enableBreaking(endpoint("break"), refresh);
-setInterval(() => (isOverdue() ? render() : renderFreshness()), 1000);
+setInterval(() => (isOverdue() ? render() : renderStatus()), 1000);
 render();
 refresh();

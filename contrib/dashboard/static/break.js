@@ -30,8 +30,18 @@ function enableBreaking(url, onSent) {
       update(byId("confirm-error"), failure);
       if (!failure) dialog.close();
     }
+    if (!failure) announceBreak(sent);
     onSent();
   });
+}
+
+/** Says what was broken. That takes the focus, which would else return to a button that may soon be the next holder's. */
+function announceBreak({ key, owner }) {
+  const notices = byId("detail").open ? [byId("notice"), byId("detail-notice")] : [byId("notice")];
+  for (const notice of notices) {
+    update(notice, "Broke ", html("code", {}, key.text), ` at ${formatClock(Date.now())}. Its owner was `, html("code", {}, owner.text), ".");
+  }
+  notices.at(-1).focus();
 }
 
 /** Returns why the request has failed, or null. */

@@ -3,20 +3,23 @@
 
 /** Returns the view of the lock with this ID. state is null while the page has nothing current to show. */
 function detailView(id, state, timeline) {
-  const lock = state?.locks.find((lock) => lock.key.id === id);
-  const key = lock?.key ?? timeline.key(id);
+  const opened = state?.opened?.key.id === id ? state.opened : null; // null until the server has read it
+  const lock = opened ? opened.lock : state && knownLocks(state).find((lock) => lock.key.id === id);
+  const key = lock?.key ?? opened?.key ?? timeline.key(id);
   return [
     html("header", {},
       html("h2", {}, key ? html("code", {}, key.text) : "Lock"),
       lock && html("p", { class: "muted" }, kindView(lock), " ", problemBadge(lock))),
-    lock ? [holdersView(lock, state.canBreak), queueView(lock)] : html("section", {}, note(whyAbsent(state))),
+    lock ? [holdersView(lock, state.canBreak), queueView(lock)] : html("section", {}, note(whyAbsent(state, opened))),
     html("section", {}, html("h3", {}, "Since this page was opened"), timeline.view(id)),
   ];
 }
 
-function whyAbsent(state) {
+function whyAbsent(state, opened) {
   if (!state) return "There is no current reading of this lock.";
-  if (!state.complete) return "This lock is not among those that the page has read. It may still be held.";
+  if (!state.canList) return "This store cannot show a lock.";
+  if (!opened) return "Reading this lock…";
+  if (opened.error) return `This lock could not be read: ${opened.error}. It may still be held.`;
   return state.prefix ? `No lock with this key is held under the prefix “${state.prefix}”.` : "Nobody holds this lock.";
 }
 

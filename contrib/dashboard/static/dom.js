@@ -42,7 +42,8 @@ function patchChildren(current, wanted) {
 
 function patch(current, wanted) {
   if (current.isEqualNode(wanted)) return;
-  if (current.nodeName !== wanted.nodeName || current.nodeType === Node.TEXT_NODE) {
+  const breaksAnother = current.dataset?.break !== wanted.dataset?.break; // such a button must not inherit the focus
+  if (current.nodeName !== wanted.nodeName || current.nodeType === Node.TEXT_NODE || breaksAnother) {
     current.replaceWith(wanted);
     return;
   }

@@ -23,6 +23,10 @@ function formatAgo(ms) {
   return ms < 3000 ? "just now" : `${formatDuration(ms)} ago`;
 }
 
+function formatClock(time) {
+  return new Date(time).toLocaleTimeString([], { hourCycle: "h23" });
+}
+
 function ageInWords(age) {
   return (ageBounds[age.bound]?.words ?? "") + formatDuration(age.value);
 }

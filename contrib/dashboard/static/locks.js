@@ -1,22 +1,28 @@
 // The table of locks, and its filter.
 "use strict";
 
-function lockCountInWords(state) {
-  const shown = state.locks.length;
-  if (state.omitted > 0) return `${shown} of ${(shown + state.omitted).toLocaleString("en")}, the oldest first`;
-  return shown > 1 ? `${shown}, the oldest first` : "";
+/** Returns all locks that the server has sent. One may come twice. */
+function knownLocks({ locks, matches, opened }) {
+  return [opened?.lock ?? [], matches?.locks ?? [], locks].flat();
 }
 
-function lockTableView(state, filter) {
-  const words = filter.toLowerCase().split(/\s+/);
-  const locks = state.locks.filter((lock) => {
-    const text = searchText(lock);
-    return words.every((word) => text.includes(word));
-  });
-  const caveat = !state.complete && note("This list is incomplete: a lock that is not in it may still be held.");
-  if (locks.length === 0) {
-    return [note(state.locks.length > 0 ? "No lock on this page matches the filter." : "No lock was found."), caveat];
+function lockCountInWords({ locks, omitted, complete, matches }) {
+  const total = `${complete ? "" : "at least "}${(locks.length + omitted).toLocaleString("en")}`;
+  if (matches) {
+    const shown = matches.count > (matches.locks?.length ?? 0) ? `; the first ${matches.locks.length} are shown` : "";
+    return `${matches.count.toLocaleString("en")} matching, of ${total}${shown}`;
   }
+  if (omitted > 0) return `${locks.length} of ${total}: those with the most waiters, then the oldest`;
+  return locks.length > 1 ? `${total}, the oldest first` : "";
+}
+
+function lockTableView(state) {
+  const locks = state.matches ? state.matches.locks ?? [] : state.locks;
+  const caveat = [
+    !state.complete && note("This list is incomplete: a lock that is not in it may still be held. Type its key to read it directly."),
+    state.matches && state.omitted > 0 && note(`Labels and hosts are searched only in the first ${state.locks.length} locks.`),
+  ];
+  if (locks.length === 0) return [note(state.matches ? "No lock matches the filter." : "No lock was found."), caveat];
   const headings = ["Key", "Holder", "Kind", "Age", "Lease left", "Waiters"];
   return [
     html("table", {},
@@ -24,12 +30,6 @@ function lockTableView(state, filter) {
       html("tbody", {}, locks.map(lockRow))),
     caveat,
   ];
-}
-
-function searchText(lock) {
-  const holders = lock.holders.map(({ name, host, labels = [] }) => [name, host, labels.map((label) => `${label.name}=${label.value}`)]);
-  const waiters = lock.waiters?.map((waiter) => waiter.name);
-  return [lock.key.text, lock.kind, lockProblems[lock.problem]?.label, holders, waiters].flat(3).join("\n").toLowerCase();
 }
 
 function lockRow(lock) {
@@ -43,8 +43,8 @@ function lockRow(lock) {
     html("td", { class: lock.waiterCount > 0 ? "waiters" : "waiters none" }, lock.waiterCount.toLocaleString("en")));
 }
 
-function problemBadge(lock) {
-  const problem = lockProblems[lock.problem];
+function problemBadge(lockOrJob) {
+  const problem = problemKinds[lockOrJob.problem];
   return problem && html("span", { class: `badge ${problem.level}` }, problem.label);
 }
 

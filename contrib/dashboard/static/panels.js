@@ -14,14 +14,18 @@ function jobsView({ jobs, jobsAgo }) {
   return jobs.length > 0 && panel("jobs", "Jobs", `latest success, read ${formatAgo(jobsAgo)}`,
     html("ul", { class: "rows" }, jobs.map((job) =>
       html("li", {},
-        html("code", {}, job.key.text),
+        html("span", {}, html("code", {}, job.key.text), " ", problemBadge(job)),
         html("span", {}, latestSuccess(job)),
-        html("small", {}, [job.lastTick, job.runningOn && `running on ${job.runningOn}`].filter(Boolean).join(" · "))))));
+        html("small", {}, jobFacts(job).filter(Boolean).join(" · "))))));
+}
+
+function jobFacts({ lastTick, maxAge, lastFailure, runningOn }) {
+  return [lastTick, maxAge && `due within ${formatDuration(maxAge)}`, lastFailure && `failed for ${lastFailure}`, runningOn && `running on ${runningOn}`];
 }
 
 function latestSuccess({ lastTick, age }) {
   if (!lastTick) return "none yet";
-  return age < 0 ? `${formatDuration(-age)} in the future` : formatAgo(age);
+  return age < 0 ? `for the tick in ${formatDuration(-age)}` : formatAgo(age); // EachTick rounds to the nearest tick
 }
 
 function checksView({ findings, checkedAgo }) {

@@ -2,12 +2,27 @@
 "use strict";
 
 const maxProblemCards = 6;
+const maxCardLines = 3;
 
 // Callers that look for deadlocks end one within seconds, so the page does not urge breaking a younger one.
 const youngDeadlock = 4000;
 
-const lockProblems = {
+// By the server's names, in the order of the headline.
+const problemKinds = {
   deadlock: { label: "deadlock", level: "bad" },
+  failedCheck: { label: "failed server check", level: "bad" },
+  failingJob: {
+    label: "failing job",
+    level: "warning",
+    describeJob: (job) => `has failed for ${job.lastFailure}, and ${job.lastTick ? `last succeeded ${latestSuccess(job)}` : "has never succeeded"}.`,
+  },
+  overdueJob: {
+    label: "overdue job",
+    level: "warning",
+    describeJob: (job) => `should succeed every ${formatDuration(job.maxAge)}, but ${job.lastTick ? `last did ${latestSuccess(job)}` : "has no success on record"}.`,
+  },
+  unfinishedJob: { label: "unfinished job", level: "warning", describeJob: () => "was begun, but has never succeeded." },
+  missingLeader: { label: "missing leader", level: "warning" },
   noExpiry: {
     label: "endless lease",
     level: "warning",
@@ -16,12 +31,14 @@ const lockProblems = {
   longQueue: {
     label: "long queue",
     level: "warning",
-    describe: (lock) => `has ${plural(lock.waiterCount, "waiter")}, the first for ${formatDuration(lock.waiters[0].waited)}.`,
+    describe: (lock) => `has ${plural(lock.waiterCount, "waiter")}, the first for ${formatDuration(lock.waiters[0].waited)}. ` +
+      `${lock.holders[0].name} has held it for ${ageInWords(lock.holders[0].age)}.`,
   },
   longHold: {
     label: "long hold",
     level: "warning",
-    describe: (lock) => `has been held by ${lock.holders[0].name} for ${ageInWords(lock.holders[0].age)}.`,
+    describe: (lock) => `has been held by ${lock.holders[0].name} for ${ageInWords(lock.holders[0].age)}` +
+      (lock.waiterCount > 0 ? `, and has ${plural(lock.waiterCount, "waiter")}.` : "."),
   },
   longWait: {
     label: "long wait",
@@ -30,34 +47,60 @@ const lockProblems = {
   },
 };
 
-/** Returns the problems of a state, the worst first. */
-function problemsOf(state) {
-  const deadlocks = state.deadlocks.map((deadlock) => (
-    { label: "deadlock", level: "bad", body: () => deadlockBody(deadlock, state.canBreak) }));
-  const findings = state.findings.filter((finding) => finding.level === "bad").map((finding) => ({
-    label: "failed server check",
-    level: "bad",
-    body: () => html("p", {}, `${finding.server}, ${finding.check}: ${finding.text} (checked ${formatAgo(state.checkedAgo)})`),
-  }));
-  const vacancies = state.leaders.filter((leader) => !leader.holder).map((leader) => (
-    { label: "missing leader", level: "warning", body: () => html("p", {}, "Nobody leads ", lockLink(leader.key), ".") }));
-  const locks = state.locks
-    .filter((lock) => lock.problem && lock.problem !== "deadlock")
-    .sort((a, b) => b.waiterCount - a.waiterCount)
-    .map((lock) => {
-      const { label, level, describe } = lockProblems[lock.problem];
-      return { label, level, body: () => html("p", {}, lockLink(lock.key), " ", describe(lock)) };
-    });
-  return [...deadlocks, ...findings, ...vacancies, ...locks];
+const failedChecks = (state) => state.findings.filter((finding) => finding.level === "bad");
+const missingLeaders = (state) => state.leaders.filter((leader) => !leader.holder);
+
+/** Returns how many problems of each kind there are, by the names of problemKinds. */
+function countsOf(state) {
+  return { ...state.counts, failedCheck: failedChecks(state).length, missingLeader: missingLeaders(state).length };
 }
 
-/** Sums up a state. It gives an all-clear only if the page has seen everything, and has seen locks. */
-function verdictOf(state, problems) {
-  if (problems.length > 0) {
-    const counts = Map.groupBy(problems, (problem) => problem.label);
-    const title = [...counts].map(([label, all]) => plural(all.length, label)).join(", ");
-    return { level: problems[0].level, title };
+/** Returns the cards of a state, the worst first. A card stands for count problems of one kind. */
+function problemsOf(state) {
+  const deadlocks = state.deadlocks.map((deadlock) => ({ kind: "deadlock", count: 1, body: deadlockBody(deadlock, state.canBreak) }));
+  const checks = listCard("failedCheck", state, failedChecks(state), (finding) =>
+    `${finding.server}, ${finding.check}: ${finding.text} (checked ${formatAgo(state.checkedAgo)})`);
+  const leaders = listCard("missingLeader", state, missingLeaders(state), (leader) => ["Nobody leads ", lockLink(leader.key), "."]);
+  const jobs = [...Map.groupBy(state.jobs.filter((job) => job.problem), (job) => job.problem)].map(([kind, all]) =>
+    listCard(kind, state, all, (job) => [html("code", {}, job.key.text), " ", problemKinds[kind].describeJob(job)]));
+  const awaited = state.groups.filter((group) => group.waiters > 0).map(groupCard);
+  const others = state.groups.filter((group) => group.waiters === 0).map(groupCard);
+  return [deadlocks, awaited, checks, leaders, jobs, others].flat(2);
+}
+
+/** Returns one card for all problems of a kind, or none. */
+function listCard(kind, state, items, describe) {
+  const count = countsOf(state)[kind];
+  const shown = items.slice(0, maxCardLines);
+  if (shown.length === 0) return [];
+  const body = [
+    shown.map((item) => html("p", {}, describe(item))),
+    count > shown.length && html("p", { class: "muted" }, `And ${(count - shown.length).toLocaleString("en")} more.`),
+  ];
+  return [{ kind, count, body }];
+}
+
+/** Returns the card for the locks of one holder that have the same problem. */
+function groupCard({ problem, count, examples }) {
+  const holder = examples[0].holders[0].name;
+  const body = [
+    examples.map((lock) => html("p", {}, lockLink(lock.key), " ", problemKinds[problem].describe(lock))),
+    count > examples.length && html("p", { class: "muted" },
+      `And ${(count - examples.length).toLocaleString("en")} more of ${holder}. `,
+      html("button", { class: "link", "data-filter": `${holder} ${problem}` }, "Show them")),
+  ];
+  return { kind: problem, count, body };
+}
+
+/** Sums up a state. It gives an all-clear only if the reading is current, has seen everything, and has found something. */
+function verdictOf(state, isCurrent) {
+  const counts = countsOf(state);
+  const kinds = Object.keys(problemKinds).filter((kind) => counts[kind] > 0);
+  if (kinds.length > 0) {
+    const title = kinds.map((kind) => plural(counts[kind], problemKinds[kind].label)).join(", ");
+    return { level: problemKinds[kinds[0]].level, title: state.complete ? title : `At least ${title}` };
   }
+  if (!isCurrent) return { level: "unknown", title: "No problem seen, but the reading is old" };
   if (state.gaps.some((gap) => gap.blind)) {
     return { level: "unknown", title: "No problem seen, but this page does not see everything" };
   }
@@ -65,22 +108,27 @@ function verdictOf(state, problems) {
     const title = state.prefix ? `No lock with the prefix “${state.prefix}” is held` : "No lock is held";
     return { level: "unknown", title, text: "If you expected some, check the server, the database and the prefix." };
   }
-  return { level: "ok", title: "Nothing looks wrong", text: "No deadlock, no long queue, and no long hold except by leaders and jobs." };
+  const untimed = state.jobs.some((job) => !job.maxAge) ? " A job is checked for lateness only if it is named with a maximum age." : "";
+  return { level: "ok", title: "Nothing looks wrong", text: `No deadlock, long queue, long hold, missing leader or failing job.${untimed}` };
 }
 
-function verdictView({ level, title, text }) {
-  return html("div", { class: `verdict ${level}` }, html("h1", {}, title), text && html("p", {}, text));
+function verdictView({ level, title, text, error }) {
+  return html("div", { class: `verdict ${level}` }, html("h1", {}, title), text && html("p", { title: error }, text));
 }
 
 function gapsView(gaps) {
-  return gaps.length > 0 && html("ul", { class: "gaps" }, gaps.map((gap) => html("li", {}, gap.text)));
+  return gaps.length > 0 && html("ul", { class: "gaps" }, gaps.map((gap) => html("li", { title: gap.error }, gap.text)));
 }
 
-function problemsView(problems) {
-  const omitted = problems.length - maxProblemCards;
+function problemsView(problems, state) {
+  const cards = problems.slice(0, maxProblemCards);
+  const sum = (numbers) => numbers.reduce((a, b) => a + b, 0);
+  const omitted = sum(Object.values(countsOf(state))) - sum(cards.map((card) => card.count));
   return html("div", { class: "problems" },
-    problems.slice(0, maxProblemCards).map(({ label, level, body }) =>
-      html("article", { class: `problem ${level}` }, html("h2", {}, label), body())),
+    cards.map(({ kind, count, body }) => {
+      const { label, level } = problemKinds[kind];
+      return html("article", { class: `problem ${level}` }, html("h2", {}, count > 1 ? plural(count, label) : label), body);
+    }),
     omitted > 0 && note(`And ${plural(omitted, "more problem")}, marked below.`));
 }
 

@@ -13,7 +13,7 @@ class Timeline {
   record(state) {
     const now = Date.now();
     this.#latest = now;
-    for (const { key, holders, kind } of state.locks) {
+    for (const { key, holders, kind } of knownLocks(state)) {
       if (kind === "kept") continue;
       const holds = this.#locks.get(key.id)?.holds ?? new Map();
       for (const { owner, name, age } of holders) {
@@ -33,11 +33,10 @@ class Timeline {
   view(id) {
     const holds = [...this.#locks.get(id)?.holds.values() ?? []].sort((a, b) => a.from - b.from);
     if (holds.length === 0) return note("No holder was seen since this page was opened.");
-    const clock = (time) => new Date(time).toLocaleTimeString([], { hourCycle: "h23" });
     return [
       html("div", { class: "timeline" },
-        holds.map((hold) => [html("span", { title: hold.name }, hold.name), this.#bar(hold, `seen from ${clock(hold.from)} to ${clock(hold.to)}`)]),
-        html("div", { class: "axis" }, html("span", {}, clock(this.#opened)), html("span", {}, clock(this.#latest)))),
+        holds.map((hold) => [html("span", { title: hold.name }, hold.name), this.#bar(hold, `seen from ${formatClock(hold.from)} to ${formatClock(hold.to)}`)]),
+        html("div", { class: "axis" }, html("span", {}, formatClock(this.#opened)), html("span", {}, formatClock(this.#latest)))),
       note(`Up to ${Timeline.maxHolds} holds that this page has seen. One that begins and ends between two refreshes is missing.`),
     ];
   }

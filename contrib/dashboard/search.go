@@ -1,0 +1,110 @@
+package dashboard
+
+import (
+	"context"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// matches are the locks that pass a viewer's filter.
+type matches struct {
+	Filter string `json:"filter"`
+	Locks  []lock `json:"locks,omitempty"` // at most maxLocks; one with exactly that key first
+	Count  int    `json:"count"`
+}
+
+// lookup is a lock that was read by its key, whether or not the reading has it.
+type lookup struct {
+	Key   name   `json:"key"`
+	Lock  *lock  `json:"lock,omitempty"` // nil if it is free, or could not be read
+	Error string `json:"error,omitempty"`
+}
+
+// search returns the locks of a state that match each word of a filter, and the lock whose key or full key the filter is.
+func (h *handler) search(ctx context.Context, s *state, filter string) *matches {
+	m := &matches{Filter: filter}
+	prefix, text := h.locker.Prefix(), strings.TrimSpace(filter)
+	for _, key := range slices.Compact([]string{text, strings.TrimPrefix(text, prefix)}) {
+		if exact := h.lookUp(ctx, s, key); exact.Lock != nil {
+			m.Locks = append(m.Locks, *exact.Lock)
+		}
+	}
+	exact, words := m.Locks, strings.Fields(text)
+	m.Count = len(exact)
+	for _, l := range s.all {
+		isExact := slices.ContainsFunc(exact, func(e lock) bool { return e.Key == l.Key })
+		if isExact || !l.matchesAll(words, prefix) {
+			continue
+		}
+		m.Count++
+		if len(m.Locks) < maxLocks {
+			m.Locks = append(m.Locks, l)
+		}
+	}
+	return m
+}
+
+// matchesAll reports whether each word is a part of the lock's texts, or a pattern for its key. The prefix is optional.
+func (l lock) matchesAll(words []string, prefix string) bool {
+	texts, key := strings.ToLower(strings.Join(l.texts(), "\n")), string(l.Key.ID)
+	for _, word := range words {
+		isPart := strings.Contains(texts, strings.ToLower(word))
+		beginsFullKey := prefix != "" && strings.HasPrefix(prefix+key, word) && len(word) >= len(prefix)
+		if !isPart && !beginsFullKey && !matchesPattern(word, key) && !matchesPattern(word, prefix+key) {
+			return false
+		}
+	}
+	return true
+}
+
+func (l lock) texts() []string {
+	texts := []string{l.Key.Text, l.Kind, string(l.Problem)}
+	for _, h := range l.Holders {
+		texts = append(texts, h.Name, h.Host)
+		for _, label := range h.Labels {
+			texts = append(texts, label.Name+"="+label.Value)
+		}
+	}
+	for _, w := range l.Waiters {
+		texts = append(texts, w.Name)
+	}
+	return texts
+}
+
+// matchesPattern is [path.Match], but a wildcard also matches a slash, as in Redis.
+func matchesPattern(pattern, key string) bool {
+	hideSlashes := func(s string) string { return strings.ReplaceAll(s, "/", "\x00") }
+	matched, _ := path.Match(hideSlashes(pattern), hideSlashes(key)) // a malformed pattern matches nothing
+	return matched
+}
+
+// ownerValue matches the value of a lock: a holder's name and a UUID.
+var ownerValue = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
+// lookUp reads one key. Inspect takes any string for a lock, but the page must not show the server's other data.
+func (h *handler) lookUp(ctx context.Context, s *state, key string) *lookup {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
+	defer cancel()
+	found := &lookup{Key: nameOf(key)}
+	info, err := h.locker.Inspect(ctx, key)
+	switch {
+	case unsupported(err): // no lock can have this key
+	case err != nil && strings.Contains(err.Error(), "WRONGTYPE"):
+	case err != nil:
+		found.Error = explain(err)
+	case isLock(info):
+		past := s.history
+		past.now = time.Now()
+		found.Lock = new(lockOf(s.found, info, &past, h.config))
+	}
+	return found
+}
+
+func isLock(info holdfast.LockInfo) bool {
+	return !info.Free() && (ownerValue.MatchString(info.Owner) || len(info.Waiters) > 0)
+}
