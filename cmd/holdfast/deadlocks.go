@@ -28,7 +28,9 @@ type edgeJSON struct {
 // deadlocks is the command of that name.
 func deadlocks(ctx context.Context, i *invocation) error {
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+		stop := i.showProgress(ctx, s)
 		cycles, err := s.locker.Deadlocks(ctx)
+		stop()
 		if err != nil {
 			return err
 		}
@@ -50,7 +52,7 @@ func (i *invocation) printNoDeadlocks(ctx context.Context, s *server) error {
 	if i.json { // for monitors, which take any output for an alarm
 		return nil
 	}
-	i.warnAll(i.searchPattern(ctx, s, "*").notes())
+	i.warnAll(i.notesOnPrefix(ctx, s))
 	_, err := fmt.Fprintln(i.stdout, "no deadlocks")
 	return err
 }

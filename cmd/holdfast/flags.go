@@ -113,6 +113,9 @@ success that any of them has counts.`,
 			i.maxAge, err = optional(parseDuration(text))
 			return err
 		},
+	}, {
+		name: "scan", summary: "scan all keys, however many there are",
+		set: func(i *invocation, text string) (err error) { i.scan, err = parseBool(text); return err },
 	}}
 }
 

@@ -69,6 +69,7 @@ type invocation struct {
 	zone         *time.Location  // nil: none
 	scheduled    holdfast.Option // what tick or cron mean; nil: neither is given
 	maxAge       *time.Duration  // nil: none
+	scan         bool
 	shared       bool
 	announce     string
 

@@ -28,12 +28,15 @@ type jobJSON struct {
 func jobs(ctx context.Context, i *invocation) error {
 	var replies [][]holdfast.JobInfo
 	err := i.eachServer(ctx, func(ctx context.Context, s *server) error {
-		all, err := s.locker.Jobs(ctx, i.operands...)
+		all, indexOnly, err := i.findJobs(ctx, s)
 		if err != nil {
 			return err
 		}
 		err = i.printJobs(s, all)
 		i.warnAll(s.partialView(ctx))
+		if indexOnly {
+			i.warnf("the server has many keys, so only the index of jobs was read; --scan also finds jobs of older versions and longer prefixes")
+		}
 		unknown := slices.IndexFunc(all, func(job holdfast.JobInfo) bool { return job == holdfast.JobInfo{Key: job.Key} })
 		switch {
 		case len(all) == 0:

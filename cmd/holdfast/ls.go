@@ -27,7 +27,9 @@ func list(ctx context.Context, i *invocation) error {
 		pattern = i.operands[0]
 	}
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+		stop := i.showProgress(ctx, s)
 		infos, err := s.held(ctx, pattern)
+		stop()
 		if err != nil {
 			if len(infos) == 0 {
 				return err

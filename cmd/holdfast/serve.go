@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
@@ -69,7 +70,27 @@ func serveFlags() []flagSpec {
 			i.serve.page = append(i.serve.page, dashboard.WithLeaders(text))
 			return nil
 		},
+	}, {
+		name: "job", value: "KEY=AGE", summary: "flag this job unless it has succeeded within AGE, such as 25h (repeatable)",
+		details: "The page finds jobs and their failures by itself, but not their schedules.",
+		set:     func(i *invocation, text string) error { return i.serve.addJob(text) },
 	}}
+}
+
+func (o *serveOptions) addJob(text string) error {
+	at := strings.LastIndexByte(text, '=') // a key may have one too
+	if at <= 0 {
+		return errors.New("must be a key and its maximum age, such as backup=25h")
+	}
+	maxAge, err := parseDuration(text[at+1:])
+	if err != nil {
+		return err
+	}
+	if maxAge <= 0 {
+		return errors.New("the age must be positive")
+	}
+	o.page = append(o.page, dashboard.WithJobs(maxAge, text[:at]))
+	return nil
 }
 
 func (o *serveOptions) setLongHold(text string) error {

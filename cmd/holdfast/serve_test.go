@@ -79,8 +79,8 @@ func TestServe(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
 	must(t, server.Admin().Set(t.Context(), "app:order:7", servedOwner, time.Hour).Err())
-	p := startServe(t, nil, "--url", server.Addr(), "--prefix", "app:", "--long-hold", "1ms")
-	p.await(`"order:7"`, `"canBreak":false`, `"longHold"`, `"findings"`)
+	p := startServe(t, nil, "--url", server.Addr(), "--prefix", "app:", "--long-hold", "1ms", "--job", "a=b=25h")
+	p.await(`"order:7"`, `"text":"a=b"},"problem":"overdueJob"`, `"canBreak":false`, `"longHold"`, `"findings"`)
 
 	status, body := p.get("?state", func(r *http.Request) { r.Host = "foreign.test" })
 	if status != http.StatusForbidden || strings.Contains(body, "order") {

@@ -18,7 +18,7 @@ func (s *shop) startHealthyWork(ctx context.Context) {
 		}, holdfast.WithAnnounce("scheduler-1.shop:7000"))
 	})
 	s.repeat(ctx, 5*time.Second, func() error {
-		err := scheduler.Do(ctx, "send-invoices", work(time.Second), holdfast.EachTick(time.Minute))
+		err := scheduler.Do(ctx, "send-invoices", work(time.Second), holdfast.ForTick(time.Now().Truncate(time.Minute)))
 		if errors.Is(err, holdfast.ErrTickSkipped) {
 			return nil
 		}

@@ -55,7 +55,7 @@ func run(address string) error {
 
 func routes(locker *holdfast.Locker) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/debug/locks", dashboard.New(locker, dashboard.WithBreaking()))
+	mux.Handle("/debug/locks", dashboard.New(locker, dashboard.WithBreaking(), dashboard.WithJobs(2*time.Minute, "send-invoices")))
 	mux.Handle("/{$}", http.RedirectHandler("/debug/locks", http.StatusFound))
 	return mux
 }

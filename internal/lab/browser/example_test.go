@@ -59,6 +59,7 @@ func TestOutageExample(t *testing.T) {
 	b.await("#leaders", "scheduler-1.shop:7000")
 	b.await("#jobs", "send-invoices")
 	b.await("#checks", "passed")
+	b.click("#checks .warning summary")
 	if *screenshots != "" {
 		time.Sleep(25 * time.Second) // for ages and leases that differ
 	}
@@ -81,6 +82,7 @@ func TestOutageExample(t *testing.T) {
 	b.saveScreenshots("break-")
 	b.click("#confirm-break")
 	b.await("h1", "Nothing looks wrong")
+	b.await("#notice", "Broke order:1042")
 	b.saveScreenshots("after-")
 }
 

@@ -2,21 +2,33 @@ package browser
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/contrib/dashboard"
 	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
+
+var quiet = holdfast.WithLogger(slog.New(slog.DiscardHandler))
+
+func forever(ctx context.Context) error {
+	<-ctx.Done()
+	return nil
+}
 
 // service mounts the page for a store in memory.
 type service struct {
@@ -32,7 +44,7 @@ type service struct {
 func startService(t *testing.T, opts ...dashboard.Option) *service {
 	s := &service{T: t, processes: make(map[string]*holdfast.Locker)}
 	locker, store := holdfasttest.New(holdfast.WithPrefix("app:"), holdfast.WithTTL(time.Hour),
-		holdfast.WithDeadlockAfter(holdfast.Unlimited), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+		holdfast.WithDeadlockAfter(holdfast.Unlimited), quiet)
 	s.store = store
 	page := dashboard.New(locker, append([]dashboard.Option{dashboard.WithLongHold(time.Hour)}, opts...)...)
 	mux := http.NewServeMux()
@@ -136,15 +148,92 @@ func TestNoFalseAllClear(t *testing.T) {
 	b.fill("#filter", "ACME")
 	b.awaitCount("tbody tr", 1)
 	b.await("tbody", "web-1")
+}
 
-	for i := range 300 {
-		s.hold("batch", fmt.Sprint("item:", i))
+func TestJobsThatFailOrAreOverdue(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t, dashboard.WithJobs(time.Hour, "backup", "digest"))
+	s.hold("web-1", "order")
+	runJob := func(key string, ago time.Duration, result error) {
+		err := s.process("cron-1").Do(t.Context(), key, func(context.Context) error { return result }, holdfast.ForTick(time.Now().Add(-ago)))
+		require.ErrorIs(t, err, result)
 	}
-	b.await(".gaps", "102 of 302 locks are left out")
-	b.await("h1", "this page does not see everything")
-	b.fill("#filter", "item:299")
-	b.await("#locks", "a lock that is not in it may still be held")
-	b.saveScreenshots("incomplete-")
+	runJob("export", 0, errors.New("disk full"))
+	runJob("backup", 3*time.Hour, nil)
+	runJob("digest", time.Minute, nil)
+	b.open(s.url + "/?code=x&state=y#access_token=z") // as after a login
+
+	b.await("h1", "1 failing job, 1 overdue job")
+	b.await(".problems", "and has never succeeded")
+	b.await(".problems", "backup should succeed every 1h 00m, but last did 3h 00m ago")
+	b.awaitCount("#detail", 0)
+	b.saveScreenshots("jobs-")
+	runJob("export", 0, nil)
+	runJob("backup", 0, nil)
+	b.await("h1", "Nothing looks wrong")
+}
+
+func TestLeaderStopsAndThenTheServer(t *testing.T) {
+	t.Parallel()
+	b, server := newTab(t), redistest.Start(t)
+	locker, err := holdfast.New(server.Client(), quiet)
+	require.NoError(t, err)
+	defer locker.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	go func() { _ = locker.Lead(ctx, "scheduler", forever) }() // ends with stop
+	page := httptest.NewServer(dashboard.New(locker))
+	defer page.Close()
+	b.open(page.URL)
+	b.await("#leaders", "scheduler")
+	b.await("h1", "Nothing looks wrong")
+
+	stop()
+	b.await("h1", "1 missing leader")
+	b.await("#leaders", "nobody leads")
+	b.saveScreenshots("leader-")
+
+	server.Stop()
+	defer server.Cont()
+	b.await("#verdict", "no reply came in time")
+	b.await("#scope", server.Addr())
+	b.saveScreenshots("outage-")
+}
+
+// The page's server answers in time, but with a reading that is old, or of which a part has failed.
+func TestOldOrPartialReadingIsNotGreen(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t)
+	s.hold("web-1", "order")
+	var change atomic.Pointer[map[string]any]
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.URL.Path = "/admin/locks/"
+		if !r.URL.Query().Has("state") || change.Load() == nil {
+			s.server.Config.Handler.ServeHTTP(w, r)
+			return
+		}
+		reply, state := httptest.NewRecorder(), make(map[string]any)
+		s.server.Config.Handler.ServeHTTP(reply, r)
+		assert.NoError(t, json.Unmarshal(reply.Body.Bytes(), &state))
+		maps.Copy(state, *change.Load())
+		_ = json.NewEncoder(w).Encode(state) // fails only if the tab has closed
+	}))
+	defer page.Close()
+	b.open(page.URL)
+	b.awaitCount(".verdict.ok, #freshness .ok", 2)
+
+	change.Store(&map[string]any{"age": 28_000})
+	b.await("h1", "the reading is old")
+	b.awaitCount(".verdict.ok, #freshness .ok", 0)
+	b.saveScreenshots("old-")
+
+	gap := map[string]any{"text": "The jobs could not be read: no reply came in time.", "blind": true, "error": "i/o timeout"}
+	change.Store(&map[string]any{"gaps": []any{gap}})
+	b.await("#freshness", "partly read")
+	b.awaitCount(".verdict.ok, #freshness .ok", 0)
+	b.saveScreenshots("partial-")
 }
 
 func TestMissingLeaderIsAProblem(t *testing.T) {
