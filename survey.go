@@ -34,7 +34,7 @@ func (l *Locker) Survey() (*Survey, error) {
 	return &Survey{l: l, store: l.features.surveyor.Survey(l.config.prefix)}, nil
 }
 
-// Scan goes through the next 10,000 keys of each primary, which takes the server about 10 ms, and remembers the locks and jobs among
+// Scan goes through the next 10,000 keys of each primary, which takes the server 10 to 20 ms, and remembers the locks and jobs among
 // them. It returns which share of the keys it has seen, or 0 if it cannot tell. After 1, the next call begins anew.
 // An error is repeated until then, because that pass is incomplete.
 func (s *Survey) Scan(ctx context.Context) (done float64, err error) {

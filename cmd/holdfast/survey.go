@@ -13,10 +13,13 @@ func (s *server) surveyIfLarge(ctx context.Context) (*holdfast.Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	for range quickSteps {
+	for step := range quickSteps {
 		done, err := survey.Scan(ctx)
 		if err != nil || done == 1 {
 			return nil, err
+		}
+		if done > 0 && done < float64(step+1)/quickSteps { // at this pace it will not end
+			break
 		}
 	}
 	return survey, nil

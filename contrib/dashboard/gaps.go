@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -42,6 +43,9 @@ func blind(format string, args ...any) gap {
 // failure returns the gap of a part that could not be read. lastRead is zero if it never could.
 func failure(p part, err error, lastRead time.Time) gap {
 	g := blind("%s could not be read: %s.%s", p, explain(err), lastReadText(lastRead))
+	if p == partStore { // the headline says that
+		g = blind("The cause: %s.%s", explain(err), lastReadText(lastRead))
+	}
 	g.Error = shorten(err.Error())
 	return g
 }
@@ -53,15 +57,17 @@ func lastReadText(at time.Time) string {
 	return fmt.Sprintf(" Last read %v ago.", time.Since(at).Round(time.Second))
 }
 
+var refusedDial = regexp.MustCompile(`dial tcp (\S+): connect: connection refused`)
+
 // explain words an error for an operator. The library's errors may hide their causes from errors.Is, so it also goes by the text.
 func explain(err error) string {
 	text := err.Error()
 	says := func(phrases ...string) bool {
 		return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(text, phrase) })
 	}
-	switch {
-	case says("connection refused"):
-		return "the server refuses connections"
+	switch refused := refusedDial.FindStringSubmatch(text); {
+	case refused != nil:
+		return refused[1] + " refuses connections"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), says("deadline exceeded", "i/o timeout"):
 		return "no reply came in time"
 	}

@@ -301,4 +301,7 @@ func TestAddressOutlastsTheServer(t *testing.T) {
 	server.Kill()
 	require.Eventually(t, func() bool { return view(t, page).Unavailable != "" }, 2*time.Minute, 20*time.Millisecond)
 	require.Equal(t, []string{server.Addr()}, view(t, page).Servers)
+	require.Eventually(t, func() bool {
+		return strings.Contains(view(t, page).blindSpots(), server.Addr()+" refuses connections")
+	}, 2*time.Minute, 20*time.Millisecond)
 }

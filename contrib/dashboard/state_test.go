@@ -350,7 +350,7 @@ func TestLossAndReturnOfAQuorum(t *testing.T) {
 			time.Sleep(minRest)
 			require.NotEmpty(w, view(w, page).Unavailable)
 		}
-		require.Equal(w, "The store could not be read: no reply came in time. Last read 50s ago.", view(w, page).blindSpots())
+		require.Equal(w, "The cause: no reply came in time. Last read 50s ago.", view(w, page).blindSpots())
 		w.server.Answer()
 		time.Sleep(minRest)
 		require.Len(w, view(w, page).Jobs, 1)

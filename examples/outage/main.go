@@ -3,7 +3,7 @@
 //
 //	go run ./examples/outage
 //
-// It runs on an embedded miniredis until it is interrupted.
+// Its locks are in memory, and it runs until it is interrupted.
 package main
 
 import (
@@ -55,7 +55,8 @@ func run(address string) error {
 
 func routes(locker *holdfast.Locker) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/debug/locks", dashboard.New(locker, dashboard.WithBreaking(), dashboard.WithJobs(2*time.Minute, "send-invoices")))
+	mux.Handle("/debug/locks", dashboard.New(locker,
+		dashboard.WithBreaking(), dashboard.WithLeaders("scheduler"), dashboard.WithJobs(2*time.Minute, "send-invoices")))
 	mux.Handle("/{$}", http.RedirectHandler("/debug/locks", http.StatusFound))
 	return mux
 }

@@ -8,16 +8,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
-// shop is an embedded Redis and the services that use it. Each Locker stands for a process.
+// shop is a lock server in memory and the services that use it. Each Locker stands for a process.
 type shop struct {
-	redis   *miniredis.Miniredis
-	client  *redis.Client
+	server  holdfasttest.Server
 	lockers []*holdfast.Locker
 	log     *log.Logger
 
@@ -27,13 +24,7 @@ type shop struct {
 
 // openShop starts the services, which run until close.
 func openShop(ctx context.Context, out io.Writer) (*shop, error) {
-	s := &shop{redis: miniredis.NewMiniRedis(), log: log.New(out, "", log.Ltime)}
-	s.redis.ClockTTL(true) // its keys expire as those of a real server do
-	if err := s.redis.Start(); err != nil {
-		return nil, err
-	}
-	s.client = redis.NewClient(&redis.Options{Addr: s.redis.Addr()})
-
+	s := &shop{log: log.New(out, "", log.Ltime)}
 	ctx, s.stop = context.WithCancel(ctx)
 	s.startHealthyWork(ctx)
 	if err := s.startOutage(ctx); err != nil {
@@ -45,16 +36,13 @@ func openShop(ctx context.Context, out io.Writer) (*shop, error) {
 
 // locker returns the Locker of a new process.
 func (s *shop) locker(holder string) *holdfast.Locker {
-	locker, err := holdfast.New(s.client,
+	locker := s.server.Locker(
 		holdfast.WithPrefix("shop:"), holdfast.WithHolder(holder), holdfast.WithInspect(),
 		// By default one of the services would give up after a second, and so end the deadlock.
 		holdfast.WithDeadlockAfter(holdfast.Unlimited),
 		// By default a lock is no longer renewed after ten minutes, which would end it too.
 		holdfast.WithMaxHold(holdfast.Unlimited),
 		holdfast.WithLogger(slog.New(slog.DiscardHandler)))
-	if err != nil {
-		panic(err) // the options are constant
-	}
 	s.lockers = append(s.lockers, locker)
 	return locker
 }
@@ -65,8 +53,6 @@ func (s *shop) close() {
 	for _, locker := range s.lockers {
 		_ = locker.Close() // the server ends too
 	}
-	_ = s.client.Close()
-	s.redis.Close()
 }
 
 // repeat calls step again and again, with a pause in between, until ctx is canceled.

@@ -20,7 +20,7 @@ function jobsView({ jobs, jobsAgo }) {
 }
 
 function jobFacts({ lastTick, maxAge, lastFailure, runningOn }) {
-  return [lastTick, maxAge && `due within ${formatDuration(maxAge)}`, lastFailure && `failed for ${lastFailure}`, runningOn && `running on ${runningOn}`];
+  return [lastTick, maxAge && `overdue after ${formatDuration(maxAge)}`, lastFailure && `failed its tick of ${lastFailure}`, runningOn && `running on ${runningOn}`];
 }
 
 function latestSuccess({ lastTick, age }) {

@@ -14,7 +14,7 @@ const problemKinds = {
   failingJob: {
     label: "failing job",
     level: "warning",
-    describeJob: (job) => `has failed for ${job.lastFailure}, and ${job.lastTick ? `last succeeded ${latestSuccess(job)}` : "has never succeeded"}.`,
+    describeJob: (job) => `has failed its tick of ${job.lastFailure}, and ${job.lastTick ? `last succeeded ${latestSuccess(job)}` : "has never succeeded"}.`,
   },
   overdueJob: {
     label: "overdue job",
@@ -81,7 +81,8 @@ function listCard(kind, state, items, describe) {
 }
 
 /** Returns the card for the locks of one holder that have the same problem. */
-function groupCard({ problem, count, examples }) {
+function groupCard({ problem, count, waiters, examples: all }) {
+  const examples = waiters > 0 || count <= maxCardLines ? all : all.slice(0, 1);
   const holder = examples[0].holders[0].name;
   const body = [
     examples.map((lock) => html("p", {}, lockLink(lock.key), " ", problemKinds[problem].describe(lock))),
@@ -98,7 +99,7 @@ function verdictOf(state, isCurrent) {
   const kinds = Object.keys(problemKinds).filter((kind) => counts[kind] > 0);
   if (kinds.length > 0) {
     const title = kinds.map((kind) => plural(counts[kind], problemKinds[kind].label)).join(", ");
-    return { level: problemKinds[kinds[0]].level, title: state.complete ? title : `At least ${title}` };
+    return { level: problemKinds[kinds[0]].level, title: state.complete || !state.canList ? title : `At least ${title}` };
   }
   if (!isCurrent) return { level: "unknown", title: "No problem seen, but the reading is old" };
   if (state.gaps.some((gap) => gap.blind)) {

@@ -58,8 +58,7 @@ func TestOutageExample(t *testing.T) {
 	require.Equal(t, "rgb(199, 40, 45)", run(b, chromedp.Evaluate[string](`getComputedStyle(document.querySelector(".arrow.cycle")).stroke`)))
 	b.await("#leaders", "scheduler-1.shop:7000")
 	b.await("#jobs", "send-invoices")
-	b.await("#checks", "passed")
-	b.click("#checks .warning summary")
+	b.awaitCount(".warning", 0)
 	if *screenshots != "" {
 		time.Sleep(25 * time.Second) // for ages and leases that differ
 	}

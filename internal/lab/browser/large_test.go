@@ -124,7 +124,7 @@ func TestLargeServer(t *testing.T) {
 		timeCommands(t, r.url)
 	}
 	b.await("h1", "1 long queue, 4,999 long holds")
-	b.await(".problem", "And 997 more of worker-0")
+	b.await(".problem", "And 999 more of worker-0")
 	b.saveScreenshots("large-")
 
 	b.fill("#filter", "lock:order:49?9")

@@ -187,6 +187,7 @@ func TestLeaderStopsAndThenTheServer(t *testing.T) {
 	defer page.Close()
 	b.open(page.URL)
 	b.await("#leaders", "scheduler")
+	b.await("#checks", "passed")
 	b.await("h1", "Nothing looks wrong")
 
 	stop()
