@@ -120,7 +120,7 @@ func lockGaps(found *reading) (gaps []gap) {
 	case scan.err != nil || scan.whole:
 	case !scan.covered:
 		gaps = append(gaps, blind("The scan has covered %.0f%% of the keys. Until it ends, locks of older versions, "+
-			"dead holders and other libraries may be missing, and so may jobs of older versions.", 100*scan.done))
+			"dead holders and other libraries may be missing, and so may jobs of older versions or longer prefixes.", 100*scan.done))
 	default:
 		gaps = append(gaps, gap{Text: fmt.Sprintf("Locks that are shorter than a second may be missing. The latest scan of all keys "+
 			"ended %v ago, and the next has covered %d%%.", time.Since(scan.endedAt).Round(time.Second), int(100*scan.done)%100)})

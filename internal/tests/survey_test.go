@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -148,6 +149,23 @@ func TestShortLocksAndWaitsDoNotAttendRollCalls(t *testing.T) {
 		hold(t, a, "k")
 		time.Sleep(time.Second)
 		require.EqualValues(t, 1, subscriptions.Load())
+	})
+}
+
+// The permissions that the first release gave a service lack UNSUBSCRIBE.
+func TestEndOfAttendanceNeedsNoUnsubscribe(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		holder, l := memLocker(t, m), newTestLocker(t, n.client(t))
+		for _, wait := range []time.Duration{time.Second, 300 * time.Millisecond, 300 * time.Millisecond, 300 * time.Millisecond} {
+			k := hold(t, holder, "k")
+			waiter := acquiring(t.Context(), l, "k")
+			time.Sleep(wait)
+			require.NoError(t, handOver(t, k, waiter, time.Second).Release())
+			time.Sleep(300 * time.Millisecond)
+		}
+		time.Sleep(time.Minute)
+		require.Empty(t, m.PubSubChannels(""))
+		require.Zero(t, n.CountMatch(faultproxy.Command("UNSUBSCRIBE")))
 	})
 }
 

@@ -44,6 +44,9 @@ type Config struct {
 	Subscribed func(channel string)
 	// Failed is called when a connection has failed. It reports whether the error is final.
 	Failed func(err error, sharded bool) (final bool)
+	// Passenger is a channel that stays, even without users, while its connection has others. So it never needs UNSUBSCRIBE,
+	// which not all users may send.
+	Passenger string
 	// Group counts the goroutines.
 	Group *group.Group
 }
@@ -70,6 +73,10 @@ type channel struct {
 	locating bool
 	failures int           // since it was last subscribed to
 	retry    clock.Instant // not before then
+}
+
+func (ch *channel) hasExpired(now clock.Instant) bool {
+	return ch.users == 0 && !ch.locating && now >= ch.unused.Add(linger)
 }
 
 // New returns a Listener. It connects when a channel is first used.
@@ -196,7 +203,7 @@ func (l *Listener) sweep() {
 	}
 	for _, ch := range l.channels {
 		switch c := ch.conn; {
-		case ch.users == 0 && !ch.locating && now >= ch.unused.Add(linger):
+		case ch.hasExpired(now) && (ch.name != l.config.Passenger || c == nil):
 			l.unsubscribe(ch)
 		case c == nil:
 			l.subscribe(ch, now)
@@ -204,6 +211,9 @@ func (l *Listener) sweep() {
 			c.probe, c.probedAt = ch.name, now
 			c.send(change{ch.name, true})
 		}
+	}
+	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.conn != nil && ch.conn.channels == 1 {
+		l.unsubscribe(ch)
 	}
 	if l.sweeping = len(l.channels) > 0 && l.ctx.Err() == nil; l.sweeping {
 		time.AfterFunc(sweepEvery, l.sweep)

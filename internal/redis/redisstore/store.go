@@ -103,7 +103,9 @@ func New(ctx context.Context, client clients.Client, g *group.Group, events Even
 	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)
-	s.listener = listen.New(listen.Config{Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Group: g})
+	s.listener = listen.New(listen.Config{
+		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel, Group: g,
+	})
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
 }
