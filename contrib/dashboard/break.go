@@ -9,7 +9,6 @@ import (
 	"net/http"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/plain"
 )
 
 const maxBreakRequest = 1 << 20 // bytes
@@ -51,7 +50,7 @@ func (h *handler) breakLock(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.cache.invalidate()
-	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", plain.Short(key), "owner", plain.Short(owner), "remote", r.RemoteAddr, "error", err)
+	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", shorten(key), "owner", shorten(owner), "remote", r.RemoteAddr, "error", err)
 	switch {
 	case errors.Is(err, holdfast.ErrNotHeld):
 		http.Error(w, "This owner no longer holds the lock.", http.StatusConflict)

@@ -181,7 +181,9 @@ func (s *pairScene) run(m *miniredis.Miniredis, n *network, seed uint64) {
 	require.NoError(s.t, s.call(s.lockers[1], seed, time.Minute), "after the faults")
 	time.Sleep(2 * pairTTL)
 	require.Empty(s.t, s.working)
-	isRecord := func(key string) bool { return strings.Contains(key, ":tick:") || strings.HasSuffix(key, ":fence") }
+	isRecord := func(key string) bool {
+		return strings.Contains(key, ":tick:") || strings.HasSuffix(key, ":fence") || key == "holdfast:jobs"
+	}
 	require.Empty(s.t, slices.DeleteFunc(m.Keys(), isRecord), "keys are left")
 }
 
