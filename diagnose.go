@@ -9,6 +9,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/diagnosis"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 )
 
@@ -129,7 +130,7 @@ func Diagnose(ctx context.Context, client redis.UniversalClient, opts ...Option)
 }
 
 // Diagnose is the function [Diagnose] with the Locker's client and options. It returns ErrInvalid unless the
-// store is one Redis.
+// Locker was made by [New].
 func (l *Locker) Diagnose(ctx context.Context) (*Diagnosis, error) {
 	if err := l.check(ctx); err != nil {
 		return nil, err
@@ -138,7 +139,11 @@ func (l *Locker) Diagnose(ctx context.Context) (*Diagnosis, error) {
 	if !ok {
 		return nil, unsupported("Diagnose")
 	}
-	return diagnose(ctx, s.Client.UniversalClient, l.config)
+	source, ok := s.Source.(link.Source)
+	if !ok {
+		return nil, invalid("Diagnose needs a client of go-redis; the command \"holdfast doctor\" makes the same checks")
+	}
+	return diagnose(ctx, source.Client.UniversalClient, l.config)
 }
 
 func diagnose(ctx context.Context, client redis.UniversalClient, cfg *config) (*Diagnosis, error) {

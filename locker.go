@@ -12,7 +12,9 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/internal/turns"
@@ -89,8 +91,20 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		return nil, invalid("a MultiDBClient fails over by itself, so two processes can take one lock in different databases; " +
 			"Active-Active replication does not prevent that: use a client of one database, or package redlock on independent ones")
 	}
-	l := newLocker(known.UniversalClient)
-	s := redisstore.New(l.open, known, &l.group, redisstore.Events{
+	l, err := newOnRedis(link.Source{Client: known}, opts)
+	if err != nil {
+		return nil, err
+	}
+	if limitation := known.Limitation(); limitation != "" {
+		l.config.guard("", func() { l.config.log().Warn("holdfast: the " + limitation) })
+	}
+	return l, nil
+}
+
+// newOnRedis returns a Locker on one Redis, through any client.
+func newOnRedis(source wire.Source, opts []Option) (*Locker, error) {
+	l := newLocker(source.Identity())
+	s := redisstore.New(l.open, source, &l.group, redisstore.Events{
 		Broken:         func(owner string) { l.verifyOwner(owner, true) },
 		Subscribed:     l.subscribed,
 		Failing:        func(key string, since clock.Instant, err error) { l.warnOfSilence(l.config, key, since, err) },
@@ -103,9 +117,6 @@ func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 		return nil, err
 	}
 	s.SetGrace(l.config.grace, l.config.prefix)
-	if limitation := known.Limitation(); limitation != "" {
-		l.config.guard("", func() { l.config.log().Warn("holdfast: the " + limitation) })
-	}
 	return l, nil
 }
 
@@ -122,12 +133,16 @@ func NewWithStore(s Store, opts ...Option) (*Locker, error) {
 	switch s := s.(type) {
 	case nil:
 		return nil, invalid("nil store")
-	case *redisstore.Store: // of another Locker, with which it ends
-		return New(s.Client.UniversalClient, opts...)
+	case *redisstore.Store: // it belongs to another Locker, or only names its source
+		return newOnRedis(s.Source, opts)
+	}
+	if reflect.TypeOf(s).Kind() != reflect.Pointer { // only pointers are surely comparable, and surely the same thing
+		return newLocker(nil).useStore(s, opts)
 	}
 	return newLocker(s).useStore(s, opts)
 }
 
+// newLocker returns a Locker without a store. resource is comparable; nil: no other Locker is known to share it.
 func newLocker(resource any) *Locker {
 	l := &Locker{
 		resource: resource, takingName: make(chan struct{}, 1), closed: make(chan struct{}),
@@ -140,8 +155,8 @@ func newLocker(resource any) *Locker {
 			renewals: schedule.New(func(k *Lock) (clock.Instant, *schedule.Index) { return k.renewAt, &k.renewalIndex }),
 		},
 	}
-	if reflect.TypeOf(resource).Kind() != reflect.Pointer {
-		l.resource = l // only pointers are surely comparable, and surely the same thing
+	if resource == nil {
+		l.resource = l
 	}
 	l.changed.L, l.notify.Group = &l.mu, &l.group
 	l.serving, l.stopServing = context.WithCancelCause(context.Background())

@@ -248,6 +248,7 @@ func (k *Lock) interpret(err error) error {
 		k.release.unsure = k.release.unsure || refusal.MayHaveRun(err)
 		return err
 	}
+	k.release.unsure = k.release.unsure || errors.Is(lost.Err, contract.ErrResent)
 	if k.releasedByEarlierTry(lost) || k.releasedBeforeRestored(lost) {
 		return nil
 	}

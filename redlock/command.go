@@ -10,6 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
@@ -20,13 +21,13 @@ import (
 // been up, and in which database. A server knows scripts by digest, in all of its databases; so one that
 // was vetted for a shorter time, or has its floor in another database, does not know these.
 type scripts struct {
-	take, accept, keep, renew, extend, giveUp *script.Script
+	take, accept, keep, renew, extend, giveUp *clients.Script
 
-	floor    *script.Script
+	floor    *clients.Script
 	variants [variants]func() *scripts // made on first use
 }
 
-var renewSlotsScript = script.New(lua.RenewSlots)
+var renewSlotsScript = clients.NewScript(lua.RenewSlots)
 
 // variant says in which script those of a lock are wrapped.
 type variant uint8
@@ -44,12 +45,12 @@ func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 	}
 	wrapped := func(wrap func(string) string) *scripts {
 		return &scripts{
-			take: script.New(wrap(lua.Take) + mark), accept: script.New(wrap(lua.Accept) + mark), keep: script.New(wrap(lua.Keep) + mark),
-			renew: script.New(wrap(lua.Renew)), extend: script.New(wrap(lua.Extend)), giveUp: script.New(wrap(lua.GiveUp)),
+			take: clients.NewScript(wrap(lua.Take) + mark), accept: clients.NewScript(wrap(lua.Accept) + mark), keep: clients.NewScript(wrap(lua.Keep) + mark),
+			renew: clients.NewScript(wrap(lua.Renew)), extend: clients.NewScript(wrap(lua.Extend)), giveUp: clients.NewScript(wrap(lua.GiveUp)),
 		}
 	}
 	s := wrapped(func(text string) string { return text })
-	s.floor = script.New(lua.Floor)
+	s.floor = clients.NewScript(lua.Floor)
 	s.variants[announced] = sync.OnceValue(func() *scripts { return wrapped(lua.Announced) })
 	s.variants[slotted] = sync.OnceValue(func() *scripts { return wrapped(lua.Slotted) })
 	return s
@@ -63,7 +64,7 @@ func (s *scripts) forLock(c *lockArgs) *scripts {
 	return s.variants[c.wrapping.variant]()
 }
 
-func (s *scripts) of(r *request) *script.Script {
+func (s *scripts) of(r *request) *clients.Script {
 	if r.op == opQuery {
 		return r.query.script
 	}
@@ -86,7 +87,7 @@ func (s *scripts) of(r *request) *script.Script {
 
 // digest returns what the server knows a script by. Where SHA-1 may not be computed that is, until the
 // script has been loaded, a digest that no server knows.
-func (t *redisTransport) digest(sc *script.Script) any {
+func (t *redisTransport) digest(sc *clients.Script) any {
 	if digest := sc.Digest(); digest != nil {
 		return digest
 	}

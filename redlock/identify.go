@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -121,7 +121,7 @@ func explainInfo(err error) error {
 
 // checkIdentity returns an error unless info is that of an independent server which no other client leads to.
 func (t *redisTransport) checkIdentity(info string) error {
-	mode := cmp.Or(clients.InfoField(info, "redis_mode"), clients.InfoField(info, "server_mode")) // the latter is Valkey's
+	mode := cmp.Or(wire.InfoField(info, "redis_mode"), wire.InfoField(info, "server_mode")) // the latter is Valkey's
 	if mode != "" && mode != "standalone" {
 		return invalid("%s is of a %s, and not one instance", t.name(), plain.Text(mode))
 	}
@@ -144,7 +144,7 @@ func (t *redisTransport) isSecond(info *redis.StringCmd) bool {
 
 // twin notes the run_id in info, and returns the first other instance that has it, or -1.
 func (t *redisTransport) twin(info string) int {
-	id := clients.InfoField(info, "run_id")
+	id := wire.InfoField(info, "run_id")
 	t.runID.Store(id)
 	return slices.IndexFunc(t.s.nodes, func(n *node) bool {
 		other, ok := n.transport.(*redisTransport)

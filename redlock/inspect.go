@@ -32,7 +32,7 @@ const (
 	maxSlotList = 1 << 24
 )
 
-var peekScript = script.New(lua.Peek)
+var peekScript = clients.NewScript(lua.Peek)
 
 // Inspect implements [store.Inspector]. A majority has no queue, and so there are no waiters.
 func (s *quorumStore) Inspect(ctx context.Context, key string) (store.LockState, error) {

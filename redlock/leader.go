@@ -6,12 +6,13 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
-var leaderScript = script.New(lua.Leader)
+var leaderScript = clients.NewScript(lua.Leader)
 
 // announcementKeys returns the key of the announcement beside a lock, or none if the lock can have none.
 func announcementKeys(key string) []any {

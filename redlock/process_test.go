@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -94,7 +94,7 @@ func TestForgottenLock(t *testing.T) {
 		return slices.Contains(x.having("plain", plain.Owner()), 0) && slices.Contains(x.having("next", next.Owner()), 0)
 	})
 	info := x.servers[0].Admin().Info(t.Context(), "server").Val()
-	up, err := strconv.Atoi(clients.InfoField(info, "uptime_in_seconds"))
+	up, err := strconv.Atoi(wire.InfoField(info, "uptime_in_seconds"))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, up, int(briefTTL/time.Second), "one of them may not be full")
 	renewed(t, 1, plain, fenced)

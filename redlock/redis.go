@@ -9,7 +9,6 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
@@ -45,7 +44,7 @@ func newRedisTransport(c single, s *quorumStore, index int) *redisTransport {
 	case ok:
 		t.link = link.New(bare, &s.group)
 	}
-	t.init(s, limited, t.grade)
+	t.init(s, link.SubscriberOf(limited), t.grade)
 	return t
 }
 
@@ -82,7 +81,7 @@ func (t *redisTransport) send(ctx context.Context, batch []*request) {
 
 // run makes one round trip, and returns the requests whose script the server does not know; under
 // nil, those whose SET NX was refused.
-func (t *redisTransport) run(ctx context.Context, batch []*request) (unknown map[*script.Script][]*request) {
+func (t *redisTransport) run(ctx context.Context, batch []*request) (unknown map[*clients.Script][]*request) {
 	cmds := make([]redis.Cmder, 0, len(batch)+1)
 	var info *redis.StringCmd
 	if batch[0].op == opRenew && !t.noInfo.Load() { // the address may have come to lead to another server
@@ -90,23 +89,23 @@ func (t *redisTransport) run(ctx context.Context, batch []*request) (unknown map
 		cmds = append(cmds, info)
 	}
 	for _, r := range batch {
-		cmds = append(cmds, script.Single{Cmd: t.command(ctx, r)})
+		cmds = append(cmds, clients.OnceCmd{Cmd: t.command(ctx, r)})
 	}
 	t.process(ctx, cmds)
 	for i, cmd := range cmds[len(cmds)-len(batch):] {
 		r := batch[i]
-		var sc *script.Script
+		var sc *clients.Script
 		switch {
 		case r.bare && errors.Is(cmd.Err(), redis.Nil):
 			r.bare = false
 		case script.Unknown(cmd.Err()):
 			sc = t.scripts.of(r)
 		default:
-			t.read(r, cmd.(script.Single).Cmd)
+			t.read(r, cmd.(clients.OnceCmd).Cmd)
 			continue
 		}
 		if r.sent = false; unknown == nil {
-			unknown = make(map[*script.Script][]*request)
+			unknown = make(map[*clients.Script][]*request)
 		}
 		unknown[sc] = append(unknown[sc], r)
 	}
@@ -165,9 +164,9 @@ func (t *redisTransport) pin(ctx context.Context, fn func(*redis.Conn) error) er
 	})
 }
 
-func (t *redisTransport) loadOn(ctx context.Context, conn *redis.Conn, scripts ...*script.Script) error {
+func (t *redisTransport) loadOn(ctx context.Context, conn *redis.Conn, scripts ...*clients.Script) error {
 	for _, sc := range scripts {
-		cmd := script.Single{Cmd: redis.NewCmd(ctx, "script", "load", sc.Text())}
+		cmd := clients.OnceCmd{Cmd: redis.NewCmd(ctx, "script", "load", sc.Text())}
 		if err := conn.Process(ctx, cmd); err != nil {
 			return err
 		}
@@ -188,5 +187,5 @@ func (t *redisTransport) grade(err error) error {
 	}
 	// A connection in the client's own pool was accepted, too.
 	accepted := t.accepted.Load() || refusal.Has(err, "WRONGPASS") && t.client.PoolStats().IdleConns > 0
-	return plain.Hide(refusal.Client{Accepted: accepted}.Grade(err), t.client.Options().Password)
+	return clients.Explain(refusal.Client{Accepted: accepted}.Grade(err), t.client.Options().Password)
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 // An instance votes for a lock only if its reply, whole or cut short, says so. An unknown reply is an error.
@@ -38,7 +38,7 @@ func FuzzInfo(f *testing.F) {
 	f.Add("# Server\r\nrun_id:abc\r\n")
 	f.Add("x_redis_version:7.2.0\nredis_version:8.0.0")
 	f.Fuzz(func(t *testing.T, others string) {
-		require.NotContains(t, clients.InfoField(others, "run_id"), "\n")
+		require.NotContains(t, wire.InfoField(others, "run_id"), "\n")
 		require.Error(t, forgetsScripts("redis_version:6.2.6\r\n"+others))
 		require.Error(t, forgetsScripts("redis_version:7.4.0\r\ndragonfly_version:1\r\n"+others))
 	})

@@ -17,7 +17,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/memredis"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -138,7 +138,7 @@ func (l *simTransport) do(r *request) {
 }
 
 // vet does what redisTransport.vet does.
-func (l *simTransport) vet(sc *script.Script, scripts *scripts) error {
+func (l *simTransport) vet(sc *clients.Script, scripts *scripts) error {
 	s := l.redis.s
 	id, start := l.server.Started()
 	if left := s.maturity - l.server.Now().Sub(start); left > 0 && !s.durable {

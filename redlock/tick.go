@@ -17,8 +17,8 @@ import (
 )
 
 var (
-	tickScript   = script.New(lua.Tick)
-	forgetScript = script.New(lua.Forget)
+	tickScript   = clients.NewScript(lua.Tick)
+	forgetScript = clients.NewScript(lua.Forget)
 )
 
 // maxRepairAhead is how far in the future a record may be and still be copied. The Locker deletes none so near.

@@ -12,7 +12,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -63,7 +63,7 @@ func (t *redisTransport) uptime(ctx context.Context, conn *redis.Conn) (time.Dur
 	if err := cmp.Or(t.checkIdentity(info), forgetsScripts(info)); err != nil {
 		return 0, err
 	}
-	seconds, err := strconv.ParseInt(clients.InfoField(info, "uptime_in_seconds"), 10, 64)
+	seconds, err := strconv.ParseInt(wire.InfoField(info, "uptime_in_seconds"), 10, 64)
 	if err != nil {
 		return 0, refusal.Final(errors.New("INFO does not say how long the server has been up"))
 	}
@@ -89,12 +89,12 @@ func (t *redisTransport) raiseFloor(ctx context.Context, conn *redis.Conn, up ti
 // Kvrocks stores them on disk.
 func forgetsScripts(info string) error {
 	for _, product := range []string{"Dragonfly", "Kvrocks"} {
-		if version := clients.InfoField(info, strings.ToLower(product)+"_version"); version != "" {
+		if version := wire.InfoField(info, strings.ToLower(product)+"_version"); version != "" {
 			return refusal.Final(fmt.Errorf("on %s %s: a majority needs Redis or Valkey, or WithDurableInstances: "+
 				"%[1]s may not show that it was restarted", product, version))
 		}
 	}
-	version := clients.InfoField(info, "redis_version")
+	version := wire.InfoField(info, "redis_version")
 	major, _, _ := strings.Cut(version, ".")
 	if n, err := strconv.Atoi(major); err != nil || n < 7 {
 		return refusal.Final(fmt.Errorf("version %q: a majority needs Redis 7.0 or later, or WithDurableInstances: "+

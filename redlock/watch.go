@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -44,14 +45,14 @@ type subscriptions struct {
 }
 
 // init prepares for subscriptions, which end with Close.
-func (u *subscriptions) init(s *quorumStore, server listen.Server, grade func(error) error) {
+func (u *subscriptions) init(s *quorumStore, server wire.Subscriber, grade func(error) error) {
 	wake := func(channel string) {
 		if wake, ok := u.wakes.Load(channel); ok {
 			(*wake.(*func()))()
 		}
 	}
 	u.listener = listen.New(listen.Config{
-		Locate:     func(context.Context, string) (listen.Server, bool, error) { return server, false, nil },
+		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return server, false, nil },
 		Message:    func(channel, _ string) { wake(channel) },
 		Subscribed: wake, // a release may have been missed
 		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(grade(err)) },

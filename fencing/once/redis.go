@@ -10,7 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 )
 
 var (
@@ -23,10 +23,10 @@ var (
 	//go:embed lua/resolve.lua
 	resolveLua string
 
-	beginScript   = script.New(beginLua)
-	endScript     = script.New(endLua)
-	abandonScript = script.New(abandonLua)
-	resolveScript = script.New(resolveLua)
+	beginScript   = clients.NewScript(beginLua)
+	endScript     = clients.NewScript(endLua)
+	abandonScript = clients.NewScript(abandonLua)
+	resolveScript = clients.NewScript(resolveLua)
 )
 
 const (
@@ -133,5 +133,5 @@ func (s *RedisStore) Resolve(ctx context.Context, id string, result []byte) erro
 
 // Forget is that of Store. It is sent once: a late copy would delete what has begun since.
 func (s *RedisStore) Forget(ctx context.Context, id string) error {
-	return s.client.Process(ctx, script.Single{Cmd: redis.NewCmd(ctx, "del", s.prefix+id)})
+	return s.client.Process(ctx, clients.OnceCmd{Cmd: redis.NewCmd(ctx, "del", s.prefix+id)})
 }

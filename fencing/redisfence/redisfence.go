@@ -13,8 +13,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 )
 
 // markSuffix ends the names of marks, but for those of keys that are all tag.
@@ -145,7 +145,7 @@ func (f *Fence) Raise(ctx context.Context, resource string, c fencing.Check) (fe
 }
 
 func (f *Fence) write(
-	ctx context.Context, s *script.Script, key string, token fencing.Token, rules []fencing.Rule, args ...any,
+	ctx context.Context, s *clients.Script, key string, token fencing.Token, rules []fencing.Rule, args ...any,
 ) error {
 	check, err := fencing.NewCheck(token, rules...)
 	if err != nil {
@@ -161,7 +161,7 @@ func (f *Fence) write(
 
 // admit runs a script that begins with admit.lua.
 func (f *Fence) admit(
-	ctx context.Context, s *script.Script, resource string, c fencing.Check, repeat bool, keys []string, args ...any,
+	ctx context.Context, s *clients.Script, resource string, c fencing.Check, repeat bool, keys []string, args ...any,
 ) (fencing.Claim, error) {
 	if err := f.bounded(ctx, resource, c.Owner, keys[0]); err != nil {
 		return fencing.Claim{}, err

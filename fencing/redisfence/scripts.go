@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/plain"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 )
 
 var (
@@ -30,18 +30,18 @@ var (
 	//go:embed lua/del.lua
 	delLua string
 
-	enterScript  = script.New(admitLua + enterLua)
-	loadScript   = script.New(loadLua)
-	setScript    = script.New(admitLua + setLua)
-	hsetScript   = script.New(admitLua + hsetLua)
-	appendScript = script.New(admitLua + appendLua)
-	delScript    = script.New(admitLua + delLua)
+	enterScript  = clients.NewScript(admitLua + enterLua)
+	loadScript   = clients.NewScript(loadLua)
+	setScript    = clients.NewScript(admitLua + setLua)
+	hsetScript   = clients.NewScript(admitLua + hsetLua)
+	appendScript = clients.NewScript(admitLua + appendLua)
+	delScript    = clients.NewScript(admitLua + delLua)
 )
 
 // run runs a script of the package, and reads its answer. repeat lets the client send it
 // again by its own rules.
 func (f *Fence) run(
-	ctx context.Context, s *script.Script, resource string, repeat bool, keys []string, args ...any,
+	ctx context.Context, s *clients.Script, resource string, repeat bool, keys []string, args ...any,
 ) (ok bool, mark fencing.Claim, err error) {
 	if err := bound.Err(ctx); err != nil {
 		return false, mark, plain.Error(fmt.Errorf("redisfence: %q: %w", resource, err))

@@ -95,3 +95,7 @@ func AcknowledgementFrom(ctx context.Context) (ack Acknowledgement, ok bool) {
 	ack, ok = ctx.Value(acknowledgementKey{}).(Acknowledgement)
 	return ack, ok
 }
+
+// ErrResent is in the [store.LostError] of a release that the client may have resent, so that its first copy may be
+// what has ended the lock.
+var ErrResent = errors.New("the client may have resent the release")

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/redis/go-redis/v9"
 )
 
 // final is an error that waiting cannot heal.
@@ -19,6 +17,9 @@ func (e *final) Final() bool   { return true }
 
 // Final makes err one that waiting cannot heal: it has a method Final that says so.
 func Final(err error) error { return &final{err} }
+
+// ErrClosed says that the user has closed the client of a Locker.
+var ErrClosed = Final(errors.New("the Redis client was closed before its Locker, so locks cannot be released: close the Locker first"))
 
 // IsFinal reports whether err says, by a method Final in its chain, that waiting cannot heal it.
 func IsFinal(err error) bool {
@@ -51,9 +52,6 @@ const ReplicaOnlyAdvice = "use a client without ReplicaOnly, which NewUniversalC
 // Grade makes an error of a client final if it is known that waiting cannot heal it. All others may
 // heal: failovers, proxies and managed services have more texts than any list could name.
 func (c Client) Grade(err error) error {
-	if errors.Is(err, redis.ErrClosed) {
-		return Final(err)
-	}
 	text, ok := Text(err)
 	switch {
 	case !ok: // none, or network, timeout, pool
@@ -164,14 +162,19 @@ func (e Reply) Error() string { return string(e) }
 // RedisError marks it as a server's, for go-redis.
 func (e Reply) RedisError() {}
 
+// serverError is how go-redis marks an error that a server has replied.
+type serverError interface {
+	error
+	RedisError()
+}
+
 // Text returns the text of an error that the server answered with, also when a hook has
 // wrapped it.
 func Text(err error) (string, bool) {
 	if err == nil {
 		return "", false
 	}
-	var reply redis.Error
-	if errors.As(err, &reply) {
+	if reply, ok := errors.AsType[serverError](err); ok {
 		return reply.Error(), true
 	}
 	return "", false

@@ -98,7 +98,7 @@ func TestClientErrors(t *testing.T) {
 		require.True(t, MayHaveRun(err))
 		require.False(t, MayHaveRun(Unsent(err)))
 	}
-	require.True(t, IsFinal(Client{Accepted: true}.Grade(fmt.Errorf("hook: %w", redis.ErrClosed))))
+	require.True(t, IsFinal(Client{Accepted: true}.Grade(fmt.Errorf("hook: %w", ErrClosed))))
 }
 
 // A right that is missing is named NOPERM, also where a server that ran a script does not.

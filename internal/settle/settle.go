@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -232,7 +230,7 @@ func (s *Settler) goesOn(e *Entry, answered bool, err error) bool {
 	case answered:
 		e.due = now.Add(lookAgain << e.looks)
 		e.Deleted, e.looks = true, e.looks+1
-	case errors.Is(err, redis.ErrClosed) || finished:
+	case errors.Is(err, refusal.ErrClosed) || finished:
 		return false // it is left to its TTL
 	default:
 		e.unsure = e.unsure || refusal.MayHaveRun(err)

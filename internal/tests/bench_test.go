@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -51,7 +51,7 @@ func benchLocker(b *testing.B, c redis.UniversalClient, opts ...Option) *Locker 
 
 // bareCycle returns a function that takes and gives back a lock through bare go-redis.
 func bareCycle(c redis.UniversalClient) func(key string) error {
-	ctx, release := context.Background(), script.New(lua.Release)
+	ctx, release := context.Background(), clients.NewScript(lua.Release)
 	release.ByText(ctx, c, []string{"k"}, "x")
 	return func(key string) error {
 		if ok, err := c.SetNX(ctx, key, "owner", 30001*time.Millisecond).Result(); !ok || err != nil {

@@ -6,28 +6,27 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strconv"
-	"strings"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // Kind is a kind of client.
-type Kind uint8
+type Kind = wire.Kind
 
 // The kinds of clients.
 const (
-	Wrapper  Kind = iota // a type of the user's: nothing is known, so nothing is assumed
-	Single               // one address
-	Sentinel             // one primary, which Sentinels name
-	Cluster
-	Ring
-	MultiDB
+	Wrapper  = wire.Wrapper
+	Single   = wire.Single
+	Sentinel = wire.Sentinel
+	Cluster  = wire.Cluster
+	Ring     = wire.Ring
+	MultiDB  = Ring + 1 // no Locker accepts it
 )
 
 // SentinelAddr is the address that go-redis gives its Sentinel clients.
@@ -80,18 +79,7 @@ func kindOf(client redis.UniversalClient) Kind {
 }
 
 // Sharded reports whether two keys may live on different servers.
-func (c Client) Sharded() bool { return c.Kind != Single && c.Kind != Sentinel }
-
-// Slot returns what keys must have in common to be named by one script.
-func (c Client) Slot(key string) string {
-	switch {
-	case !c.Sharded():
-		return ""
-	case c.Kind == Cluster:
-		return keyspace.Tag(key)
-	}
-	return key
-}
+func (c Client) Sharded() bool { return c.Kind.Sharded() }
 
 // Server returns the client of the server that has key.
 func (c Client) Server(ctx context.Context, key string) (*redis.Client, error) {
@@ -166,19 +154,6 @@ func Scan(ctx context.Context, server redis.Cmdable, cursor uint64, match string
 	return cmd.Result()
 }
 
-// KeyCount returns how many keys the database of a server has, or 0 if it does not tell. Users may run INFO, but not DBSIZE.
-func KeyCount(ctx context.Context, server redis.UniversalClient) (keys int64) {
-	db := 0
-	if c, ok := server.(interface{ Options() *redis.Options }); ok {
-		db = c.Options().DB
-	}
-	info, _ := bound.Run(ctx, func(ctx context.Context) (string, error) { return server.Info(ctx, "keyspace").Result() })
-	_, rest, _ := strings.Cut(info, fmt.Sprintf("\ndb%d:keys=", db))
-	number, _, _ := strings.Cut(rest, ",")
-	keys, _ = strconv.ParseInt(number, 10, 64)
-	return keys
-}
-
 // Password returns the password in the client's options, if it has one there.
 func (c Client) Password() string {
 	switch c := c.Inner.(type) {
@@ -190,6 +165,14 @@ func (c Client) Password() string {
 		return c.Options().Password
 	}
 	return ""
+}
+
+// Explain returns an error of go-redis with advice, and without the password in its text.
+func Explain(err error, password string) error {
+	if errors.Is(err, redis.ErrClosed) && !errors.Is(err, refusal.ErrClosed) {
+		err = fmt.Errorf("%w (%w; to rotate credentials, keep the client and set its CredentialsProviderContext)", refusal.ErrClosed, err)
+	}
+	return plain.Hide(err, password)
 }
 
 // Send sends one command by itself, and several as a pipeline. With pipelined even one is sent as a

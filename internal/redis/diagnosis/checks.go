@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -193,7 +192,7 @@ func (s *server) checkClock(ctx context.Context) {
 	s.judgeClock(ahead, unsure)
 }
 
-var timeScript = script.New(`local t = redis.call('TIME') return t[1] * 1000000 + t[2]`)
+var timeScript = clients.NewScript(`local t = redis.call('TIME') return t[1] * 1000000 + t[2]`)
 
 // readClock returns the server's time. Behind a proxy without TIME it asks in a script, as locks do.
 func (s *server) readClock(ctx context.Context) (time.Time, error) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -33,10 +34,10 @@ const (
 )
 
 var (
-	primaryScript = script.New(lua.Primary)
+	primaryScript = clients.NewScript(lua.Primary)
 
 	// readRecordScript only reads. But EVAL demands the permission to write its keys, so it tests that too.
-	readRecordScript = script.New(`local t = redis.call('TIME')
+	readRecordScript = clients.NewScript(`local t = redis.call('TIME')
 local out = {t[1] .. string.format('%03d', math.floor(t[2] / 1000))}
 for i, field in ipairs(ARGV) do out[i + 1] = redis.call('HGET', KEYS[1], field) or '' end
 return out`)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -131,7 +131,7 @@ func deleteKeys(ctx context.Context, c redis.Cmdable, keys ...string) {
 
 // scripts reports whether scripts run, by giving back a lock that nobody has.
 func (t *trial) scripts(ctx context.Context) bool {
-	err := t.runNoop(ctx, (*script.Script).ByText)
+	err := t.runNoop(ctx, (*clients.Script).ByText)
 	if err != nil {
 		t.tried("EVAL", Bad, "Locks cannot be released or renewed, so none is taken.", err)
 		if !t.silent {
@@ -139,7 +139,7 @@ func (t *trial) scripts(ctx context.Context) bool {
 		}
 		return false
 	}
-	err = t.runNoop(ctx, (*script.Script).ByDigest)
+	err = t.runNoop(ctx, (*clients.Script).ByDigest)
 	if t.tried("EVALSHA", Warning, "Each call sends the text of its script with it.", err) {
 		t.add("scripts", OK, "Scripts run, by their digests.")
 	} else if !t.silent {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -25,12 +25,12 @@ const (
 )
 
 var (
-	acquireScript = script.New(lua.Acquire)
-	renewScript   = script.New(lua.Renew)
-	waitScript    = script.New(lua.Wait)
-	releaseScript = script.New(lua.Release)
-	noteScript    = script.New(lua.Note)
-	fenceScript   = script.New(fenceSource)
+	acquireScript = clients.NewScript(lua.Acquire)
+	renewScript   = clients.NewScript(lua.Renew)
+	waitScript    = clients.NewScript(lua.Wait)
+	releaseScript = clients.NewScript(lua.Release)
+	noteScript    = clients.NewScript(lua.Note)
+	fenceScript   = clients.NewScript(fenceSource)
 )
 
 // keys returns the key and its companions, as scripts want them.
@@ -57,7 +57,7 @@ func (t *trial) allKeys() []string {
 }
 
 // runNoop releases the lock for an owner that does not hold it, by text or by digest.
-func (t *trial) runNoop(ctx context.Context, by func(*script.Script, context.Context, script.Evaler, []string, ...any) *redis.Cmd) error {
+func (t *trial) runNoop(ctx context.Context, by func(*clients.Script, context.Context, clients.Evaler, []string, ...any) *redis.Cmd) error {
 	return by(releaseScript, ctx, t.c, t.keys(), t.owner+".probe", "").Err()
 }
 

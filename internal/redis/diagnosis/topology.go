@@ -11,8 +11,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -31,7 +31,7 @@ const (
 )
 
 // countScript returns how many of its keys exist on the server that runs it.
-var countScript = script.New(`local n = 0 for _, k in ipairs(KEYS) do if redis.call('GET', k) then n = n + 1 end end return n`)
+var countScript = clients.NewScript(`local n = 0 for _, k in ipairs(KEYS) do if redis.call('GET', k) then n = n + 1 end end return n`)
 
 // checkClient reports clients that choose among independent servers on their own, and those with
 // which a Locker cannot have its own connections.

@@ -10,7 +10,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
@@ -35,7 +34,7 @@ func (s *Sender) exchangeOrBorrow(ctx context.Context, cmds []redis.Cmder, pool 
 	}
 	single := make([]redis.Cmder, len(cmds))
 	for i, cmd := range cmds {
-		single[i] = &script.Single{Cmd: redis.NewCmd(ctx, cmd.Args()...)}
+		single[i] = &clients.OnceCmd{Cmd: redis.NewCmd(ctx, cmd.Args()...)}
 	}
 	l.throughPool(ctx, single, func(admitted []redis.Cmder) {
 		_ = detach(ctx, l.group, admitted, func(copies []redis.Cmder) error { return pool(ctx, copies) }) // each has its error
@@ -88,7 +87,7 @@ func detach(ctx context.Context, g *group.Group, cmds []redis.Cmder, send func(c
 	for i, cmd := range cmds {
 		copies[i] = cmd.Clone()
 		if cmd.NoRetry() {
-			copies[i] = &script.Single{Cmd: copies[i].(*redis.Cmd)}
+			copies[i] = &clients.OnceCmd{Cmd: copies[i].(*redis.Cmd)}
 		}
 	}
 	g.Add()

@@ -11,8 +11,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -76,7 +76,7 @@ func (r *Router) relocate(ctx context.Context, key string) {
 // ask returns the Link to the server that member names for a key that does not exist, or nil.
 func (r *Router) ask(ctx context.Context, member *redis.Client, key string) *Link {
 	l := r.linkOf(member)
-	cmd := &script.Single{Cmd: redis.NewCmd(ctx, "del", key)} // a replica may answer a read
+	cmd := &clients.OnceCmd{Cmd: redis.NewCmd(ctx, "del", key)} // a replica may answer a read
 	err := detach(ctx, r.group, []redis.Cmder{cmd}, func(copies []redis.Cmder) error { return member.Process(ctx, copies[0]) })
 	if err == nil {
 		return l

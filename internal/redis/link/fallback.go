@@ -10,7 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -161,7 +161,7 @@ func (l *Link) poolReplies() bool {
 	if l.client.PoolStats().IdleConns == 0 {
 		return false
 	}
-	err := poolConn{link: l}.Process(ctx, &script.Single{Cmd: redis.NewCmd(ctx, "ping")})
+	err := poolConn{link: l}.Process(ctx, &clients.OnceCmd{Cmd: redis.NewCmd(ctx, "ping")})
 	if err != nil && !refusal.Has(err, "NOPERM") {
 		return false
 	}

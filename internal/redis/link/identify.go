@@ -8,6 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -46,7 +47,7 @@ func (l *Link) Check(ctx context.Context, fresh bool) error {
 		c.abandon() // now, so that the connection is not used again
 	}
 	if err == nil && c.replica {
-		err = ErrReplica
+		err = wire.ErrReplica
 	}
 	l.mu.Lock()
 	if (err != nil && !c.outdated) || (fresh && l.hasCurrentConn()) {
@@ -72,10 +73,10 @@ func (c *conn) identify(ctx context.Context) error {
 	}
 	err := c.link.guard.Identify(ctx, ownConn{c})
 	if err == nil && !c.connected() { // the Guard has sent nothing, and go-redis makes the handshake with the first command
-		_ = ownConn{c}.Query(ctx, redis.NewCmd(ctx, "hello", 2)) // it needs no permission, and any reply will do
+		ownConn{c}.Query(ctx, wire.New("hello", 2)) // it needs no permission, and any reply will do
 		err = c.session.broken
 	}
-	c.replica = errors.Is(err, ErrReplica)
+	c.replica = errors.Is(err, wire.ErrReplica)
 	if c.replica || err == nil {
 		return nil
 	}
@@ -114,13 +115,13 @@ func verify(cmds []redis.Cmder, identify func() error) {
 		if !asked {
 			asked, err = true, refusal.Contain(identify)
 		}
-		if err != nil && !errors.Is(err, ErrReplica) {
+		if err != nil && !errors.Is(err, wire.ErrReplica) {
 			cmd.SetErr(&unverifiedError{err})
 		}
 	}
 }
 
-// ownConn is a [Conn] that belongs to the Link.
+// ownConn is a [wire.Conn] that belongs to the Link.
 type ownConn struct{ *conn }
 
 func (c ownConn) Process(ctx context.Context, cmd redis.Cmder) error {
@@ -133,9 +134,13 @@ func (c ownConn) Process(ctx context.Context, cmd redis.Cmder) error {
 
 var errBroken = errors.New("the connection has failed")
 
-func (c ownConn) Query(ctx context.Context, cmd redis.Cmder) error {
+func (c ownConn) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return send(ctx, c.Process, cmd)
+}
+
+func (c ownConn) Query(ctx context.Context, cmd wire.Command) wire.Reply {
 	c.session.hooked = true
-	return c.Process(ctx, cmd)
+	return c.Send(ctx, cmd)
 }
 
 func (c ownConn) Addr() string { return c.addr }

@@ -6,7 +6,8 @@
 // write (lane.go). A call returns when its context ends, whatever the server and the network do
 // (monitor.go). It does not depend on a new connection (fallback.go).
 //
-// A [Guard] is told which server each connection leads to (guard.go).
+// A [wire.Guard] is told which server each connection leads to (guard.go). wire.go and command.go
+// put all this behind the interfaces of package wire.
 package link
 
 import (
@@ -20,6 +21,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -55,7 +57,7 @@ type Link struct {
 	needed    *atomic.Bool  // the last connection stays, however long it is idle; see [Router.Keep]
 	refusedAt atomic.Int64  // a clock.Instant: when the client's pool last had to stand in
 
-	guard      Guard         // nil: all commands are sent to any server
+	guard      wire.Guard    // nil: all commands are sent to any server
 	pooled     bool          // all commands go through the client's pool, see shared.go
 	generation atomic.Uint32 // how often all connections were given up
 	poolDials  atomic.Uint32 // how many connections the client's pool had made when the guard last saw it

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 )
 
 func TestConnectionsComeAndGo(t *testing.T) {
@@ -172,7 +172,7 @@ func TestRepetition(t *testing.T) {
 				r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Do: c.action})
 				var cmd redis.Cmder = redis.NewCmd(t.Context(), "incr", "n")
 				if c.once {
-					cmd = script.Single{Cmd: cmd.(*redis.Cmd)}
+					cmd = clients.OnceCmd{Cmd: cmd.(*redis.Cmd)}
 				}
 				require.Error(t, l.Ordinary.Process(t.Context(), cmd))
 				require.Equal(t, []int{c.sends, c.conns}, []int{r.Count("incr"), r.Count("hello")})

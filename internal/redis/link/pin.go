@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -170,11 +171,7 @@ type Pinned struct {
 // pool, which ctx does not interrupt, or with one to the server that has the key by now. The client must not be Pooled.
 func (r *Router) Pin(ctx context.Context, fn func(*Pinned) error) error { return r.pin(ctx, false, fn) }
 
-// PinForRenewal is Pin with the fallbacks of [Link.Renewals].
-func (r *Router) PinForRenewal(ctx context.Context, fn func(*Pinned) error) error {
-	return r.pin(ctx, true, fn)
-}
-
+// pin is Pin, with the fallbacks of [Link.Renewals] if renewal is set.
 func (r *Router) pin(ctx context.Context, renewal bool, fn func(*Pinned) error) error {
 	for n := 0; ; n++ {
 		p := &Pinned{router: r, renewal: renewal}
@@ -292,7 +289,7 @@ func (p *Pinned) moveTo(ctx context.Context, l *Link) (err error) {
 		p.conn, p.unpin, err = l.pin(ctx, p.renewal)
 		return err
 	}
-	if err := l.identifyPoolIfChanged(ctx); err != nil && !errors.Is(err, ErrReplica) {
+	if err := l.identifyPoolIfChanged(ctx); err != nil && !errors.Is(err, wire.ErrReplica) {
 		return err
 	}
 	conn := l.client.Conn()

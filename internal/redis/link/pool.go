@@ -5,7 +5,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -40,7 +40,7 @@ func (l *Link) identifyPool(ctx context.Context) error {
 	return l.guard.Identify(ctx, poolConn{l, clock.Now()})
 }
 
-// poolConn is the client's pool as a [Conn].
+// poolConn is the client's pool as a [wire.Conn].
 type poolConn struct {
 	link  *Link
 	asked clock.Instant
@@ -55,15 +55,20 @@ func (p poolConn) Process(ctx context.Context, cmd redis.Cmder) error {
 	return err
 }
 
-func (p poolConn) Query(ctx context.Context, cmd redis.Cmder) error { return p.Process(ctx, cmd) }
-func (p poolConn) Addr() string                                     { return p.link.addr() }
-func (p poolConn) Dialed() clock.Instant                            { return p.asked }
-func (p poolConn) DiscardOthers()                                   { p.link.generation.Add(1) }
+func (p poolConn) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return send(ctx, p.Process, cmd)
+}
 
-// Unrouted returns a way to send commands to this Link's server, whichever server their keys belong to.
-func (l *Link) Unrouted() script.Processor {
+func (p poolConn) Query(ctx context.Context, cmd wire.Command) wire.Reply { return p.Send(ctx, cmd) }
+
+func (p poolConn) Addr() string          { return p.link.addr() }
+func (p poolConn) Dialed() clock.Instant { return p.asked }
+func (p poolConn) DiscardOthers()        { p.link.generation.Add(1) }
+
+// SendHere implements [wire.Link].
+func (l *Link) SendHere(ctx context.Context, cmd wire.Command) wire.Reply {
 	if l.pooled {
-		return poolConn{link: l}
+		return poolConn{link: l}.Send(ctx, cmd)
 	}
-	return &l.Ordinary
+	return send(ctx, l.Ordinary.Process, cmd)
 }

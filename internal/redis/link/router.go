@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
@@ -30,7 +31,7 @@ type Router struct {
 	group  *group.Group
 	only   *Link // of a client that has one primary
 
-	newGuard func(*Link) Guard // nil: the Links have none
+	newGuard func(wire.Link) wire.Guard // nil: the Links have none
 
 	// The retry settings of a Cluster or Ring client.
 	retries                int
@@ -47,7 +48,7 @@ type Router struct {
 
 // NewRouter returns a Router for client. Its goroutines are counted in g, and those that no caller waits for end
 // with ctx. newGuard, unless nil, makes the Guard of each Link.
-func NewRouter(ctx context.Context, client clients.Client, g *group.Group, newGuard func(*Link) Guard) *Router {
+func NewRouter(ctx context.Context, client clients.Client, g *group.Group, newGuard func(wire.Link) wire.Guard) *Router {
 	r := &Router{ctx: ctx, client: client, group: g, newGuard: newGuard}
 	if client.Pooled() {
 		pool := shared{client: client, group: g}

@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/link"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -26,7 +25,7 @@ func newRouter(t *testing.T, client redis.UniversalClient) *link.Router {
 	return r
 }
 
-func incr(ctx context.Context, to script.Processor) error {
+func incr(ctx context.Context, to clients.Processor) error {
 	return to.Process(ctx, redis.NewCmd(ctx, "incr", "n"))
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 )
 
 // A Sentinel client's dialer asks the Sentinels for the primary, so a new connection is always right.
@@ -43,7 +43,7 @@ func (l *Link) watchPrimary(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, maxPatience)
 		defer cancel()
 		// HELLO needs no permission, and any reply leaves the connection in the pool.
-		_ = poolConn{link: l}.Process(ctx, &script.Single{Cmd: redis.NewCmd(ctx, "hello", l.client.Options().Protocol)})
+		_ = poolConn{link: l}.Process(ctx, &clients.OnceCmd{Cmd: redis.NewCmd(ctx, "hello", l.client.Options().Protocol)})
 	}
 }
 

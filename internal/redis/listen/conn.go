@@ -5,8 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -21,7 +20,7 @@ const (
 
 // conn is the connection to one server. It is guarded by Listener.mu.
 type conn struct {
-	server  Server
+	server  wire.Subscriber
 	sharded bool
 	ctx     context.Context // ends when it is closed
 	cancel  context.CancelFunc
@@ -46,7 +45,7 @@ type change struct {
 }
 
 // connect returns the connection to a server, which may be new; mu is held.
-func (l *Listener) connect(server Server, sharded bool) *conn {
+func (l *Listener) connect(server wire.Subscriber, sharded bool) *conn {
 	c := l.conns[server]
 	if c == nil {
 		c = &conn{server: server, sharded: sharded, wake: make(chan struct{}, 1), leaving: map[string]int{}, heardAt: clock.Now()}
@@ -71,7 +70,7 @@ func (l *Listener) close(c *conn) {
 	}
 }
 
-// start runs one of the two goroutines of a connection. Any error closes it: go-redis would connect
+// start runs one of the two goroutines of a connection. Any error closes it: a client may connect
 // again by itself, but always to the same server, which may have left its cluster.
 func (l *Listener) start(c *conn, run func() error) {
 	l.config.Group.Start(func() { // ends with the connection
@@ -97,11 +96,14 @@ func (c *conn) send(ch change) {
 
 // write sends the changes, one by one because their channels may be in different slots.
 func (l *Listener) write(c *conn) error {
-	ps := c.server.Subscribe(c.ctx)   // sends nothing yet
+	ps, err := c.server.PubSub(c.ctx)
+	if err != nil {
+		return err
+	}
 	defer func() { _ = ps.Close() }() // which ends read
-	on, off := ps.Subscribe, ps.Unsubscribe
+	on, off := "subscribe", "unsubscribe"
 	if c.sharded {
-		on, off = ps.SSubscribe, ps.SUnsubscribe
+		on, off = "ssubscribe", "sunsubscribe"
 	}
 	for reading := false; ; {
 		select {
@@ -117,11 +119,11 @@ func (l *Listener) write(c *conn) error {
 			return c.ctx.Err()
 		}
 		for _, ch := range changes {
-			send := off
+			command := off
 			if ch.on {
-				send = on
+				command = on
 			}
-			if err := send(c.ctx, ch.channel); err != nil {
+			if err := ps.Send(c.ctx, command, ch.channel); err != nil {
 				return err
 			}
 			if !reading {
@@ -132,19 +134,19 @@ func (l *Listener) write(c *conn) error {
 	}
 }
 
-func (l *Listener) read(c *conn, ps *redis.PubSub) error {
+func (l *Listener) read(c *conn, ps wire.PubSub) error {
 	for {
-		received, err := ps.Receive(c.ctx)
+		m, err := ps.Receive(c.ctx)
 		if err != nil {
 			return err
 		}
-		switch m := received.(type) {
-		case *redis.Message:
+		switch {
+		case strings.HasSuffix(m.Kind, "message"):
 			l.config.Message(m.Channel, m.Payload)
 			l.mu.Lock()
 			c.heardAt, c.misses = clock.Early(), 0
 			l.mu.Unlock()
-		case *redis.Subscription:
+		case strings.HasSuffix(m.Kind, "subscribe"):
 			if l.confirmed(c, m) {
 				l.config.Subscribed(m.Channel)
 			}
@@ -153,7 +155,7 @@ func (l *Listener) read(c *conn, ps *redis.PubSub) error {
 }
 
 // confirmed takes in the server's word on a subscription, and reports whether that has just begun.
-func (l *Listener) confirmed(c *conn, m *redis.Subscription) (begun bool) {
+func (l *Listener) confirmed(c *conn, m wire.Message) (begun bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.heardAt = clock.Now()

@@ -5,11 +5,11 @@ package listen
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -29,15 +29,10 @@ const (
 	resubscribeAfter = time.Second
 )
 
-// Server is a client that can subscribe. Its values must be comparable.
-type Server interface {
-	Subscribe(ctx context.Context, channels ...string) *redis.PubSub
-}
-
 // Config tells a Listener where to listen and whom to tell. No lock is held while its functions run.
 type Config struct {
 	// Locate returns the server of a channel, and whether the channel is a sharded one (SSUBSCRIBE).
-	Locate func(ctx context.Context, channel string) (server Server, sharded bool, err error)
+	Locate func(ctx context.Context, channel string) (server wire.Subscriber, sharded bool, err error)
 	// Message is called for each message.
 	Message func(channel, text string)
 	// Subscribed is called when the messages of a channel begin to come. Earlier ones were missed.
@@ -59,7 +54,7 @@ type Listener struct {
 
 	mu       sync.Mutex
 	channels map[string]*channel
-	conns    map[Server]*conn
+	conns    map[wire.Subscriber]*conn
 	sweeping bool
 	refused  clock.Instant // until then
 }
@@ -81,7 +76,7 @@ func (ch *channel) hasExpired(now clock.Instant) bool {
 
 // New returns a Listener. It connects when a channel is first used.
 func New(config Config) *Listener {
-	l := &Listener{config: config, channels: make(map[string]*channel), conns: make(map[Server]*conn)}
+	l := &Listener{config: config, channels: make(map[string]*channel), conns: make(map[wire.Subscriber]*conn)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
 }
@@ -125,6 +120,13 @@ func (l *Listener) Refused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.refused != 0 && clock.Early() < l.refused
+}
+
+// Disable makes the Listener behave as if subscriptions were always refused.
+func (l *Listener) Disable() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.refused = math.MaxInt64
 }
 
 // ResubscribeIfSilent replaces the connection of a channel, unless a message arrives on it soon.
@@ -173,7 +175,7 @@ func (l *Listener) subscribe(ch *channel, now clock.Instant) {
 	ch.failures++
 	ch.retry = now.Add(schedule.Backoff(ch.failures, sweepEvery, time.Second))
 	l.config.Group.Start(func() { // ends with the Listener, or the client's own timeouts
-		var server Server
+		var server wire.Subscriber
 		var sharded bool
 		err := refusal.Contain(func() (err error) {
 			server, sharded, err = l.config.Locate(l.ctx, ch.name)

@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -71,38 +69,39 @@ func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, cha
 // take sends SET NX PX. Only if that is refused, or was a moment ago, a script tells who has the
 // lock. It also recognises our own value: a command whose reply was lost is repeated, and is then
 // refused by its own first try.
-func (s *Store) take(ctx context.Context, to script.Processor, r store.Request, refused onRefusal) (store.Grant, error) {
+func (s *Store) take(ctx context.Context, to wire.Sender, r store.Request, refused onRefusal) (store.Grant, error) {
 	if !r.Exclusive() {
 		return s.enter(ctx, to, r, onlyTry)
 	}
-	owner := &ownerArg{owner: r.Owner}
+	resent := false
 	if !r.Fencing && !r.Contended && r.Description == "" {
-		cmd := redis.NewBoolCmd(ctx, "set", r.Key, owner, "nx", "px", clock.Millis(r.TTL))
-		err := to.Process(ctx, cmd)
-		if err == nil {
-			err = s.probe.checkRenaming(cmd, r.Key)
+		cmd := wire.Command{Args: []any{"set", r.Key, ownerArg, "nx", "px", clock.Millis(r.TTL)}, Owner: r.Owner}
+		reply := to.Send(ctx, cmd)
+		if reply.Err == nil {
+			reply.Err = s.probe.checkRenaming(cmd, r.Key)
 		}
-		if err != nil || cmd.Val() {
-			return store.Grant{Repeated: owner.repeated()}, s.grade(err)
+		resent = reply.Resent
+		if reply.Err != nil || reply.Value != nil {
+			return store.Grant{Repeated: resent}, s.grade(reply.Err)
 		}
-		if refused == leaveHolderToQueue && !owner.repeated() {
+		if refused == leaveHolderToQueue && !resent {
 			return store.Grant{}, &store.HeldError{Key: r.Key}
 		}
-		owner.refused()
 	}
-	keys, args := acquireArgs(r, r.Description, owner)
-	reply, err := s.run(ctx, to, acquireScript, repeatable, keys, args...)
-	if r.Description != "" && isSplit(err) { // without the description there may be one key
-		keys, args = acquireArgs(r, "", owner)
-		reply, err = s.run(ctx, to, acquireScript, repeatable, keys, args...)
+	keys, args := acquireArgs(r, r.Description)
+	reply := s.runAs(ctx, r.Owner, to, acquireScript, repeatable, keys, args...)
+	if r.Description != "" && isSplit(reply.Err) { // without the description there may be one key
+		resent = reply.Resent
+		keys, args = acquireArgs(r, "")
+		reply = s.runAs(ctx, r.Owner, to, acquireScript, repeatable, keys, args...)
 	}
-	g, err := grant(r.Key, r.Fencing, reply, err)
-	g.Repeated = owner.repeated()
+	g, err := grant(r.Key, r.Fencing, reply.Value, reply.Err)
+	g.Repeated = resent || reply.Resent
 	return g, err
 }
 
 // acquireArgs returns the arguments of the acquire script, and how many of them are keys.
-func acquireArgs(r store.Request, about string, owner *ownerArg) (keys int, args []any) {
+func acquireArgs(r store.Request, about string) (keys int, args []any) {
 	args = append(make([]any, 0, 8), r.Key)
 	token := "0"
 	if r.Fencing {
@@ -113,10 +112,10 @@ func acquireArgs(r store.Request, about string, owner *ownerArg) (keys int, args
 	}
 	if about != "" {
 		if key, ok := aboutKey(r.Key); ok {
-			return len(args) + 1, append(args, key, owner, clock.Millis(r.TTL), token, about, time.Now().UnixMilli())
+			return len(args) + 1, append(args, key, ownerArg, clock.Millis(r.TTL), token, about, time.Now().UnixMilli())
 		}
 	}
-	return len(args), append(args, owner, clock.Millis(r.TTL), token)
+	return len(args), append(args, ownerArg, clock.Millis(r.TTL), token)
 }
 
 // acquireReplicated takes the lock and sends WAIT on one connection, because WAIT counts the writes
@@ -129,7 +128,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r store.Request, refused 
 	return bound.Call(ctx, func() (g store.Grant, err error) {
 		defer s.group.Done()
 		err = refusal.Contain(func() error {
-			return s.router.Pin(ctx, func(conn *link.Pinned) (err error) {
+			return s.client.Pin(ctx, wire.Ordinary, func(conn wire.Pinned) (err error) {
 				if g, err = s.take(ctx, conn, r, refused); err != nil {
 					return err
 				}
@@ -139,7 +138,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r store.Request, refused 
 			})
 		})
 		if err != nil && !errors.Is(err, store.ErrNotAcquired) && !inGrace(err) {
-			s.Client.Reload() // the primary may have gone
+			s.client.Reload() // the primary may have gone
 		}
 		return g, err
 	})
@@ -147,7 +146,7 @@ func (s *Store) acquireReplicated(ctx context.Context, r store.Request, refused 
 
 // awaitReplicas waits for the acknowledgements. A lock that an earlier try has taken, perhaps on another
 // connection, is renewed first: that write comes after it, so its acknowledgement covers both.
-func (s *Store) awaitReplicas(ctx context.Context, conn *link.Pinned, r store.Request, earlier bool) error {
+func (s *Store) awaitReplicas(ctx context.Context, conn wire.Pinned, r store.Request, earlier bool) error {
 	if earlier {
 		sc, keys, args := s.renewArgs([]store.Lease{r.Lease}, []int{0})
 		reply, err := s.run(ctx, conn, sc, repeatable, keys, args...)

@@ -7,13 +7,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -34,7 +32,7 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	case err != nil:
 		return nil, false, err
 	}
-	if s.Client.Kind == clients.Single && !s.isOneServer(ctx, prefix) {
+	if s.traits.Kind == wire.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
 	changes := s.primaryChanges.Load()
@@ -46,7 +44,7 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if isSplit(err) || inGrace(err) {
 		err = nil
 	}
-	if tokens != nil && s.Client.Kind == clients.Ring && !slices.EqualFunc(groups, s.scriptGroups(ctx, leases), slices.Equal) {
+	if tokens != nil && s.traits.Kind == wire.Ring && !slices.EqualFunc(groups, s.scriptGroups(ctx, leases), slices.Equal) {
 		return nil, repeated, errShardsChanged
 	}
 	return tokens, repeated, err
@@ -62,19 +60,19 @@ func (s *Store) scriptGroups(ctx context.Context, leases []store.Lease) [][]int 
 		slot  string
 	}
 	return groupBy(len(leases), func(i int) together {
-		if s.Client.Kind == clients.Ring {
+		if s.traits.Kind == wire.Ring {
 			if shard := s.ServerOf(ctx, leases[i].Key); shard != nil {
 				return together{shard: shard}
 			}
 		}
-		return together{slot: s.Client.Slot(leases[i].Key)}
+		return together{slot: s.traits.Kind.Slot(leases[i].Key)}
 	})
 }
 
 // takeAll runs the script for each group of leases. If some groups are refused it releases the others: a caller that kept
 // them while it waits for earlier keys could deadlock.
 func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lease, groups [][]int) (tokens []fencing.Token, repeated bool, err error) {
-	runs, firsts := make([]*invocation, len(groups)), make([]*ownerArg, len(groups))
+	runs := make([]*invocation, len(groups))
 	for g, group := range groups {
 		var keys, counters, owners []any
 		for _, i := range group {
@@ -83,30 +81,32 @@ func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lea
 				counters = append(counters, fence)
 			}
 		}
-		firsts[g] = &ownerArg{owner: leases[group[0]].Owner}
-		owners[0] = firsts[g]
-		runs[g] = &invocation{keys: len(keys) + len(counters), args: slices.Concat(keys, counters, []any{clock.Millis(r.TTL), r.ClockFloor}, owners)}
+		owners[0] = ownerArg
+		runs[g] = &invocation{
+			keys: len(keys) + len(counters), args: slices.Concat(keys, counters, []any{clock.Millis(r.TTL), r.ClockFloor}, owners),
+			owner: leases[group[0]].Owner,
+		}
 	}
 	s.runEach(ctx, s.ordinary, allScript, repeatable, runs)
-	repeated = slices.ContainsFunc(firsts, (*ownerArg).repeated)
+	repeated = slices.ContainsFunc(runs, func(run *invocation) bool { return run.Resent })
 	tokens = make([]fencing.Token, len(leases))
 	var taken []store.Lease
 	var split error
 	for g, run := range runs {
-		if isSplit(run.err) || inGrace(run.err) {
-			split = run.err
+		if isSplit(run.Err) || inGrace(run.Err) {
+			split = run.Err
 			continue
 		}
-		if run.err != nil {
-			return nil, repeated, run.err
+		if run.Err != nil {
+			return nil, repeated, run.Err
 		}
-		if fields, ok := run.reply.([]any); ok && len(fields) == 0 {
+		if fields, ok := run.Value.([]any); ok && len(fields) == 0 {
 			continue
 		}
 		for j, i := range groups[g] {
-			token, err := strconv.ParseInt(script.Field[string](run.reply, j), 10, 64)
+			token, err := strconv.ParseInt(script.Field[string](run.Value, j), 10, 64)
 			if err != nil {
-				return nil, repeated, unexpected(run.reply)
+				return nil, repeated, unexpected(run.Value)
 			}
 			tokens[i], taken = fencing.Token(token), append(taken, leases[i])
 		}
@@ -128,6 +128,9 @@ func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lea
 // errLeftToRelease says that a batch has done nothing to a lock.
 var errLeftToRelease = refusal.Unsent(errors.New("the lock needs a release of its own"))
 
+// errMayBeReleased says that a batch has found a lock gone, perhaps by an earlier copy of itself.
+var errMayBeReleased = errors.New("the release may have been resent")
+
 // ReleaseAll implements [contract.BatchAcquirer].
 func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 	results := slices.Repeat([]error{errLeftToRelease}, len(leases))
@@ -145,12 +148,15 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
 		}
 	}
-	changes := s.primaryChanges.Load()
+	changes, sent := s.primaryChanges.Load(), clock.Early()
 	s.runEach(ctx, s.urgent, freeAllScript, once, runs)
 	for g, run := range runs {
 		for j, i := range groups[g] {
-			if run.err != nil || script.Field[int64](run.reply, j) == 1 {
-				results[i] = run.err
+			switch {
+			case run.Err != nil || script.Field[int64](run.Value, j) == 1:
+				results[i] = run.Err
+			case mayBeOwnDoing(run.Reply, sent):
+				results[i] = errMayBeReleased
 			}
 			if results[i] == nil {
 				s.remember(releaseWrite(leases[i]), changes)
@@ -166,19 +172,21 @@ func (s *Store) isOneServer(ctx context.Context, prefix string) bool {
 	if known := s.oneServer.Load(); known != nil {
 		return *known
 	}
-	leases, deletes := make([]store.Lease, probeKeys), make([]redis.Cmder, probeKeys)
+	leases, deletes := make([]store.Lease, probeKeys), make([]wire.Command, probeKeys)
 	for i := range leases {
 		leases[i] = store.Lease{Key: prefix + "holdfast:probe:" + identity.Random(8), Owner: "probe"}
-		deletes[i] = redis.NewCmd(ctx, "del", leases[i].Key)
+		deletes[i] = wire.New("del", leases[i].Key)
 	}
 	_, _, err := s.takeAll(ctx, store.Request{Lease: store.Lease{TTL: 5 * time.Second}}, leases, s.scriptGroups(ctx, leases))
+	deleted := make([]wire.Reply, probeKeys)
 	if err == nil {
-		err = s.ordinary.ProcessAll(ctx, deletes)
+		deleted = s.ordinary.SendAll(ctx, deletes)
+		err = wire.FirstError(deleted)
 	}
 	if _, refused := refusal.Text(err); err != nil && (!refused || refusal.Passing(err)) {
 		return false // for this time
 	}
-	one := !slices.ContainsFunc(deletes, func(cmd redis.Cmder) bool { return cmd.(*redis.Cmd).Val() != int64(1) })
+	one := !slices.ContainsFunc(deleted, func(r wire.Reply) bool { return r.Int() != 1 })
 	s.oneServer.Store(&one)
 	return one
 }

@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -55,23 +53,23 @@ func brokenText(owner string) string { return fmt.Sprintf("%d 0 %s", brokenCall,
 // work. The holder mostly listens at the primary of key, which is told first: to find the others a
 // Cluster client asks any server, also one that hangs.
 func (s *Store) tellAll(ctx context.Context, key, owner string) {
-	tell := func(c redis.UniversalClient) { // who is not told hears with the next renewal
-		for _, channel := range c.PubSubChannels(ctx, channelPrefix+"*").Val() {
-			_ = c.Publish(ctx, channel, brokenText(owner)).Err()
+	tell := func(c wire.Server) { // who is not told hears with the next renewal
+		for _, channel := range c.Send(ctx, wire.New("pubsub", "channels", channelPrefix+"*")).Strings() {
+			c.Send(ctx, wire.New("publish", channel, brokenText(owner)))
 		}
-		if s.Client.Kind != clients.Cluster {
+		if s.traits.Kind != wire.Cluster {
 			return
 		}
-		for _, channel := range c.PubSubShardChannels(ctx, channelPrefix+"*").Val() {
-			_ = c.SPublish(ctx, channel, brokenText(owner)).Err()
+		for _, channel := range c.Send(ctx, wire.New("pubsub", "shardchannels", channelPrefix+"*")).Strings() {
+			c.Send(ctx, wire.New("spublish", channel, brokenText(owner)))
 		}
 	}
-	if s.Client.Kind == clients.Cluster {
-		if node, err := s.Client.Server(ctx, key); err == nil {
+	if s.traits.Kind == wire.Cluster {
+		if node, err := s.client.ServerOf(ctx, key); err == nil {
 			tell(node)
 		}
 	}
-	_ = s.Client.EachPrimary(ctx, tell)
+	_ = s.client.EachPrimary(ctx, tell)
 }
 
 // tellBroken tells the holder of a lock, by the channel of its record, that it was broken.
@@ -80,7 +78,7 @@ func (s *Store) tellBroken(ctx context.Context, r deadlock.Record) error {
 	case r.Channel == "":
 		return nil // it hears of it with its next renewal
 	case r.Verb == "SPUBLISH":
-		return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().SPublish(ctx, r.Channel, brokenText(r.Owner))).Err())
+		return s.grade(s.reading.Send(ctx, wire.New("spublish", r.Channel, brokenText(r.Owner))).Err)
 	}
-	return s.grade(viaPipelinePool(ctx, s, s.Client.Pipeline().Publish(ctx, r.Channel, brokenText(r.Owner))).Err())
+	return s.grade(s.reading.Send(ctx, wire.New("publish", r.Channel, brokenText(r.Owner))).Err)
 }

@@ -4,17 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -50,8 +47,8 @@ func (s *Store) Note(ctx context.Context, id string, records []deadlock.Record, 
 	for some := range slices.Chunk(runs, recordsPerTrip) {
 		s.runEach(ctx, s.ordinary, noteScript, repeatable, some)
 		for _, run := range some {
-			if run.err != nil {
-				return run.err
+			if run.Err != nil {
+				return run.Err
 			}
 		}
 	}
@@ -60,23 +57,23 @@ func (s *Store) Note(ctx context.Context, id string, records []deadlock.Record, 
 
 // Unnote implements [deadlock.Graph].
 func (s *Store) Unnote(ctx context.Context, id string, records []deadlock.Record) error {
-	var deletes []redis.Cmder
+	var deletes []wire.Command
 	for _, r := range records {
 		if waits, ok := waitsKey(r.Key); ok {
-			deletes = append(deletes, redis.NewIntCmd(ctx, "hdel", waits, id+r.Owner))
+			deletes = append(deletes, wire.New("hdel", waits, id+r.Owner))
 		}
 	}
 	var errs []error
 	for some := range slices.Chunk(deletes, recordsPerTrip) {
-		errs = append(errs, s.grade(clients.Send(ctx, s.Client, true, some...)))
+		errs = append(errs, s.grade(wire.FirstError(s.reading.SendAll(ctx, some))))
 	}
 	return errors.Join(errs...)
 }
 
 // Look implements [deadlock.Graph].
 func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.State, []deadlock.Record, error) {
-	value, err := s.value(ctx, fromPrimary(ctx, s, key, s.Client.Pipeline().GetRange(ctx, key, 0, identity.MaxOwner)), key)
-	if errors.Is(err, redis.Nil) {
+	value, err := s.value(ctx, s.fromPrimary(ctx, readValue(key)), key)
+	if err == nil && value == "" {
 		return deadlock.State{}, nil, nil
 	}
 	state := deadlock.State{Owners: []string{value}}
@@ -84,13 +81,13 @@ func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.St
 	if err != nil || !ok {
 		return state, nil, s.grade(err)
 	}
-	all, err := fromPrimary(ctx, s, key, s.Client.Pipeline().HGetAll(ctx, waits)).Result()
-	if err != nil {
-		return state, nil, s.grade(err)
+	all := s.fromPrimary(ctx, wire.New("hgetall", waits))
+	if all.Err != nil {
+		return state, nil, s.grade(all.Err)
 	}
 	var records []deadlock.Record
 	waiting := slices.Clone(own)
-	for _, text := range all {
+	for _, text := range all.Hash() {
 		var r deadlock.Record
 		if json.Unmarshal([]byte(text), &r) == nil { // else it is of another version
 			records, waiting = append(records, r), append(waiting, r.Owner)
@@ -105,43 +102,40 @@ func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.St
 // membersAmong returns those of owners that are holders in the group of key, and at least one other holder if there is any.
 func (s *Store) membersAmong(ctx context.Context, key string, owners []string) (state deadlock.State, err error) {
 	c, _ := s.companions(key)
-	pipe := s.Client.Pipeline()
-	latest := pipe.ZRangeWithScores(ctx, c.Named("holders"), -int64(len(owners))-1, -1) // one more than owners can fill
-	now := timeScript.ByText(ctx, pipe, []string{key})                                  // see fromPrimary
-	if _, err := pipe.Exec(ctx); err != nil || len(latest.Val()) == 0 {
+	holders := c.Named("holders")
+	first := s.reading.SendAll(ctx, []wire.Command{
+		wire.New("zrange", holders, -len(owners)-1, -1, "withscores"), // one more than owners can fill
+		readTime(key),
+	})
+	latest, us := first[0].Scored(), first[1].Int()
+	if err := wire.FirstError(first); err != nil || len(latest) == 0 {
 		return state, s.grade(err)
 	}
 	deadlines := make(map[string]float64)
-	for _, z := range latest.Val() {
-		deadlines[fmt.Sprint(z.Member)] = z.Score
+	for _, z := range latest {
+		deadlines[z.Member] = z.Score
 	}
-	scores := make(map[string]*redis.FloatCmd)
+	var missing []string
+	var cmds []wire.Command
 	for _, owner := range owners {
-		if _, known := deadlines[owner]; !known && len(latest.Val()) > len(owners) {
-			scores[owner] = pipe.ZScore(ctx, c.Named("holders"), owner)
+		if _, known := deadlines[owner]; !known && len(latest) > len(owners) {
+			missing, cmds = append(missing, owner), append(cmds, wire.New("zscore", holders, owner))
 		}
 	}
-	summary := pipe.HGet(ctx, c.Named("places"), "")
-	timeScript.ByText(ctx, pipe, []string{key})
-	cmds, err := pipe.Exec(ctx)
-	for _, cmd := range cmds {
-		if err == nil || errors.Is(err, redis.Nil) {
-			err = cmd.Err()
-		}
-	}
-	if err != nil || summary.Val() == "" { // the group has ended, or a part of it was evicted
+	second := s.reading.SendAll(ctx, append(cmds, wire.New("hget", c.Named("places"), ""), readTime(key)))
+	summary := second[len(missing)].Text()
+	if err := wire.FirstError(second); err != nil || summary == "" { // the group has ended, or a part of it was evicted
 		return state, s.grade(err)
 	}
-	for owner, score := range scores {
-		deadlines[owner] = score.Val()
+	for i, owner := range missing {
+		deadlines[owner] = second[i].Float()
 	}
-	us, _ := now.Int64()
 	for owner, deadline := range deadlines {
 		if int64(deadline) > us/1000 {
 			state.Owners = append(state.Owners, owner)
 		}
 	}
-	state.Limited = !strings.Contains(summary.Val(), " 0:") // readers count under the limit 0, see group.lua
+	state.Limited = !strings.Contains(summary, " 0:") // readers count under the limit 0, see group.lua
 	return state, nil
 }
 
@@ -151,11 +145,8 @@ func (s *Store) Queued(ctx context.Context, r deadlock.Record) (bool, error) {
 	if !ok || r.Place == "" {
 		return true, nil // it polls, or is of another version: nobody knows better
 	}
-	err := fromPrimary(ctx, s, r.For, s.Client.Pipeline().ZScore(ctx, c.Queue, r.Place)).Err()
-	if errors.Is(err, redis.Nil) {
-		return false, nil
-	}
-	return err == nil, s.grade(err)
+	ticket := s.fromPrimary(ctx, wire.New("zscore", c.Queue, r.Place))
+	return ticket.Value != nil, s.grade(ticket.Err)
 }
 
 // Deadlocks returns the cycles of waits among the locks with a prefix.
@@ -175,20 +166,4 @@ func (s *Store) cyclesAmong(ctx context.Context, keys []string, prefix string) (
 		}
 		return deadlock.StateOf(info), err
 	})
-}
-
-// viaPipelinePool sends a command, which a pipeline has only made, also while the client's pool is used up.
-func viaPipelinePool[C redis.Cmder](ctx context.Context, s *Store, cmd C) C {
-	_ = clients.Send(ctx, s.Client, true, cmd) // it has its error
-	return cmd
-}
-
-// fromPrimary is [viaPipelinePool] for a read in the slot of key, which a lagging replica must not answer.
-// A Cluster client with ReadOnly sends a pipeline to a replica unless it contains a write or a script.
-func fromPrimary[C redis.Cmder](ctx context.Context, s *Store, key string, read C) C {
-	if !s.Client.Sharded() {
-		return viaPipelinePool(ctx, s, read)
-	}
-	_ = clients.Send(ctx, s.Client, true, read, timeScript.Command(ctx, true, 1, key)) // read has its error
-	return read
 }

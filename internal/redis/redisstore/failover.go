@@ -8,8 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -20,8 +19,6 @@ import (
 type failover struct {
 	grace  time.Duration // 0: servers are not identified
 	prefix string
-
-	innerKind clients.Kind // of the client, or of the one that it wraps
 
 	primaryChanges atomic.Uint32 // how many new primaries were found
 	watching       atomic.Int32  // how many guards check their servers
@@ -40,7 +37,7 @@ func (s *Store) SetGrace(grace time.Duration, prefix string) { s.grace, s.prefix
 
 // runIDOf returns the run_id of the primary of key, or "" if that is not known.
 func (s *Store) runIDOf(ctx context.Context, key string) string {
-	l, _ := s.router.LinkFor(ctx, key)
+	l, _ := s.client.LinkFor(ctx, key)
 	if g := s.guardOf(l); g != nil {
 		return g.primary.Load().runID
 	}
@@ -48,7 +45,7 @@ func (s *Store) runIDOf(ctx context.Context, key string) string {
 }
 
 // guardOf returns the guard of a Link, or nil if that knows no primary.
-func (s *Store) guardOf(l *link.Link) *guard {
+func (s *Store) guardOf(l wire.Link) *guard {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, g := range s.guards {
@@ -60,9 +57,7 @@ func (s *Store) guardOf(l *link.Link) *guard {
 }
 
 // hasOnePrimary reports whether all keys are on the same server.
-func (f *failover) hasOnePrimary() bool {
-	return f.innerKind == clients.Single || f.innerKind == clients.Sentinel
-}
+func (s *Store) hasOnePrimary() bool { return !s.traits.Inner.Sharded() }
 
 // awaitGrace waits for the end of the grace period if that has caused err, and reports whether it has come.
 func awaitGrace(ctx context.Context, err error) bool {

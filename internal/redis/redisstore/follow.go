@@ -9,11 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -192,9 +191,8 @@ func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 
 // PublishChange notifies the followers of key that owner has begun or ceased to lead. Those that miss it poll.
 func (s *Store) PublishChange(ctx context.Context, key, owner string) {
-	cmd := redis.NewCmd(ctx, s.publishCommand(), leadChannel(key), "0 "+owner)
-	cmd.SetFirstKeyPos(1)
-	_ = refusal.Contain(func() error { return s.urgent.Process(ctx, cmd) })
+	cmd := wire.New(s.publishCommand(), leadChannel(key), "0 "+owner)
+	_ = refusal.Contain(func() error { return s.urgent.Send(ctx, cmd).Err })
 }
 
 func (s *Store) publishCommand() string {

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -40,26 +41,25 @@ func (s *Store) appendGroupKeys(args []any, key string) []any {
 	return append(args, key, c.Queue, c.Waiters, c.Fence, c.Named("holders"), c.Named("places"), c.Named("readers"))
 }
 
-// runGroup runs a script on the keys of a group.
-func (s *Store) runGroup(ctx context.Context, to script.Processor, sc *script.Script, r repetition, key string, args ...any) (any, error) {
-	run := func() (any, error) {
-		return s.run(ctx, to, sc, r, groupKeys, append(s.appendGroupKeys(make([]any, 0, 16), key), args...)...)
+// runGroup is runAs on the keys of a lease's group.
+func (s *Store) runGroup(ctx context.Context, to wire.Sender, sc *script.Script, r repetition, l store.Lease, args ...any) wire.Reply {
+	run := func() wire.Reply {
+		return s.runAs(ctx, l.Owner, to, sc, r, groupKeys, append(s.appendGroupKeys(make([]any, 0, 16), l.Key), args...)...)
 	}
-	reply, err := run()
-	if s.learnBraces(key, err) {
+	reply := run()
+	if s.learnBraces(l.Key, reply.Err) {
 		return run()
 	}
-	return reply, err
+	return reply
 }
 
 // enter makes an attempt without a place in the queue.
-func (s *Store) enter(ctx context.Context, to script.Processor, r store.Request, mode int) (store.Grant, error) {
-	owner := &ownerArg{owner: r.Owner}
+func (s *Store) enter(ctx context.Context, to wire.Sender, r store.Request, mode int) (store.Grant, error) {
 	entry := appendLease(nil, queue.Entry{Fencing: r.Fencing, ClockFloor: r.ClockFloor, WaitsFor: r.Kind})
-	reply, err := s.runGroup(ctx, to, enterScript, repeatable, r.Key, owner, mode, clock.Millis(r.TTL), 0, 0, string(entry))
-	s.finishAdmission(ctx, r.Lease, reply)
-	g, err := grant(r.Key, r.Fencing, reply, err)
-	g.Slots, g.Repeated = parseSlots(script.Field[string](reply, 3)), owner.repeated()
+	reply := s.runGroup(ctx, to, enterScript, repeatable, r.Lease, ownerArg, mode, clock.Millis(r.TTL), 0, 0, string(entry))
+	s.finishAdmission(ctx, r.Lease, reply.Value)
+	g, err := grant(r.Key, r.Fencing, reply.Value, reply.Err)
+	g.Slots, g.Repeated = parseSlots(script.Field[string](reply.Value, 3)), reply.Resent
 	return g, err
 }
 
@@ -78,11 +78,12 @@ func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error)
 
 // leave is Release for a holder in a group, or a waiter for one.
 func (s *Store) leave(ctx context.Context, l store.Lease) error {
-	owner := &ownerArg{owner: l.Owner}
-	reply, err := s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, owner, s.channelOf(l.Key), keepArg(l))
-	s.deliver(reply)
-	s.finishAdmission(ctx, l, reply)
-	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+	sent := clock.Early()
+	reply := s.runGroup(ctx, s.urgent, leaveScript, once, l, ownerArg, s.channelOf(l.Key), keepArg(l))
+	s.deliver(reply.Value)
+	s.finishAdmission(ctx, l, reply.Value)
+	reply.Value = script.Field[any](reply.Value, 0)
+	return s.released(reply, sent)
 }
 
 // deliver passes on the messages for this Locker's waiters in a reply of the leave script.
@@ -96,7 +97,7 @@ func (s *Store) deliver(reply any) {
 // name of an owner that holds nothing. After an error the heartbeats of the live waiters take over.
 func (s *Store) finishAdmission(ctx context.Context, l store.Lease, reply any) {
 	for isUnfinished(reply) && ctx.Err() == nil {
-		reply, _ = s.runGroup(ctx, s.urgent, leaveScript, once, l.Key, l.Owner+".nobody", s.channelOf(l.Key), "")
+		reply = s.runGroup(ctx, s.urgent, leaveScript, once, l, l.Owner+".nobody", s.channelOf(l.Key), "").Value
 		s.deliver(reply)
 	}
 }
@@ -125,24 +126,22 @@ func parseSlots(text string) *[]int {
 // members returns the holders of a group, the one whose lease ends first before the others.
 func (s *Store) members(ctx context.Context, key string) (all []store.Holder, err error) {
 	c, _ := s.companions(key)
-	pipe := s.Client.Pipeline()
-	deadlines, entries := pipe.ZRangeWithScores(ctx, c.Named("holders"), 0, -1), pipe.HGetAll(ctx, c.Named("places"))
-	now := timeScript.ByText(ctx, pipe, []string{key})
-	if _, err := pipe.Exec(ctx); err != nil {
+	replies := s.reading.SendAll(ctx, []wire.Command{readSorted(c.Named("holders")), wire.New("hgetall", c.Named("places")), readTime(key)})
+	if err := wire.FirstError(replies); err != nil {
 		return nil, s.grade(err)
 	}
-	us, _ := now.Int64()
-	for _, z := range deadlines.Val() {
-		h := store.Holder{Owner: fmt.Sprint(z.Member), TTL: time.Duration(int64(z.Score)-us/1000) * time.Millisecond}
+	entries, us := replies[1].Hash(), replies[2].Int()
+	for _, z := range replies[0].Scored() {
+		h := store.Holder{Owner: z.Member, TTL: time.Duration(int64(z.Score)-us/1000) * time.Millisecond}
 		var slots string
-		if _, err := fmt.Sscan(entries.Val()[h.Owner], &h.Limit, &h.Token, &slots); err != nil || h.TTL <= 0 {
+		if _, err := fmt.Sscan(entries[h.Owner], &h.Limit, &h.Token, &slots); err != nil || h.TTL <= 0 {
 			continue
 		}
 		h.Shared = h.Limit == 0
 		if parsed := parseSlots(slots); parsed != nil && !h.Shared {
 			h.Slots, h.Places = *parsed, len(*parsed)
 		}
-		since, about, _ := strings.Cut(entries.Val()["@"+h.Owner], " ")
+		since, about, _ := strings.Cut(entries["@"+h.Owner], " ")
 		if ms, err := strconv.ParseInt(since, 10, 64); err == nil {
 			h.Description, h.Since = about, time.UnixMilli(ms)
 		}

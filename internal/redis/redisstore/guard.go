@@ -7,22 +7,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // refreshEvery is how often a primary's record is rewritten, and a server that did not identify itself is asked again.
 const refreshEvery = 10 * time.Minute
 
-// guard is the [link.Guard] of one address: it notices when another primary answers there, and refuses grants during
+// guard is the [wire.Guard] of one address: it notices when another primary answers there, and refuses grants during
 // its grace period.
 type guard struct {
 	s    *Store
-	link *link.Link
+	link wire.Link
 
 	primary           atomic.Pointer[primary] // nil: none has been identified; replaced under failover.mu
 	refusal           atomic.Pointer[contract.GraceError]
@@ -30,17 +27,17 @@ type guard struct {
 	watch             watch
 }
 
-func (s *Store) newGuard(l *link.Link) link.Guard { return &guard{s: s, link: l} }
+func (s *Store) newGuard(l wire.Link) wire.Guard { return &guard{s: s, link: l} }
 
-// Admit implements [link.Guard].
-func (g *guard) Admit(cmd redis.Cmder) error {
+// Admit implements [wire.Guard].
+func (g *guard) Admit(cmd wire.Command) error {
 	g.noteUse(cmd)
 	refusal := g.refusal.Load()
 	switch {
 	case refusal == nil:
 	case clock.Now() >= refusal.Until:
 		g.refusal.CompareAndSwap(refusal, nil)
-	case waitsForGrace(cmd.Args()):
+	case waitsForGrace(cmd.Args):
 		return refusal
 	}
 	return nil
@@ -61,8 +58,8 @@ func waitsForGrace(args []any) bool {
 	return acquireScript.RunBy(args) || waitScript.RunBy(args) || enterScript.RunBy(args) || allScript.RunBy(args) || attachScript.RunBy(args)
 }
 
-// Identify implements [link.Guard].
-func (g *guard) Identify(ctx context.Context, conn link.Conn) error {
+// Identify implements [wire.Guard].
+func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 	if g.s.grace == 0 || clock.Now() < clock.Instant(g.unidentifiedUntil.Load()) {
 		return nil
 	}
@@ -74,7 +71,7 @@ func (g *guard) Identify(ctx context.Context, conn link.Conn) error {
 	return err
 }
 
-func (g *guard) identify(ctx context.Context, conn link.Conn) error {
+func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 	r, err := readReplication(ctx, conn)
 	if err != nil {
 		return err
@@ -111,13 +108,13 @@ var errFormerPrimary = errors.New("the connection leads to a former primary")
 // supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
 // it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
 // failover was called off. p may be nil.
-func (p *primary) supersedes(other *primary, conn link.Conn) bool {
+func (p *primary) supersedes(other *primary, conn wire.Conn) bool {
 	return p != nil && (conn.Dialed() < p.foundAt || (other.sameAs(p.predecessor) && clock.Now().Sub(p.foundAt) < suspectFor))
 }
 
 // refresh keeps the record of a known primary from expiring. A grace period that others may have begun there is not
 // for this Locker, which has seen no change.
-func (g *guard) refresh(ctx context.Context, conn link.Conn, known, p *primary) {
+func (g *guard) refresh(ctx context.Context, conn wire.Conn, known, p *primary) {
 	_ = p.readRecord(ctx, conn, recordRequest{}) // it is tried again long before the record expires
 	p.foundAt, p.promotion, p.predecessor = known.foundAt, known.promotion, known.predecessor
 	if p.name == "" {
@@ -131,7 +128,7 @@ func (g *guard) refresh(ctx context.Context, conn link.Conn, known, p *primary) 
 func (g *guard) predecessor(p *primary) (latest *primary) {
 	g.s.mu.Lock()
 	defer g.s.mu.Unlock()
-	mayHaveMoved := g.s.innerKind == clients.Cluster && p.former != ""
+	mayHaveMoved := g.s.traits.Inner == wire.Cluster && p.former != ""
 	for _, other := range g.s.guards {
 		known := other.primary.Load()
 		related := other == g || (mayHaveMoved && known.id == p.former)
@@ -146,7 +143,7 @@ func (g *guard) predecessor(p *primary) (latest *primary) {
 //
 // Invariant: grants are refused and hand-overs distrusted before the Locker lists its locks, and the Locker accepts no
 // grant afterwards that it had asked for before. So each lock is either restored, or was granted after the grace.
-func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
+func (g *guard) adopt(conn wire.Conn, p, previous *primary) error {
 	s := g.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,7 +172,7 @@ func (g *guard) adopt(conn link.Conn, p, previous *primary) error {
 		s.Queue.DistrustBefore(max(p.foundAt, p.graceOverAt))
 		s.beginRestoration(p, g.link)
 	}
-	g.watch.begin(p.replication, known == nil && s.Client.Kind == clients.Sentinel)
+	g.watch.begin(p.replication, known == nil && s.traits.MayHaveSentinels)
 	g.primary.Store(p) // last: other connections skip all this once they find it
 	if known == nil {
 		s.guards = append(slices.DeleteFunc(s.guards, (*guard).isObsolete), g)

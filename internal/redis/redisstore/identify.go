@@ -7,13 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -70,13 +67,9 @@ func (p *primary) sameAs(earlier *primary) bool {
 }
 
 // query sends a command whose reply is text. A refusal that will not pass is errUnidentified.
-func query(ctx context.Context, conn link.Conn, command, argument string) (string, error) {
-	cmd := redis.NewCmd(ctx, command, argument)
-	if err := conn.Query(ctx, cmd); err != nil {
-		return "", unidentifiedIfLasting(err)
-	}
-	text, _ := cmd.Val().(string)
-	return text, nil
+func query(ctx context.Context, conn wire.Conn, command, argument string) (string, error) {
+	reply := conn.Query(ctx, wire.New(command, argument))
+	return reply.Text(), unidentifiedIfLasting(reply.Err)
 }
 
 func unidentifiedIfLasting(err error) error {
@@ -86,43 +79,43 @@ func unidentifiedIfLasting(err error) error {
 	return err
 }
 
-// readReplication returns [link.ErrReplica] for a server that accepts no writes because it is one.
-func readReplication(ctx context.Context, conn link.Conn) (r replication, err error) {
+// readReplication returns [wire.ErrReplica] for a server that accepts no writes because it is one.
+func readReplication(ctx context.Context, conn wire.Conn) (r replication, err error) {
 	r.askedAt = clock.Now()
 	info, err := query(ctx, conn, "info", "replication")
 	if err != nil {
 		return r, err
 	}
-	if clients.InfoField(info, "role") == "slave" && clients.InfoField(info, "slave_read_only") != "0" {
-		return r, link.ErrReplica
+	if wire.InfoField(info, "role") == "slave" && wire.InfoField(info, "slave_read_only") != "0" {
+		return r, wire.ErrReplica
 	}
-	r.id = clients.InfoField(info, "master_replid")
+	r.id = wire.InfoField(info, "master_replid")
 	if r.id == "" {
 		return r, errUnidentified
 	}
-	if former := clients.InfoField(info, "master_replid2"); strings.Trim(former, "0") != "" {
+	if former := wire.InfoField(info, "master_replid2"); strings.Trim(former, "0") != "" {
 		r.former = former
 	}
-	r.replicas, _ = strconv.Atoi(clients.InfoField(info, "connected_slaves"))
-	r.offset, _ = strconv.ParseInt(clients.InfoField(info, "master_repl_offset"), 10, 64)
-	r.formerOffset, _ = strconv.ParseInt(clients.InfoField(info, "second_repl_offset"), 10, 64)
+	r.replicas, _ = strconv.Atoi(wire.InfoField(info, "connected_slaves"))
+	r.offset, _ = strconv.ParseInt(wire.InfoField(info, "master_repl_offset"), 10, 64)
+	r.formerOffset, _ = strconv.ParseInt(wire.InfoField(info, "second_repl_offset"), 10, 64)
 	return r, nil
 }
 
 // readPrimary completes what r says of a server, but for its record.
-func (s *Store) readPrimary(ctx context.Context, conn link.Conn, r replication) (*primary, error) {
+func (s *Store) readPrimary(ctx context.Context, conn wire.Conn, r replication) (*primary, error) {
 	info, err := query(ctx, conn, "info", "server")
 	if err != nil {
 		return nil, err
 	}
-	p := &primary{replication: r, runID: clients.InfoField(info, "run_id"), addr: conn.Addr(), recordKey: keyspace.Record(s.prefix)}
+	p := &primary{replication: r, runID: wire.InfoField(info, "run_id"), addr: conn.Addr(), recordKey: keyspace.Record(s.prefix)}
 	if p.runID == "" {
 		return nil, errUnidentified
 	}
 	if r.former != "" {
 		p.promotion = r.id
 	}
-	if clients.InfoField(info, "redis_mode") != "cluster" && clients.InfoField(info, "server_mode") != "cluster" {
+	if wire.InfoField(info, "redis_mode") != "cluster" && wire.InfoField(info, "server_mode") != "cluster" {
 		return p, nil
 	}
 	nodes, err := query(ctx, conn, "cluster", "nodes")
@@ -149,21 +142,20 @@ func (p *primary) recordArgs(r recordRequest) []any {
 }
 
 // readRecord sets p.record, and creates it on the server if that has none. If the user may not, it clears p.recordKey.
-func (p *primary) readRecord(ctx context.Context, conn link.Conn, r recordRequest) error {
+func (p *primary) readRecord(ctx context.Context, conn wire.Conn, r recordRequest) error {
 	sent := clock.Now()
 	p.readAt = sent
 	if p.recordKey == "" {
 		return nil
 	}
-	cmd := primaryScript.Command(ctx, true, 1, p.recordArgs(r)...)
-	switch err := unidentifiedIfLasting(conn.Process(ctx, cmd)); {
+	reply, err := conn.Send(ctx, primaryScript.Command(true, 1, p.recordArgs(r)...)).Result()
+	switch err := unidentifiedIfLasting(err); {
 	case errors.Is(err, errUnidentified):
 		p.recordKey = ""
 		return nil
 	case err != nil:
 		return err
 	}
-	reply := cmd.Val()
 	p.name = script.Field[string](reply, 0)
 	if p.name == "" { // a proxy that spreads commands over several servers
 		return errUnidentified

@@ -3,14 +3,10 @@ package redisstore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -19,6 +15,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -29,7 +26,7 @@ func aboutKey(key string) (string, bool) { return keyspace.Companion(key, "about
 
 // Describe implements [contract.Describer].
 func (s *Store) Describe(ctx context.Context, all []contract.Described) {
-	var cmds []redis.Cmder
+	var cmds []wire.Command
 	for _, d := range all {
 		sc := describeScript
 		key, ok := aboutKey(d.Key)
@@ -37,28 +34,54 @@ func (s *Store) Describe(ctx context.Context, all []contract.Described) {
 			sc, key = labelScript, c.Named("places")
 		}
 		if ok { // by text, because nobody looks at the answers
-			cmds = append(cmds, sc.Command(ctx, true, 2, d.Key, key, d.Owner, d.Description, d.Since.UnixMilli()))
+			cmds = append(cmds, sc.Command(true, 2, d.Key, key, d.Owner, d.Description, d.Since.UnixMilli()))
 		}
 	}
 	if len(cmds) > 0 {
-		_ = s.ordinary.ProcessAll(ctx, cmds)
+		s.ordinary.SendAll(ctx, cmds)
 	}
 }
 
-// value returns what a GETRANGE has read of a lock's value, or redis.Nil, as read.lua does.
-// Longer data is cut, and so is never taken for an owner.
-func (s *Store) value(ctx context.Context, read *redis.StringCmd, key string) (string, error) {
-	value, err := read.Result()
-	if _, refused := refusal.Text(err); refused && !isData(err) {
-		value, err = fromPrimary(ctx, s, key, s.Client.Pipeline().Get(ctx, key)).Result()
+// readValue reads the start of a key. It may be data, of any size: what is longer than a lock's value is none.
+func readValue(key string) wire.Command { return wire.New("getrange", key, 0, identity.MaxOwner) }
+
+// readSorted reads a whole sorted set.
+func readSorted(key string) wire.Command { return wire.New("zrange", key, 0, -1, "withscores") }
+
+// readTime reads the clock of key's server, in microseconds. It also keeps a batch on the primary: a Cluster client with
+// ReadOnly sends one to a replica unless it contains a write or a script.
+func readTime(key string) wire.Command { return timeScript.Command(true, 1, key) }
+
+// primaryReader sends reads that a lagging replica must not answer. Those of one batch are for one server.
+type primaryReader struct{ s *Store }
+
+func (r primaryReader) Send(ctx context.Context, read wire.Command) wire.Reply {
+	return r.SendAll(ctx, []wire.Command{read})[0]
+}
+
+func (r primaryReader) SendAll(ctx context.Context, reads []wire.Command) []wire.Reply {
+	n := len(reads)
+	if r.s.traits.Kind.Sharded() {
+		reads = append(reads[:n:n], readTime(reads[0].FirstKey()))
 	}
-	switch {
-	case err == nil && value == "":
-		err = redis.Nil
-	case len(value) > identity.MaxOwner:
+	return r.s.reading.SendAll(ctx, reads)[:n]
+}
+
+func (s *Store) fromPrimary(ctx context.Context, read wire.Command) wire.Reply {
+	return primaryReader{s}.Send(ctx, read)
+}
+
+// value returns what readValue has read of a lock's value, or "" if there is none, as read.lua does.
+// Longer data is cut, and so is never taken for an owner.
+func (s *Store) value(ctx context.Context, read wire.Reply, key string) (string, error) {
+	if _, refused := refusal.Text(read.Err); refused && !isData(read.Err) {
+		read = s.fromPrimary(ctx, wire.New("get", key))
+	}
+	value := read.Text()
+	if len(value) > identity.MaxOwner {
 		value = value[:identity.MaxOwner-len("...")] + "..."
 	}
-	return value, err
+	return value, read.Err
 }
 
 // Inspect returns who holds the lock of key and who waits for it.
@@ -68,56 +91,46 @@ func (s *Store) Inspect(ctx context.Context, key string) (store.LockState, error
 
 func (s *Store) inspect(ctx context.Context, key string) (store.LockState, error) {
 	if c, _ := s.companions(key); c != c.ForLastBraces() { // which of the names count here
-		s.learnBraces(key, timeScript.ByText(ctx, s.Client, []string{key, c.Queue}).Err())
+		s.learnBraces(key, s.reading.Send(ctx, timeScript.Command(true, 2, key, c.Queue)).Err)
 	}
-	pipe := s.Client.Pipeline()
-	read, left := pipe.GetRange(ctx, key, 0, identity.MaxOwner), pipe.PTTL(ctx, key)
-	now := timeScript.ByText(ctx, pipe, []string{key}) // also keeps the pipeline on the primary, see fromPrimary
-	var token *redis.StringCmd
-	var order *redis.ZSliceCmd
-	var waiters, told *redis.MapStringStringCmd
+	cmds := []wire.Command{readValue(key), wire.New("pttl", key), readTime(key)}
 	c, ok := s.companions(key)
 	if ok {
-		token = pipe.GetRange(ctx, c.Fence, 0, identity.MaxOwner)
-		order = pipe.ZRangeWithScores(ctx, c.Queue, 0, -1)
-		waiters = pipe.HGetAll(ctx, c.Waiters)
 		about, _ := aboutKey(key) // there is room for it, too
-		told = pipe.HGetAll(ctx, about)
+		cmds = append(cmds, readValue(c.Fence), readSorted(c.Queue), wire.New("hgetall", c.Waiters), wire.New("hgetall", about))
 	}
-	if err := flush(ctx, pipe); err != nil {
-		return store.LockState{}, s.grade(err)
-	}
+	var replies [7]wire.Reply
+	copy(replies[:], s.reading.SendAll(ctx, cmds))
+	read, left, now, token, order, waiters, told := replies[0], replies[1], replies[2], replies[3], replies[4], replies[5], replies[6].Hash()
 	value, err := s.value(ctx, read, key)
-	if err = cmp.Or(err, left.Err()); err != nil && !errors.Is(err, redis.Nil) {
+	if err = cmp.Or(err, left.Err); err != nil {
 		return store.LockState{}, s.grade(err)
 	}
-	whole := store.Holder{Owner: value, TTL: left.Val()}
+	whole := store.Holder{Owner: value, TTL: left.TTL()}
 	if ok {
 		counter, _ := s.value(ctx, token, c.Fence)
 		whole.Token = parseToken(counter)
-		if ms, err := strconv.ParseInt(told.Val()["since"], 10, 64); err == nil && told.Val()["owner"] == value {
-			whole.Description, whole.Since = told.Val()["about"], time.UnixMilli(ms)
+		if ms, err := strconv.ParseInt(told["since"], 10, 64); err == nil && told["owner"] == value {
+			whole.Description, whole.Since = told["about"], time.UnixMilli(ms)
 		}
 	}
 	info := store.LockState{Key: key, Token: whole.Token}
 	if info.Holders, err = s.holdersOf(ctx, key, whole); err != nil || !ok {
 		return info, err
 	}
-	for _, err := range []error{order.Err(), waiters.Err(), now.Err()} {
+	for _, err := range []error{order.Err, waiters.Err, now.Err} {
 		if err != nil && !isData(err) {
 			return info, s.grade(err)
 		}
 	}
-	us, _ := now.Int64()
-	info.Waiters = liveWaiters(order.Val(), waiters.Val(), time.UnixMicro(us))
+	info.Waiters = liveWaiters(order.Scored(), waiters.Hash(), time.UnixMicro(now.Int()))
 	return info, nil
 }
 
 // liveWaiters returns the members of a queue whose entries have not expired.
-func liveWaiters(order []redis.Z, entries map[string]string, now time.Time) (waiters []store.Waiter) {
+func liveWaiters(order []wire.Scored, entries map[string]string, now time.Time) (waiters []store.Waiter) {
 	for _, z := range order {
-		owner, _ := z.Member.(string)
-		if w, alive := readWaiter(owner, z.Score, entries[owner], now); alive {
+		if w, alive := readWaiter(z.Member, z.Score, entries[z.Member], now); alive {
 			waiters = append(waiters, w)
 		}
 	}
@@ -160,16 +173,6 @@ func parseToken(text string) fencing.Token {
 // whatever its name.
 func isData(err error) bool {
 	return refusal.Has(err, "WRONGTYPE")
-}
-
-// flush sends a pipeline. Its error is one that no command has: that of a connection that could
-// not be made, such as WRONGPASS, is only here.
-func flush(ctx context.Context, pipe redis.Pipeliner) error {
-	cmds, err := pipe.Exec(ctx)
-	if slices.ContainsFunc(cmds, func(c redis.Cmder) bool { return c.Err() != nil }) {
-		return nil // each tells its own
-	}
-	return err
 }
 
 // readWaiter reads a waiter's entry, see place.lua.

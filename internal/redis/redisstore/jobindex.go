@@ -8,10 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -60,14 +59,15 @@ func (s *Store) IndexJob(ctx context.Context, prefix, key string, keep time.Dura
 // UnindexJob implements [contract.Surveyor].
 func (s *Store) UnindexJob(ctx context.Context, prefix, key string) {
 	s.indexedJobs.remove(prefix + key)
-	_ = s.ordinary.Process(ctx, redis.NewIntCmd(ctx, "zrem", keyspace.JobIndex(prefix), key))
+	s.ordinary.Send(ctx, wire.New("zrem", keyspace.JobIndex(prefix), key))
 }
 
 // Ticks implements [contract.Survey].
 func (v *survey) Ticks(ctx context.Context) ([]string, error) {
 	index := keyspace.JobIndex(v.prefix)
 	indexed, err := bound.Run(ctx, func(ctx context.Context) ([]string, error) {
-		return fromPrimary(ctx, v.s, index, v.s.Client.Pipeline().ZRange(ctx, index, 0, maxIndexedJobs-1)).Result()
+		reply := v.s.fromPrimary(ctx, wire.New("zrange", index, 0, maxIndexedJobs-1))
+		return reply.Strings(), reply.Err
 	})
 	if err != nil {
 		return nil, v.s.grade(err)

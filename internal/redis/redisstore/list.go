@@ -1,18 +1,19 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -23,11 +24,11 @@ const scanPage = 10_000
 
 // scan calls page for the names of some keys at a time, from each primary, until that says that it
 // is enough. After an error it goes on with the next primary, and returns the first one at the end.
-func (s *Store) scan(ctx context.Context, match string, page func(c redis.UniversalClient, keys []string) (more bool, err error)) error {
-	primaries, failed := bound.Run(ctx, s.Client.Primaries)
+func (s *Store) scan(ctx context.Context, match string, page func(c wire.Server, keys []string) (more bool, err error)) error {
+	primaries, failed := bound.Run(ctx, s.client.Primaries)
 	for _, c := range primaries {
 		for cursor := uint64(0); ; {
-			keys, next, err := clients.Scan(ctx, c, cursor, match, scanPage)
+			keys, next, err := scanStep(ctx, c, cursor, match)
 			more := false
 			if err == nil {
 				more, err = page(c, keys)
@@ -46,6 +47,22 @@ func (s *Store) scan(ctx context.Context, match string, page func(c redis.Univer
 	return s.grade(failed)
 }
 
+// scanStep reads one page of keys from a server. It returns when ctx is canceled, even if the client ignores that.
+func scanStep(ctx context.Context, server wire.Server, cursor uint64, match string) (keys []string, next uint64, err error) {
+	page, err := bound.Run(ctx, func(ctx context.Context) ([]string, error) {
+		reply := server.Send(ctx, wire.New("scan", cursor, "match", match, "count", scanPage))
+		return reply.Strings(), reply.Err
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	if len(page) == 0 {
+		return nil, 0, errors.New("SCAN: empty reply")
+	}
+	next, err = strconv.ParseUint(page[0], 10, 64)
+	return page[1:], next, err
+}
+
 // listPage is what holders returns for the keys of one SCAN.
 type listPage struct {
 	held   []store.LockState
@@ -53,9 +70,9 @@ type listPage struct {
 }
 
 // readPage is holders, but returns when ctx is canceled.
-func (s *Store) readPage(ctx context.Context, pipeline func() redis.Pipeliner, keys []string) (listPage, error) {
+func (s *Store) readPage(ctx context.Context, from wire.Sender, keys []string) (listPage, error) {
 	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
-		p.held, p.unread, err = s.holders(ctx, pipeline, keys)
+		p.held, p.unread, err = s.holders(ctx, from, keys)
 		return p, err
 	})
 }
@@ -63,8 +80,8 @@ func (s *Store) readPage(ctx context.Context, pipeline func() redis.Pipeliner, k
 // List implements [store.Inspector].
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
-	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c redis.UniversalClient, keys []string) (bool, error) {
-		found, err := s.readPage(ctx, c.Pipeline, keys)
+	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c wire.Server, keys []string) (bool, error) {
+		found, err := s.readPage(ctx, c, keys)
 		if err != nil {
 			return false, err
 		}
@@ -90,7 +107,7 @@ const pagesBeforeRoll = 10
 // contended returns the keys with a prefix that somebody waits for.
 func (s *Store) contended(ctx context.Context, prefix string) (keys []string, err error) {
 	pages := 0
-	err = s.scan(ctx, "*:queue*", func(_ redis.UniversalClient, queues []string) (bool, error) {
+	err = s.scan(ctx, "*:queue*", func(_ wire.Server, queues []string) (bool, error) {
 		for _, queue := range queues {
 			if key, ok := keyspace.OfQueue(queue); ok && strings.HasPrefix(key, prefix) {
 				keys = append(keys, key)
@@ -111,62 +128,43 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 	return keys, err
 }
 
-// readValues reads the start of each key. Most may be data, of any size: what is longer than a lock's value is none.
-func readValues(ctx context.Context, pipe redis.Pipeliner, keys []string) ([]*redis.StringCmd, error) {
-	values := make([]*redis.StringCmd, len(keys))
-	for i, key := range keys {
-		values[i] = pipe.GetRange(ctx, key, 0, identity.MaxOwner)
+// readValues sends readValue for each key.
+func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Reply {
+	if len(keys) == 0 {
+		return nil
 	}
-	return values, flush(ctx, pipe)
+	cmds := make([]wire.Command, len(keys))
+	for i, key := range keys {
+		cmds[i] = readValue(key)
+	}
+	return from.SendAll(ctx, cmds)
 }
 
 // locksAmong returns the keys whose values are those of a Locker, and why one could not be read.
-func locksAmong(ctx context.Context, c redis.UniversalClient, keys []string) (locks []string, err error) {
-	values, err := readValues(ctx, c.Pipeline(), keys)
-	for i, read := range values {
-		if identity.IsOwner(read.Val()) {
+func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []string, err error) {
+	for i, read := range readValues(ctx, c, keys) {
+		if identity.IsOwner(read.Text()) {
 			locks = append(locks, keys[i])
 		}
-		if err == nil && read.Err() != nil && !isNoLock(read.Err()) {
-			err = fmt.Errorf("%q: %w", keys[i], read.Err())
+		if err == nil && read.Err != nil && !isNoLock(read.Err) {
+			err = fmt.Errorf("%q: %w", keys[i], read.Err)
 		}
 	}
 	return locks, err
 }
 
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, pipeline func() redis.Pipeliner, keys []string) (held []store.LockState, unread, err error) {
-	if len(keys) == 0 {
-		return nil, nil, nil
-	}
-	values, err := readValues(ctx, pipeline(), keys)
-	if err != nil {
-		return nil, nil, err
-	}
-	pipe := pipeline()
-	lefts := make([]*redis.DurationCmd, len(keys))
-	queues := map[string]*redis.ZSliceCmd{}
+func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (held []store.LockState, unread, err error) {
+	values := readValues(ctx, from, keys)
+	lefts, queues := s.readLeases(ctx, from, keys, values)
 	for i, key := range keys {
-		if identity.IsOwner(values[i].Val()) {
-			lefts[i] = pipe.PTTL(ctx, key)
-			if names, ok := s.companions(key); ok {
-				queues[key] = pipe.ZRangeWithScores(ctx, names.Queue, 0, -1)
-			}
-		}
-	}
-	if err := flush(ctx, pipe); err != nil {
-		return nil, nil, err
-	}
-	for i, key := range keys {
-		value, err := values[i].Result()
-		if lefts[i] != nil {
-			err = lefts[i].Err()
-		}
+		left, isLock := lefts[key]
+		err := cmp.Or(values[i].Err, left.Err)
 		_, refused := refusal.Text(err)
 		switch {
 		case err == nil:
-			if lefts[i] != nil && lefts[i].Val() != gone {
-				holders, err := s.holdersOf(ctx, key, store.Holder{Owner: value, TTL: lefts[i].Val()})
+			if isLock && left.TTL() != gone {
+				holders, err := s.holdersOf(ctx, key, store.Holder{Owner: values[i].Text(), TTL: left.TTL()})
 				if err != nil {
 					return nil, nil, err
 				}
@@ -179,33 +177,58 @@ func (s *Store) holders(ctx context.Context, pipeline func() redis.Pipeliner, ke
 			unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, s.addWaiters(ctx, pipeline(), held, queues)
+	return held, unread, s.addWaiters(ctx, from, held, queues)
+}
+
+// readLeases returns, by key, the PTTL and the queue of the keys whose values are those of a Locker.
+func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
+	var locks []string
+	var cmds []wire.Command
+	for i, key := range keys {
+		if !identity.IsOwner(values[i].Text()) {
+			continue
+		}
+		locks, cmds = append(locks, key), append(cmds, wire.New("pttl", key))
+		if names, ok := s.companions(key); ok {
+			cmds = append(cmds, readSorted(names.Queue))
+		}
+	}
+	if len(locks) == 0 {
+		return nil, nil
+	}
+	lefts, queues = make(map[string]wire.Reply), make(map[string]wire.Reply)
+	replies := from.SendAll(ctx, cmds)
+	for _, key := range locks {
+		lefts[key], replies = replies[0], replies[1:]
+		if keyspace.HasCompanions(key) {
+			queues[key], replies = replies[0], replies[1:]
+		}
+	}
+	return lefts, queues
 }
 
 // addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
 // refuses to show counts as empty: listing locks does not require permission to read it.
-func (s *Store) addWaiters(ctx context.Context, pipe redis.Pipeliner, held []store.LockState, queues map[string]*redis.ZSliceCmd) error {
-	entries := map[int]*redis.MapStringStringCmd{}
-	var now *redis.Cmd
-	for i, lock := range held {
-		if queue := queues[lock.Key]; queue != nil && len(queue.Val()) > 0 {
-			names, _ := s.companions(lock.Key)
-			entries[i] = pipe.HGetAll(ctx, names.Waiters)
-			if now == nil {
-				now = timeScript.ByText(ctx, pipe, []string{lock.Key})
-			}
+func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.LockState, queues map[string]wire.Reply) error {
+	var awaited []*store.LockState
+	var cmds []wire.Command
+	for i := range held {
+		if len(queues[held[i].Key].Strings()) > 0 {
+			names, _ := s.companions(held[i].Key)
+			awaited, cmds = append(awaited, &held[i]), append(cmds, wire.New("hgetall", names.Waiters))
 		}
 	}
-	if now == nil {
+	if len(awaited) == 0 {
 		return nil
 	}
-	_, err := pipe.Exec(ctx)
+	replies := from.SendAll(ctx, append(cmds, readTime(awaited[0].Key)))
+	err := wire.FirstError(replies)
 	if _, refused := refusal.Text(err); err != nil && !refused {
 		return err
 	}
-	us, _ := now.Int64()
-	for i, entry := range entries {
-		held[i].Waiters = liveWaiters(queues[held[i].Key].Val(), entry.Val(), time.UnixMicro(us))
+	now := time.UnixMicro(replies[len(awaited)].Int())
+	for i, lock := range awaited {
+		lock.Waiters = liveWaiters(queues[lock.Key].Scored(), replies[i].Hash(), now)
 	}
 	return nil
 }

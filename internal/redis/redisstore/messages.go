@@ -7,9 +7,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/listen"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -32,7 +31,7 @@ func newID() string { return "r" + identity.Random(8)[1:] }
 func (s *Store) id() string { return s.channel[len(channelPrefix):] }
 
 func (s *Store) manyChannels() bool {
-	return s.Client.Kind == clients.Cluster || s.Client.Kind == clients.Ring
+	return s.traits.Kind == wire.Cluster || s.traits.Kind == wire.Ring
 }
 
 func (s *Store) channelOf(key string) string {
@@ -43,7 +42,7 @@ func (s *Store) channelOf(key string) string {
 }
 
 func (s *Store) shardedChannels() bool {
-	return s.Client.Kind == clients.Cluster && !s.plainChannels.Load()
+	return s.traits.Kind == wire.Cluster && !s.plainChannels.Load()
 }
 
 // address returns the command and the channel that reach a waiter for key, or "" if it would not hear.
@@ -74,11 +73,8 @@ func (s *Store) Unsubscribe(channel string) {
 // Missed implements [queue.Server].
 func (s *Store) Missed(channel string) { s.listener.Missed(channel) }
 
-func (s *Store) locate(ctx context.Context, channel string) (listen.Server, bool, error) {
-	if !s.manyChannels() {
-		return &s.Client, false, nil
-	}
-	server, err := s.Client.Server(ctx, channel) // it has the tag of its keys
+func (s *Store) locate(ctx context.Context, channel string) (wire.Subscriber, bool, error) {
+	server, err := s.client.Subscriber(ctx, channel)
 	return server, s.shardedChannels(), err
 }
 
@@ -89,7 +85,7 @@ func (s *Store) subscribed(channel string) {
 }
 
 func (s *Store) subscriptionFailed(err error, sharded bool) (final bool) {
-	s.Client.Reload()
+	s.client.Reload()
 	text, fromServer := refusal.Text(err)
 	if sharded && strings.Contains(text, "unknown command") {
 		s.plainChannels.Store(true)

@@ -3,13 +3,13 @@ package redisstore
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 // pass is a scan of all keys that can rest between its steps.
@@ -20,7 +20,7 @@ type pass struct {
 
 // cursor is the progress of a pass on one primary.
 type cursor struct {
-	server  redis.UniversalClient
+	server  wire.Server
 	next    uint64
 	scanned int64 // about how many keys
 	total   int64 // 0: not known
@@ -29,11 +29,11 @@ type cursor struct {
 }
 
 // pageFunc is called with the keys of one SCAN, concurrently for different servers.
-type pageFunc func(ctx context.Context, server redis.UniversalClient, keys []string) error
+type pageFunc func(ctx context.Context, server wire.Server, keys []string) error
 
 // step reads one page from each primary that has more, and returns which share of the pass is done. After 1, the next
 // step begins a new pass. A primary that fails is left out for the rest of the pass, and its error is returned until then.
-func (p *pass) step(ctx context.Context, client clients.Client, match string, page pageFunc) (done float64, err error) {
+func (p *pass) step(ctx context.Context, client wire.Client, match string, page pageFunc) (done float64, err error) {
 	if p.cursors == nil {
 		err := p.begin(ctx, client)
 		if err != nil {
@@ -61,7 +61,7 @@ func (p *pass) step(ctx context.Context, client clients.Client, match string, pa
 	return 1, err
 }
 
-func (p *pass) begin(ctx context.Context, client clients.Client) error {
+func (p *pass) begin(ctx context.Context, client wire.Client) error {
 	primaries, err := bound.Run(ctx, client.Primaries)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (p *pass) begin(ctx context.Context, client clients.Client) error {
 }
 
 func (c *cursor) advance(ctx context.Context, match string, page pageFunc) {
-	keys, next, err := clients.Scan(ctx, c.server, c.next, match, scanPage)
+	keys, next, err := scanStep(ctx, c.server, c.next, match)
 	if err != nil {
 		c.ended, c.err = true, err
 		return
@@ -87,7 +87,24 @@ func (c *cursor) advance(ctx context.Context, match string, page pageFunc) {
 	// The cursor moves on even if the page cannot be read: one key without permission must not stop the scan.
 	c.err = cmp.Or(c.err, page(ctx, c.server, keys))
 	if c.next == 0 && next != 0 {
-		c.total = clients.KeyCount(ctx, c.server)
+		c.total = keyCount(ctx, c.server)
 	}
 	c.next, c.scanned, c.ended = next, c.scanned+scanPage, next == 0
+}
+
+// keyCount returns how many keys the database of a server has, or 0 if it does not tell. Users may run INFO, but not DBSIZE.
+// If the database is not known, it counts the largest.
+func keyCount(ctx context.Context, server wire.Server) (count int64) {
+	info, _ := bound.Run(ctx, func(ctx context.Context) (string, error) {
+		return server.Send(ctx, wire.New("info", "keyspace")).Text(), nil
+	})
+	for line := range strings.Lines(info) {
+		var db int
+		var keys int64
+		_, err := fmt.Sscanf(line, "db%d:keys=%d", &db, &keys)
+		if err == nil && (db == server.DB() || server.DB() < 0) {
+			count = max(count, keys)
+		}
+	}
+	return count
 }

@@ -6,8 +6,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/redis/go-redis/v9"
-
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -68,14 +67,14 @@ func (s *Store) runProbe(ctx context.Context, l store.Lease, run *probeRun) erro
 		return nil
 	}
 	keys, nobody := s.appendKeys(nil, l.Key), l.Owner+".probe"
-	cmd := releaseScript.Command(ctx, true, len(keys), append(keys, nobody, "")...)
-	err := s.ordinary.Process(ctx, cmd)
+	cmd := releaseScript.Command(true, len(keys), append(keys, nobody, "")...)
+	err := s.ordinary.Send(ctx, cmd).Err
 	if isSplit(err) {
-		cmd = releaseScript.Command(ctx, true, 1, l.Key, nobody, "")
-		err = s.ordinary.Process(ctx, cmd)
+		cmd = releaseScript.Command(true, 1, l.Key, nobody, "")
+		err = s.ordinary.Send(ctx, cmd).Err
 	}
 	if err == nil {
-		p.renames.Store(cmd.Args()[3] != l.Key)
+		p.renames.Store(cmd.Args[3] != l.Key)
 		p.passed.Store(true)
 		return nil
 	}
@@ -90,8 +89,8 @@ func (s *Store) runProbe(ctx context.Context, l store.Lease, run *probeRun) erro
 
 // checkRenaming returns an error if hooks have treated the key of a SET otherwise than those of scripts.
 // What it has taken then ends by itself, and there is no more of it.
-func (p *probe) checkRenaming(set redis.Cmder, key string) error {
-	if (set.Args()[1] != key) == p.renames.Load() {
+func (p *probe) checkRenaming(set wire.Command, key string) error {
+	if (set.Args[1] != key) == p.renames.Load() {
 		return nil
 	}
 	p.renamesHalf.Store(true)

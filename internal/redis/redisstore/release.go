@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"strconv"
-
-	"github.com/redis/go-redis/v9"
+	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -55,13 +55,33 @@ func (s *Store) releaseWithoutHandOver(ctx context.Context, l store.Lease) error
 	if err := s.dequeue(ctx, l); err != nil && !refusal.IsFinal(err) { // first, so that the owner is not handed the lock afterwards
 		return refusal.Unsent(err)
 	}
-	owner := &ownerArg{owner: l.Owner}
+	sent := clock.Early()
 	if l.Exclusive() {
-		reply, err := s.run(ctx, s.urgent, releaseScript, once, 1, l.Key, owner, "", keepArg(l))
-		return s.ownership(reply, owner.markUnsent(ctx, err))
+		return s.released(s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, 1, l.Key, ownerArg, "", keepArg(l)), sent)
 	}
-	reply, err := s.run(ctx, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), owner, "", keepArg(l))...)
-	return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+	reply := s.runAs(ctx, l.Owner, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), ownerArg, "", keepArg(l))...)
+	reply.Value = script.Field[any](reply.Value, 0)
+	return s.released(reply, sent)
+}
+
+// released reads the reply to a release that was sent at sent.
+func (s *Store) released(reply wire.Reply, sent clock.Instant) error {
+	err := s.ownership(reply.Result())
+	if err != nil && mayBeOwnDoing(reply, sent) {
+		if lost, ok := errors.AsType[*store.LostError](err); ok {
+			lost.Err = contract.ErrResent
+		}
+	}
+	return err
+}
+
+// leastResendTime is less than the timeout after which any client resends a command.
+const leastResendTime = 100 * time.Millisecond
+
+// mayBeOwnDoing reports whether a release may have found its lock gone only because the client has resent it. Some clients
+// cannot rule that out for any command. A prompt reply is still believed, or else they would never report a loss.
+func mayBeOwnDoing(reply wire.Reply, sent clock.Instant) bool {
+	return reply.Resent && clock.Now().Sub(sent) >= leastResendTime
 }
 
 // dequeue removes an owner from the queue, by commands that a moving hash slot does not refuse.
@@ -70,17 +90,19 @@ func (s *Store) dequeue(ctx context.Context, l store.Lease) error {
 	if !ok {
 		return nil
 	}
-	return s.grade(s.urgent.ProcessAll(ctx, []redis.Cmder{redis.NewCmd(ctx, "zrem", c.Queue, l.Owner), redis.NewCmd(ctx, "hdel", c.Waiters, l.Owner)}))
+	return s.grade(wire.FirstError(s.urgent.SendAll(ctx, []wire.Command{wire.New("zrem", c.Queue, l.Owner), wire.New("hdel", c.Waiters, l.Owner)})))
 }
 
 func (s *Store) releaseExclusive(ctx context.Context, l store.Lease) error {
-	reply, err := s.handOver(ctx, l)
-	if s.learnBraces(l.Key, err) {
-		reply, err = s.handOver(ctx, l)
+	sent := clock.Early()
+	result := s.handOver(ctx, l)
+	if s.learnBraces(l.Key, result.Err) {
+		result = s.handOver(ctx, l)
 	}
+	reply := result.Value
 	next := script.Field[string](reply, 1)
-	if err != nil || next == "" {
-		return s.ownership(reply, err)
+	if result.Err != nil || next == "" {
+		return s.released(result, sent)
 	}
 	if next == l.Owner { // its entry had stayed in the queue
 		s.formerWaiters.add(l)
@@ -101,25 +123,23 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
 	}
-	owner, changes, sent := &ownerArg{owner: l.Owner}, s.primaryChanges.Load(), clock.Early()
-	reply, err := s.run(ctx, s.urgent, releaseScript, once, 2, l.Key, c.Queue, owner)
-	if reply == int64(2) || isSplit(err) {
+	changes, sent := s.primaryChanges.Load(), clock.Early()
+	reply := s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, 2, l.Key, c.Queue, ownerArg)
+	if reply.Value == int64(2) || isSplit(reply.Err) {
 		return s.Release(ctx, l)
 	}
-	return s.afterRelease(ctx, l, changes, sent, s.ownership(reply, owner.markUnsent(ctx, err)))
+	return s.afterRelease(ctx, l, changes, sent, s.released(reply, sent))
 }
 
 // handOver runs the release script with all keys.
-func (s *Store) handOver(ctx context.Context, l store.Lease) (any, error) {
-	owner := &ownerArg{owner: l.Owner}
+func (s *Store) handOver(ctx context.Context, l store.Lease) wire.Reply {
 	args := s.appendKeys(make([]any, 0, 10), l.Key)
 	keys := len(args)
-	args = append(args, owner, s.channelOf(l.Key), keepArg(l))
+	args = append(args, ownerArg, s.channelOf(l.Key), keepArg(l))
 	if next, ok := s.Queue.Next(l.Key); ok {
 		args = append(args, next.Owner, next.N, string(appendLease(make([]byte, 0, 32), next.Entry)))
 	}
-	reply, err := s.run(ctx, s.urgent, releaseScript, once, keys, args...)
-	return reply, owner.markUnsent(ctx, err)
+	return s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, keys, args...)
 }
 
 func keepArg(l store.Lease) any {

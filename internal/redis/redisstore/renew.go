@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -38,7 +38,7 @@ type renewal struct {
 	overlong []int
 }
 
-func (s *Store) renew(ctx context.Context, to link.Processor, leases []store.Lease) renewal {
+func (s *Store) renew(ctx context.Context, to wire.Sender, leases []store.Lease) renewal {
 	results, sent := make([]error, len(leases)), clock.Early()
 	var overlong []int
 	s.runBatch(ctx, batch{
@@ -61,7 +61,7 @@ func (s *Store) renewalGroups(leases []store.Lease) [][]int {
 	type together struct{ slot, group string }
 	return groupBy(len(leases), func(i int) together {
 		if leases[i].Exclusive() {
-			return together{slot: s.Client.Slot(leases[i].Key)}
+			return together{slot: s.traits.Kind.Slot(leases[i].Key)}
 		}
 		return together{group: leases[i].Key}
 	})
@@ -101,12 +101,11 @@ func (s *Store) Extend(ctx context.Context, l store.Lease) error {
 	return s.unlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
 }
 
-func (s *Store) extend(ctx context.Context, to script.Processor, l store.Lease) error {
-	owner, ttl := &ownerArg{owner: l.Owner}, clock.Millis(l.TTL)
+func (s *Store) extend(ctx context.Context, to wire.Sender, l store.Lease) error {
+	ttl := clock.Millis(l.TTL)
 	if !l.Exclusive() {
-		reply, err := s.run(ctx, to, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", owner, ttl)...)
-		return s.ownership(script.Field[any](reply, 0), owner.markUnsent(ctx, err))
+		reply := s.runAs(ctx, l.Owner, to, prolongScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), "extend", ownerArg, ttl)...)
+		return s.ownership(script.Field[any](reply.Value, 0), reply.Err)
 	}
-	reply, err := s.run(ctx, to, extendScript, once, 1, l.Key, owner, ttl)
-	return s.ownership(reply, owner.markUnsent(ctx, err))
+	return s.ownership(s.runAs(ctx, l.Owner, to, extendScript, once, 1, l.Key, ownerArg, ttl).Result())
 }

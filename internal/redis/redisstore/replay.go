@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -80,11 +80,11 @@ func (w write) serverKey() string {
 
 // eachServer calls fn for the items of each server, side by side, so that one that hangs delays no other.
 func eachServer[T any](s *Store, items []T, key func(T) string, fn func([]T)) {
-	parts := make(map[*link.Link][]T)
+	parts := make(map[wire.Link][]T)
 	for _, item := range items {
-		var l *link.Link
+		var l wire.Link
 		if !s.hasOnePrimary() {
-			l, _ = s.router.LinkFor(s.ctx, key(item)) // those of no known server go together
+			l, _ = s.client.LinkFor(s.ctx, key(item)) // those of no known server go together
 		}
 		parts[l] = append(parts[l], item)
 	}
@@ -180,8 +180,8 @@ func (s *Store) replayBatch(writes []write, runID string) (failed []write) {
 		}
 		s.runEach(ctx, s.urgent, sc, repeatable, runs)
 		for j, i := range indexes {
-			errs[i] = cmp.Or(errs[i], runs[j].err)
-			if runs[j].reply == again {
+			errs[i] = cmp.Or(errs[i], runs[j].Err)
+			if runs[j].Value == again {
 				errs[i] = errUnfinished
 			}
 		}
@@ -239,7 +239,7 @@ func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, 
 			},
 		}, groups, false)
 	}
-	run(withQueue, groupBy(len(withQueue), func(i int) string { return s.Client.Slot(writes[all[withQueue[i]].write].key) }), true)
+	run(withQueue, groupBy(len(withQueue), func(i int) string { return s.traits.Kind.Slot(writes[all[withQueue[i]].write].key) }), true)
 	run(alone, groupBy(len(alone), func(i int) int { return i }), false)
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -16,7 +16,7 @@ import (
 
 // renewAcknowledged renews leases of one server, and sends one WAIT for all.
 func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack contract.Acknowledgement) renewal {
-	r, err := s.acknowledge(ctx, ack, func(conn *link.Pinned) renewal { return s.renew(ctx, conn, leases) })
+	r, err := s.acknowledge(ctx, ack, func(conn wire.Pinned) renewal { return s.renew(ctx, conn, leases) })
 	if r.results == nil {
 		r.results = make([]error, len(leases))
 	}
@@ -33,7 +33,7 @@ func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack
 
 // extendAcknowledged is renewAcknowledged for Extend.
 func (s *Store) extendAcknowledged(ctx context.Context, l store.Lease, ack contract.Acknowledgement) error {
-	r, err := s.acknowledge(ctx, ack, func(conn *link.Pinned) renewal {
+	r, err := s.acknowledge(ctx, ack, func(conn wire.Pinned) renewal {
 		return renewal{results: []error{s.extend(ctx, conn, l)}}
 	})
 	return cmp.Or(append(r.results, err)...)
@@ -41,7 +41,7 @@ func (s *Store) extendAcknowledged(ctx context.Context, l store.Lease, ack contr
 
 // acknowledge calls write on one connection. If that has renewed a lease, it waits for the replicas, and returns an
 // error unless enough have acknowledged it.
-func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, write func(*link.Pinned) renewal) (renewal, error) {
+func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, write func(wire.Pinned) renewal) (renewal, error) {
 	type outcome struct {
 		result renewal
 		err    error
@@ -49,7 +49,7 @@ func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, w
 	s.group.Add()
 	o, err := bound.Call(ctx, func() (o outcome, _ error) {
 		defer s.group.Done()
-		err := s.router.PinForRenewal(ctx, func(conn *link.Pinned) error {
+		err := s.client.Pin(ctx, wire.Renewals, func(conn wire.Pinned) error {
 			o.result = write(conn)
 			if !slices.Contains(o.result.results, nil) {
 				return o.result.results[0] // it may be that there was no connection
@@ -59,7 +59,7 @@ func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, w
 				err = &store.ReplicaError{Acked: int(acked), Wanted: ack.Replicas}
 			}
 			if err != nil {
-				s.Client.Reload() // the primary may have been replaced
+				s.client.Reload() // the primary may have been replaced
 				o.err = &unacknowledgedError{s.grade(err)}
 			}
 			return nil

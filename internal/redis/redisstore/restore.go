@@ -12,8 +12,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -46,7 +46,7 @@ var (
 type restoration struct {
 	s       *Store
 	primary *primary
-	link    *link.Link
+	link    wire.Link
 
 	mu     sync.Mutex
 	report contract.PrimaryChange
@@ -54,7 +54,7 @@ type restoration struct {
 }
 
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; failover.mu is held.
-func (s *Store) beginRestoration(p *primary, l *link.Link) {
+func (s *Store) beginRestoration(p *primary, l wire.Link) {
 	r := &restoration{s: s, primary: p, link: l, locks: make(map[string]clock.Instant), report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft}}
 	s.primaryChanges.Add(1)
 	writes, held := s.journal.recent(), s.events.PrimaryChanged()
@@ -118,7 +118,9 @@ func (r *restoration) finish() {
 	if p.recordKey != "" && r.report.Kept+r.report.Lost > 0 {
 		ctx, cancel := context.WithTimeout(s.ctx, callLimit)
 		defer cancel()
-		_, _ = s.run(ctx, r.link.Unrouted(), primaryScript, once, 1, p.recordArgs(recordRequest{kept: r.report.Kept, lost: r.report.Lost})...) // only for Diagnose
+		cmd := primaryScript.Command(true, 1, p.recordArgs(recordRequest{kept: r.report.Kept, lost: r.report.Lost})...)
+		cmd.Once = true
+		r.link.SendHere(ctx, cmd) // only for Diagnose
 	}
 	time.AfterFunc(max(p.graceOverAt.Sub(clock.Now()), 0)+journalTime, func() {
 		s.mu.Lock()

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 const (
@@ -64,7 +64,8 @@ func (s *Store) callRoll(ctx context.Context, prefix string) (map[string]role, e
 	call, r := s.rolls.begin(prefix)
 	text, _ := json.Marshal(question{Asker: s.id(), Call: call, Prefix: []byte(prefix)}) // text and numbers
 	receivers, err := bound.Run(ctx, func(ctx context.Context) (int64, error) {
-		return viaPipelinePool(ctx, s, s.publishCmd(ctx, rollChannel, text)).Result()
+		reply := s.reading.Send(ctx, wire.New(s.publishCommand(), rollChannel, text))
+		return reply.Int(), reply.Err
 	})
 	if err == nil {
 		s.awaitAnswers(ctx, r, int(receivers))
@@ -89,6 +90,9 @@ func (s *Store) awaitSubscription(ctx context.Context, channel string) error {
 	ctx, cancel := context.WithTimeout(ctx, rollTimeout)
 	defer cancel()
 	for !s.listener.Subscribed(channel) {
+		if s.traits.NoPubSub {
+			return errors.New("the roll call needs a client that can subscribe, see redisconn.Subscriber")
+		}
 		if s.listener.Refused() {
 			return errors.New("the roll call needs permission to subscribe to the channels holdfast:*")
 		}
@@ -104,7 +108,7 @@ func (s *Store) awaitAnswers(ctx context.Context, r *roll, receivers int) {
 	ctx, cancel := context.WithTimeout(ctx, rollTimeout)
 	defer cancel()
 	// Through a wrapper the subscribers may be on any member of a Cluster, and PUBLISH counts those of one.
-	counted := s.Client.Kind != clients.Wrapper || s.innerKind != clients.Cluster
+	counted := s.traits.Kind != wire.Wrapper || s.traits.Inner != wire.Cluster
 	for !counted || s.rolls.answersOf(r) < receivers {
 		select {
 		case <-r.arrived:
@@ -190,14 +194,15 @@ func (s *Store) allAttend(ctx context.Context) bool {
 		return earlierChannel.MatchString(channel) && !strings.Contains(channel, "}:lead:")
 	}
 	all, err := bound.Run(ctx, func(ctx context.Context) (bool, error) {
-		primaries, err := s.Client.Primaries(ctx)
+		primaries, err := s.client.Primaries(ctx)
 		for _, c := range primaries {
-			channels, err := c.PubSubChannels(ctx, channelPrefix+"*").Result()
-			if err != nil {
-				return false, err
+			reply := c.Send(ctx, wire.New("pubsub", "channels", channelPrefix+"*"))
+			if reply.Err != nil {
+				return false, reply.Err
 			}
-			if s.innerKind == clients.Cluster { // before Redis 7 there are none
-				channels = append(channels, c.PubSubShardChannels(ctx, channelPrefix+"*").Val()...)
+			channels := reply.Strings()
+			if s.traits.Inner == wire.Cluster { // before Redis 7 there are none
+				channels = append(channels, c.Send(ctx, wire.New("pubsub", "shardchannels", channelPrefix+"*")).Strings()...)
 			}
 			if slices.ContainsFunc(channels, isEarlier) {
 				return false, nil

@@ -7,8 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -119,9 +118,9 @@ func (s *Store) answerQuestion(text string) {
 		ctx, cancel := context.WithTimeout(s.ctx, answerTimeout)
 		defer cancel()
 		reply, _ := json.Marshal(s.answerTo(q)) // bytes and numbers
-		cmd := s.publishCmd(ctx, rollChannel+":"+q.Asker, reply)
+		cmd := wire.New(s.publishCommand(), rollChannel+":"+q.Asker, reply)
 		// The client's pool may be used up, which is when an operator asks. The asker notices a missing answer.
-		_ = refusal.Contain(func() error { return s.ordinary.Process(ctx, cmd) })
+		_ = refusal.Contain(func() error { return s.ordinary.Send(ctx, cmd).Err })
 	})
 }
 
@@ -146,11 +145,4 @@ func (s *Store) answerTo(q question) answer {
 	a.Awaits = fit(s.Queue.Keys())
 	a.Holds = fit(holds)
 	return a
-}
-
-// publishCmd returns the command that publishes a message on the server of its channel.
-func (s *Store) publishCmd(ctx context.Context, channel string, message []byte) *redis.IntCmd {
-	cmd := redis.NewIntCmd(ctx, s.publishCommand(), channel, message)
-	cmd.SetFirstKeyPos(1)
-	return cmd
 }

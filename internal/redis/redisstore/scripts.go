@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -59,35 +57,27 @@ const (
 const again = "again"
 
 // run runs a script until it has done its job, by its text if the server does not know it. The keys come first in args.
-func (s *Store) run(ctx context.Context, to script.Processor, sc *script.Script, r repetition, keys int, args ...any) (any, error) {
-	for text := false; ; {
-		cmd := sc.Command(ctx, text, keys, args...)
-		err := to.Process(ctx, r.mark(cmd))
+func (s *Store) run(ctx context.Context, to wire.Sender, sc *script.Script, r repetition, keys int, args ...any) (any, error) {
+	return s.runAs(ctx, "", to, sc, r, keys, args...).Result()
+}
+
+// ownerArg stands for the owner of runAs among the arguments of a script.
+var ownerArg = wire.OwnerArg{}
+
+// runAs is run for a script of which it matters whether it was resent.
+func (s *Store) runAs(ctx context.Context, owner string, to wire.Sender, sc *script.Script, r repetition, keys int, args ...any) wire.Reply {
+	for text, resent := false, false; ; {
+		cmd := sc.Command(text, keys, args...)
+		cmd.Owner, cmd.Once = owner, r == once
+		reply := to.Send(ctx, cmd)
+		resent = resent || reply.Resent
 		switch {
-		case !text && script.Missing(err):
+		case !text && script.Missing(reply.Err):
 			text = true
-		case err != nil || cmd.Val() != again:
-			return cmd.Val(), s.grade(err)
+		case reply.Err != nil || reply.Value != again:
+			return wire.Reply{Value: reply.Value, Err: s.grade(reply.Err), Resent: resent}
 		case ctx.Err() != nil:
-			return nil, s.grade(ctx.Err())
-		}
-		markRefused(args)
-	}
-}
-
-// mark returns cmd in the form in which it is sent.
-func (r repetition) mark(cmd *redis.Cmd) redis.Cmder {
-	if r == once {
-		return &script.Single{Cmd: cmd} // a pointer, as mocks of go-redis expect
-	}
-	return cmd
-}
-
-// markRefused notes that the command with these arguments has done nothing for its owner.
-func markRefused(args []any) {
-	for _, arg := range args {
-		if owner, ok := arg.(*ownerArg); ok {
-			owner.refused()
+			return wire.Reply{Err: s.grade(ctx.Err()), Resent: resent}
 		}
 	}
 }
@@ -96,31 +86,31 @@ func markRefused(args []any) {
 type invocation struct {
 	keys  int // how many of args are keys
 	args  []any
-	reply any
-	err   error
+	owner string // see runAs
+	wire.Reply
 }
 
 // runEach runs a script once for each invocation, in one round trip to each server that knows it.
-func (s *Store) runEach(ctx context.Context, to link.Processor, sc *script.Script, r repetition, all []*invocation) {
+func (s *Store) runEach(ctx context.Context, to wire.Sender, sc *script.Script, r repetition, all []*invocation) {
 	if len(all) == 1 {
-		all[0].reply, all[0].err = s.run(ctx, to, sc, r, all[0].keys, all[0].args...)
+		all[0].Reply = s.runAs(ctx, all[0].owner, to, sc, r, all[0].keys, all[0].args...)
 		return
 	}
 	for text := false; len(all) > 0; text = true {
-		cmds, sent := make([]*redis.Cmd, len(all)), make([]redis.Cmder, len(all))
+		cmds := make([]wire.Command, len(all))
 		for i, in := range all {
-			cmds[i] = sc.Command(ctx, text, in.keys, in.args...)
-			sent[i] = r.mark(cmds[i])
+			cmds[i] = sc.Command(text, in.keys, in.args...)
+			cmds[i].Owner, cmds[i].Once = in.owner, r == once
 		}
-		_ = to.ProcessAll(ctx, sent) // each has its error
 		var unknown []*invocation
-		for i, in := range all {
-			if !text && script.Missing(cmds[i].Err()) {
-				markRefused(in.args)
+		for i, reply := range to.SendAll(ctx, cmds) {
+			in := all[i]
+			in.Resent = in.Resent || reply.Resent
+			if !text && script.Missing(reply.Err) {
 				unknown = append(unknown, in)
 				continue
 			}
-			in.reply, in.err = cmds[i].Val(), s.grade(cmds[i].Err())
+			in.Value, in.Err = reply.Value, s.grade(reply.Err)
 		}
 		all = unknown
 	}
@@ -128,7 +118,7 @@ func (s *Store) runEach(ctx context.Context, to link.Processor, sc *script.Scrip
 
 // batch is a script for many items, which answers with a list of one answer for each.
 type batch struct {
-	to   link.Processor
+	to   wire.Sender
 	args func(items []int) (sc *script.Script, keys int, args []any)
 
 	// answer takes in the answer for an item. If shared, the script was routed by another item's key,
@@ -142,15 +132,16 @@ func (s *Store) runBatch(ctx context.Context, b batch, groups [][]int, text bool
 	if len(groups) == 0 {
 		return
 	}
-	cmds := make([]redis.Cmder, len(groups))
+	cmds := make([]wire.Command, len(groups))
 	for i, g := range groups {
 		sc, keys, args := b.args(g)
-		cmds[i] = sc.Command(ctx, text, keys, args...)
+		cmds[i] = sc.Command(text, keys, args...)
 	}
-	_ = b.to.ProcessAll(ctx, cmds) // each has its error
+	results := b.to.SendAll(ctx, cmds)
 	var unknown, alone [][]int
 	for i, g := range groups {
-		replies, err := cmds[i].(*redis.Cmd).Slice()
+		replies, _ := results[i].Value.([]any)
+		err := results[i].Err
 		if !text && script.Missing(err) {
 			unknown = append(unknown, g)
 			continue

@@ -1,6 +1,6 @@
 // Package redisstore keeps locks on one Redis: a server, a Sentinel set, a Cluster or a Ring. It runs
 // the scripts of package lua and reads their answers. Its methods return when their contexts end; those for
-// operators use the client's pool.
+// operators use the lane [wire.Reading]. It knows its client only as a [wire.Client].
 package redisstore
 
 import (
@@ -11,12 +11,10 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
-	"github.com/holdfast-go/holdfast/internal/plain"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -40,22 +38,23 @@ type Events struct {
 
 // Store is the foundation on one Redis. It never closes the client, which is the caller's.
 type Store struct {
-	Client clients.Client
+	Source wire.Source
 	Queue  *queue.Queue
 
-	ctx                                 context.Context // ends with the Locker
-	router                              *link.Router
-	ordinary, joining, urgent, renewals link.Processor
-	group                               *group.Group
-	events                              Events
-	listener                            *listen.Listener
-	channel                             string // of this Locker, where one serves all keys
-	probe                               probe
-	followers                           followers
-	formerWaiters                       formerWaiters
-	attendance                          attendance
-	rolls                               rolls
-	indexedJobs                         indexedJobs
+	ctx                                          context.Context // ends with the Locker
+	client                                       wire.Client
+	traits                                       wire.Traits
+	ordinary, joining, urgent, renewals, reading wire.Sender
+	group                                        *group.Group
+	events                                       Events
+	listener                                     *listen.Listener
+	channel                                      string // of this Locker, where one serves all keys
+	probe                                        probe
+	followers                                    followers
+	formerWaiters                                formerWaiters
+	attendance                                   attendance
+	rolls                                        rolls
+	indexedJobs                                  indexedJobs
 	failover
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
@@ -95,25 +94,29 @@ var (
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
-func New(ctx context.Context, client clients.Client, g *group.Group, events Events) *Store {
-	s := &Store{Client: client, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
+func New(ctx context.Context, source wire.Source, g *group.Group, events Events) *Store {
+	s := &Store{Source: source, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
 	s.attendance.inFlight = make(chan struct{}, maxAnswersInFlight)
-	s.innerKind = clients.Of(client.Inner).Kind
-	s.router = link.NewRouter(ctx, client, g, s.newGuard)
-	s.ordinary, s.joining, s.urgent, s.renewals = s.router.Ordinary, s.router.Joining, s.router.Urgent, s.router.Renewals
+	s.client = source.Open(ctx, g, s.newGuard)
+	s.traits = s.client.Traits()
+	s.ordinary, s.joining, s.urgent = s.client.Sender(wire.Ordinary), s.client.Sender(wire.Joining), s.client.Sender(wire.Urgent)
+	s.renewals, s.reading = s.client.Sender(wire.Renewals), s.client.Sender(wire.Reading)
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)
 	s.listener = listen.New(listen.Config{
 		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel, Group: g,
 	})
+	if s.traits.NoPubSub {
+		s.listener.Disable()
+	}
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
 }
 
 // CheckCall refuses WithReplicas for a client whose servers are not known.
 func (s *Store) CheckCall(c store.CallSettings) error {
-	if c.Replicas > 0 && s.Client.Pooled() {
-		return contract.Invalid("WithReplicas does not know how to use a client of type %T", s.Client.UniversalClient)
+	if c.Replicas > 0 && s.traits.CannotPin != "" {
+		return contract.Invalid("WithReplicas %s", s.traits.CannotPin)
 	}
 	return nil
 }
@@ -125,7 +128,7 @@ func (s *Store) KeepsKinds() {}
 // the day. Replicas do not help where a Ring takes a lock on another shard.
 func (s *Store) Guarantees(c store.CallSettings) store.Guarantees {
 	g := store.Guarantees{Tokens: store.TokensClockFloor, Fair: true}
-	if c.Replicas > 0 && s.Client.Kind != clients.Ring {
+	if c.Replicas > 0 && s.traits.Kind != wire.Ring {
 		g.Failover = store.KeptIfAcknowledged
 	}
 	return g
@@ -133,29 +136,29 @@ func (s *Store) Guarantees(c store.CallSettings) store.Guarantees {
 
 // Drain closes the Store's connections. It can still be used afterwards.
 func (s *Store) Drain(time.Duration) {
-	s.router.Close()
+	s.client.Close()
 }
 
 // Holding says whether locks are held, for which a connection is kept.
 func (s *Store) Holding(locks bool) {
-	s.router.Keep(locks)
+	s.client.Keep(locks)
 	s.holding.Store(locks)
 }
 
 // OneServer implements [contract.Connections].
-func (s *Store) OneServer() bool { return !s.Client.Sharded() }
+func (s *Store) OneServer() bool { return !s.traits.Kind.Sharded() }
 
 // SharesWrites implements [contract.Connections].
-func (s *Store) SharesWrites() bool { return !s.Client.Pooled() }
+func (s *Store) SharesWrites() bool { return s.traits.SharesWrites }
 
 // HeedsContext tells the Locker that it need not call from another goroutine.
 func (s *Store) HeedsContext() {}
 
 // ServerOf returns what stands for the server of key, or nil: keys whose server is not known go together.
 func (s *Store) ServerOf(ctx context.Context, key string) (server any) {
-	if s.Client.Sharded() {
+	if s.traits.Kind.Sharded() {
 		_ = refusal.Contain(func() error { // a client that panics here does so in the call, too
-			client, err := s.Client.Server(ctx, key)
+			client, err := s.client.ServerOf(ctx, key)
 			if err == nil {
 				server = client
 			}
@@ -175,9 +178,9 @@ func (s *Store) grade(err error) error {
 	if err == nil {
 		return nil
 	}
-	kind := s.Client.Kind
-	accepted := s.probe.passed.Load() || refusal.Has(err, "WRONGPASS") && s.Client.PoolStats().IdleConns > 0
-	return plain.Hide(refusal.Client{Accepted: accepted, Redirects: kind != clients.Single && kind != clients.Ring}.Grade(err), s.Client.Password())
+	kind := s.traits.Kind
+	accepted := s.probe.passed.Load() || (refusal.Has(err, "WRONGPASS") && s.client.LoggedIn())
+	return s.client.Explain(refusal.Client{Accepted: accepted, Redirects: kind != wire.Single && kind != wire.Ring}.Grade(err))
 }
 
 // companions returns the keys that stand beside a lock.

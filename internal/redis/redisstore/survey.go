@@ -10,12 +10,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -57,7 +56,7 @@ func (v *survey) Scan(ctx context.Context) (float64, error) {
 		v.began = clock.Now()
 	}
 	// The prefix is also inside the name of a queue, by which alone the lock of another library can be told from data.
-	done, err := v.pass.step(ctx, v.s.Client, "*"+keyspace.QuoteGlob(v.prefix)+"*", v.examine)
+	done, err := v.pass.step(ctx, v.s.client, "*"+keyspace.QuoteGlob(v.prefix)+"*", v.examine)
 	if done == 1 && err == nil {
 		v.mu.Lock()
 		defer v.mu.Unlock()
@@ -67,7 +66,7 @@ func (v *survey) Scan(ctx context.Context) (float64, error) {
 }
 
 // examine remembers the locks and jobs among the keys of one SCAN.
-func (v *survey) examine(ctx context.Context, c redis.UniversalClient, keys []string) error {
+func (v *survey) examine(ctx context.Context, c wire.Server, keys []string) error {
 	found := make(map[string]role)
 	var candidates, jobs []string
 	for _, key := range keys {
@@ -185,13 +184,7 @@ func (v *survey) read(ctx context.Context, known map[string]role) (held []store.
 func (s *Store) readLocks(ctx context.Context, keys []string) (held []store.LockState, err error) {
 	var unread error
 	for batch := range slices.Chunk(slices.Clone(keys), readBatch) {
-		page, err := s.readPage(ctx, func() redis.Pipeliner {
-			pipe := s.Client.Pipeline()
-			if s.Client.Sharded() {
-				timeScript.ByText(ctx, pipe, batch[:1]) // see fromPrimary
-			}
-			return pipe
-		}, batch)
+		page, err := s.readPage(ctx, primaryReader{s}, batch)
 		if err != nil {
 			return held, s.grade(err)
 		}

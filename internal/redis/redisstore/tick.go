@@ -5,10 +5,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -43,7 +42,7 @@ func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) erro
 
 // ListTicks implements [store.TickLister].
 func (s *Store) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
-	err = s.scan(ctx, keyspace.TickPattern(prefix), func(_ redis.UniversalClient, records []string) (bool, error) {
+	err = s.scan(ctx, keyspace.TickPattern(prefix), func(_ wire.Server, records []string) (bool, error) {
 		for _, record := range records {
 			keys = append(keys, keyspace.OfTick(record))
 		}

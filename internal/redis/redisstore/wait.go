@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -54,17 +55,17 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	if a.Err = s.prepare(ctx, c.Lease); a.Err != nil {
 		return a
 	}
-	owner, changes := &ownerArg{owner: c.Owner}, s.primaryChanges.Load()
-	reply, err := s.wait(ctx, c, owner)
-	if s.learnBraces(c.Key, err) {
-		owner.refused()
-		reply, err = s.wait(ctx, c, owner)
+	changes := s.primaryChanges.Load()
+	result := s.wait(ctx, c)
+	if s.learnBraces(c.Key, result.Err) {
+		result = s.wait(ctx, c)
 	}
+	reply, err := result.Result()
 	s.finishAdmission(ctx, c.Lease, reply)
 	switch code := script.Field[any](reply, 0); {
 	case isSplit(err): // there is no queue now: it takes the lock if that is free, and else polls
 		a.Grant, a.Err = s.take(ctx, s.ordinary, store.Request{Lease: c.Lease, Contended: true, Fencing: c.Fencing, ClockFloor: c.ClockFloor}, askHolder)
-		a.Grant.Repeated = a.Grant.Repeated || owner.repeated()
+		a.Grant.Repeated = a.Grant.Repeated || result.Resent
 		if a.Err == nil {
 			_ = s.dequeue(ctx, c.Lease) // else it is handed the lock once more, and releases it
 		}
@@ -76,7 +77,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.Grant, a.Err = grant(c.Key, c.Fencing, reply, err)
 		a.Grant.Slots = parseSlots(script.Field[string](reply, 3))
 		a.Queued, a.Ticket = err == nil && code == int64(0), script.Field[int64](reply, 4)
-		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, owner.repeated()
+		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, result.Resent
 		a.Foreign = a.First && !identity.IsOwner(script.Field[string](reply, 1))
 	}
 	if a.Err == nil {
@@ -85,7 +86,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	return a
 }
 
-func (s *Store) wait(ctx context.Context, c queue.Call, owner *ownerArg) (any, error) {
+func (s *Store) wait(ctx context.Context, c queue.Call) wire.Reply {
 	sc, args := waitScript, make([]any, 0, 15)
 	if c.Exclusive() {
 		args = s.appendKeys(args, c.Key)
@@ -93,14 +94,14 @@ func (s *Store) wait(ctx context.Context, c queue.Call, owner *ownerArg) (any, e
 		sc, args = enterScript, s.appendGroupKeys(args, c.Key)
 	}
 	keys := len(args)
-	args = append(args, owner, c.N, clock.Millis(c.TTL), clock.Millis(c.Window()), c.MaxWaiters, s.entry(c.Key, c.Entry))
+	args = append(args, ownerArg, c.N, clock.Millis(c.TTL), clock.Millis(c.Window()), c.MaxWaiters, s.entry(c.Key, c.Entry))
 	if c.Follows {
-		return s.run(ctx, s.joining, sc, once, keys, append(args, 1)...)
+		return s.runAs(ctx, c.Owner, s.joining, sc, once, keys, append(args, 1)...)
 	}
 	if c.Ticket != 0 {
 		args = append(args, 0, c.Ticket)
 	}
-	return s.run(ctx, s.ordinary, sc, repeatable, keys, args...)
+	return s.runAs(ctx, c.Owner, s.ordinary, sc, repeatable, keys, args...)
 }
 
 // entry returns the rest of a waiter's entry, see place.lua.
@@ -138,7 +139,7 @@ func (s *Store) Keep(ctx context.Context, batches []queue.Batch) []queue.Kept {
 	scripts := groupBy(len(batches), func(i int) together {
 		part := weight / scriptWeight
 		weight += batchWeight + len(batches[i].Owners)
-		return together{s.Client.Slot(batches[i].Key), part}
+		return together{s.traits.Kind.Slot(batches[i].Key), part}
 	})
 	kept := make([]queue.Kept, len(batches))
 	s.runBatch(ctx, batch{

@@ -8,10 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
-	"github.com/holdfast-go/holdfast/internal/redis/link"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -96,9 +93,9 @@ func (w *watch) replicatedTo(p *primary) clock.Instant {
 func (s *Store) checkEvery() time.Duration { return min(maxCheckEvery, max(s.grace/3, restorePause)) }
 
 // noteUse is called for each command.
-func (g *guard) noteUse(cmd redis.Cmder) {
+func (g *guard) noteUse(cmd wire.Command) {
 	if w := &g.watch; !w.used.Load() {
-		if key := link.FirstKey(cmd); key != "" && cmd.Name() != "pttl" { // not that of findSuccessor
+		if key := cmd.FirstKey(); key != "" && cmd.Name() != "pttl" { // not that of findSuccessor
 			w.key.Store(&key)
 		}
 		w.used.Store(true)
@@ -189,7 +186,7 @@ func (g *guard) stopChecks() {
 func (g *guard) check(fresh bool) {
 	ctx, cancel := context.WithTimeout(g.s.ctx, checkLimit)
 	defer cancel()
-	if fresh && g.s.innerKind == clients.Cluster {
+	if fresh && g.s.traits.Inner == wire.Cluster {
 		for _, key := range [...]*string{g.watch.key.Load(), &g.primary.Load().recordKey} { // either may have moved away before
 			if key != nil && *key != "" {
 				g.s.group.Start(func() { g.findSuccessor(*key) }) // ends within a second
@@ -198,10 +195,10 @@ func (g *guard) check(fresh bool) {
 	}
 	err := refusal.Contain(func() error { return g.link.Check(ctx, fresh) })
 	switch {
-	case errors.Is(err, redis.ErrClosed):
+	case errors.Is(g.s.grade(err), refusal.ErrClosed):
 		g.watch.retire()
 	case err != nil:
-		g.s.Client.Reload()
+		g.s.client.Reload()
 	}
 }
 
@@ -211,7 +208,7 @@ func (g *guard) findSuccessor(key string) {
 	ctx, cancel := context.WithTimeout(g.s.ctx, maxCheckEvery)
 	defer cancel()
 	_ = refusal.Contain(func() error { // the next check tries again
-		return g.s.ordinary.Process(ctx, redis.NewCmd(ctx, "pttl", key))
+		return g.s.ordinary.Send(ctx, wire.New("pttl", key)).Err
 	})
 }
 

@@ -1,4 +1,4 @@
-package script
+package script_test
 
 import (
 	"context"
@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -80,7 +82,7 @@ func requireAnswer(t *testing.T, cmd *redis.Cmd) {
 
 func TestRunLoadsWhatTheServerDoesNotKnow(t *testing.T) {
 	c, r := newClient(t)
-	s := New(text)
+	s := clients.NewScript(text)
 	requireAnswer(t, s.Run(t.Context(), c, []string{"k"}, "v"))
 	require.Equal(t, []string{"evalsha", "eval"}, r.take())
 	requireAnswer(t, s.Run(t.Context(), c, []string{"k"}, "v"))
@@ -95,12 +97,12 @@ func TestDigestIsTheServers(t *testing.T) {
 	c, _ := newClient(t)
 	sha, err := c.ScriptLoad(t.Context(), text).Result()
 	require.NoError(t, err)
-	require.Equal(t, sha, New(text).sha)
+	require.Equal(t, sha, script.New(text).Digest())
 }
 
 func TestLoadSendsTheText(t *testing.T) {
 	c, r := newClient(t)
-	s := New(text)
+	s := clients.NewScript(text)
 	requireAnswer(t, s.ByText(t.Context(), c, []string{"k"}, "v"))
 	requireAnswer(t, s.ByDigest(t.Context(), c, []string{"k"}, "v"))
 	require.Equal(t, []string{"eval", "evalsha"}, r.take())
@@ -108,12 +110,12 @@ func TestLoadSendsTheText(t *testing.T) {
 
 func TestQueueInPipeline(t *testing.T) {
 	c, r := newClient(t)
-	s := New(text)
+	s := clients.NewScript(text)
 	p := c.Pipeline()
 	cmd := s.ByDigest(t.Context(), p, []string{"k"}, "v")
 	_, err := p.Exec(t.Context())
-	require.True(t, Missing(err))
-	require.True(t, Missing(cmd.Err()))
+	require.True(t, script.Missing(err))
+	require.True(t, script.Missing(cmd.Err()))
 	require.Equal(t, []string{"evalsha"}, r.take(), "it is the caller who repeats")
 
 	s.ByText(t.Context(), p, []string{"k"}, "v")
@@ -126,7 +128,7 @@ func TestQueueInPipeline(t *testing.T) {
 // Without a digest, as where SHA-1 may not be computed, the text is sent.
 func TestWithoutDigest(t *testing.T) {
 	c, r := newClient(t)
-	s := &Script{text: text}
+	s := &clients.Script{Script: script.WithoutDigest(text)}
 	requireAnswer(t, s.Run(t.Context(), c, []string{"k"}, "v"))
 	requireAnswer(t, s.ByDigest(t.Context(), c, []string{"k"}, "v"))
 	require.Equal(t, []string{"eval", "eval"}, r.take())
@@ -140,7 +142,7 @@ func TestRunFindsMissingInsideAHooksError(t *testing.T) {
 		}
 		return nil
 	}
-	requireAnswer(t, New(text).Run(t.Context(), c, []string{"k"}, "v"))
+	requireAnswer(t, clients.NewScript(text).Run(t.Context(), c, []string{"k"}, "v"))
 	require.Equal(t, []string{"evalsha", "eval"}, r.take())
 }
 
@@ -148,21 +150,21 @@ func TestOtherErrorsAreNotRepeated(t *testing.T) {
 	c, r := newClient(t)
 	refusal := errors.New("LOADING Redis is loading the dataset in memory")
 	r.fail = func(redis.Cmder) error { return refusal }
-	require.ErrorIs(t, New(text).Run(t.Context(), c, []string{"k"}, "v").Err(), refusal)
+	require.ErrorIs(t, clients.NewScript(text).Run(t.Context(), c, []string{"k"}, "v").Err(), refusal)
 	require.Equal(t, []string{"evalsha"}, r.take())
 }
 
 func TestMissing(t *testing.T) {
-	require.False(t, Missing(nil))
-	require.False(t, Missing(redis.Nil))
-	require.False(t, Missing(errors.New("ERR unknown command")))
-	require.True(t, Missing(errors.New("NOSCRIPT No matching script. Please use EVAL.")))
-	require.True(t, Missing(fmt.Errorf("a hook: %w", errors.New("NOSCRIPT No matching script."))))
-	require.True(t, Missing(errors.New("trace 7: NOSCRIPT No matching script.")))
+	require.False(t, script.Missing(nil))
+	require.False(t, script.Missing(redis.Nil))
+	require.False(t, script.Missing(errors.New("ERR unknown command")))
+	require.True(t, script.Missing(errors.New("NOSCRIPT No matching script. Please use EVAL.")))
+	require.True(t, script.Missing(fmt.Errorf("a hook: %w", errors.New("NOSCRIPT No matching script."))))
+	require.True(t, script.Missing(errors.New("trace 7: NOSCRIPT No matching script.")))
 }
 
 func TestLeft(t *testing.T) {
-	require.Negative(t, Left(-1))
-	require.Positive(t, Left(0))
-	require.EqualValues(t, 7e6, Left(7))
+	require.Negative(t, script.Left(-1))
+	require.Positive(t, script.Left(0))
+	require.EqualValues(t, 7e6, script.Left(7))
 }

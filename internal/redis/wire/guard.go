@@ -1,0 +1,52 @@
+package wire
+
+import (
+	"context"
+	"errors"
+
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Link is the connections of a Locker to one address. Its values are comparable.
+type Link interface {
+	// Check has the Guard identify the server again, on a new connection if fresh is set. It returns the Guard's error.
+	Check(ctx context.Context, fresh bool) error
+
+	// Disconnect makes the Link replace all its connections before they are used again.
+	Disconnect()
+
+	// ClientClosed reports whether the user's client has been closed, or has dropped this address.
+	ClientClosed() bool
+
+	// SendHere sends a command to this server, whichever server its key belongs to.
+	SendHere(ctx context.Context, cmd Command) Reply
+}
+
+// Guard learns which server the connections of a Link lead to, and decides which commands may be sent there. No
+// reply reaches a caller before the Guard has seen the server that it came from.
+type Guard interface {
+	// Identify is called for each new connection, and by [Link.Check]. After an error the connection is closed and its
+	// commands fail, unless the error is [ErrReplica].
+	Identify(ctx context.Context, conn Conn) error
+
+	// Admit is called just before a command is written. If it returns an error, the command fails with that instead.
+	Admit(cmd Command) error
+}
+
+// ErrReplica says that a connection leads to a replica. Its commands are sent all the same, because the server's own
+// refusal may name the primary.
+var ErrReplica = errors.New("the server is a replica")
+
+// Conn is a connection as a [Guard] sees it. Only errors that the server has replied to the command count as replies.
+type Conn interface {
+	// Send sends a command through the client's hooks.
+	Send(ctx context.Context, cmd Command) Reply
+	// Query sends a command that has no keys, and that hooks need not see.
+	Query(ctx context.Context, cmd Command) Reply
+	// Addr returns the server's address, for people.
+	Addr() string
+	// Dialed returns when the connection was asked for.
+	Dialed() clock.Instant
+	// DiscardOthers makes the Link replace all its other connections, which lead to a former primary.
+	DiscardOthers()
+}

@@ -1,0 +1,122 @@
+package wire
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Reply is the result of a [Command].
+type Reply struct {
+	// Value is nil, a string, an int64 or a []any of those. With RESP3 it may also be a float64 or a map.
+	Value any
+
+	// Err is not set for a nil reply. Package refusal tells whether the server has replied it.
+	Err error
+
+	// Resent says that the command may have been sent before, so that another copy may have run, or may yet.
+	Resent bool
+}
+
+// Result returns Value and Err.
+func (r Reply) Result() (any, error) { return r.Value, r.Err }
+
+// FirstError returns the first error among the replies, or nil.
+func FirstError(replies []Reply) error {
+	for _, r := range replies {
+		if r.Err != nil {
+			return r.Err
+		}
+	}
+	return nil
+}
+
+// Text returns the value if it is a string, and else "".
+func (r Reply) Text() string {
+	text, _ := r.Value.(string)
+	return text
+}
+
+// Int returns the value if it is an integer, and else 0.
+func (r Reply) Int() int64 {
+	n, _ := r.Value.(int64)
+	return n
+}
+
+// Float returns the value of a score, or 0.
+func (r Reply) Float() float64 {
+	score, _ := strconv.ParseFloat(strings.Join(r.Strings(), ""), 64)
+	return score
+}
+
+// TTL returns the reply to PTTL. Its special values -1 and -2 stay as they are.
+func (r Reply) TTL() time.Duration {
+	if r.Int() < 0 {
+		return time.Duration(r.Int())
+	}
+	return time.Duration(r.Int()) * time.Millisecond
+}
+
+// Strings returns all elements of the value as text, also those of nested lists and maps. So it returns the same for
+// RESP2 and RESP3.
+func (r Reply) Strings() []string { return appendStrings(nil, r.Value) }
+
+func appendStrings(all []string, value any) []string {
+	switch value := value.(type) {
+	case nil:
+	case string:
+		all = append(all, value)
+	case []any:
+		for _, element := range value {
+			all = appendStrings(all, element)
+		}
+	case map[any]any:
+		for key, element := range value {
+			all = appendStrings(appendStrings(all, key), element)
+		}
+	case map[string]any:
+		for key, element := range value {
+			all = appendStrings(append(all, key), element)
+		}
+	default:
+		all = append(all, fmt.Sprint(value))
+	}
+	return all
+}
+
+// Hash returns the reply to HGETALL.
+func (r Reply) Hash() map[string]string {
+	flat := r.Strings()
+	hash := make(map[string]string, len(flat)/2)
+	for i := 1; i < len(flat); i += 2 {
+		hash[flat[i-1]] = flat[i]
+	}
+	return hash
+}
+
+// Scored is a member of a sorted set.
+type Scored struct {
+	Member string
+	Score  float64
+}
+
+// Scored returns the reply to ZRANGE WITHSCORES.
+func (r Reply) Scored() (members []Scored) {
+	flat := r.Strings()
+	for i := 1; i < len(flat); i += 2 {
+		score, _ := strconv.ParseFloat(flat[i], 64)
+		members = append(members, Scored{flat[i-1], score})
+	}
+	return members
+}
+
+// InfoField returns a value of an INFO text.
+func InfoField(info, name string) string {
+	for line := range strings.Lines(info) {
+		if value, ok := strings.CutPrefix(line, name+":"); ok {
+			return strings.TrimSpace(value)
+		}
+	}
+	return ""
+}
