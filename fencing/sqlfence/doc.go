@@ -1,6 +1,6 @@
 // Package sqlfence checks fencing tokens in the transactions of a database: PostgreSQL,
 // MySQL and MariaDB (InnoDB), and SQLite. It has no driver in it: open the database with
-// the one that you use.
+// any driver of database/sql, or see [RaisePgx] for the native interface of pgx.
 //
 //	f, err := sqlfence.New(sqlfence.PostgreSQL)
 //	...

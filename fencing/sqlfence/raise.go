@@ -15,13 +15,13 @@ import (
 //
 // It waits while another transaction has the same resource, and others wait for tx from then
 // on. Nothing has entered until tx is committed. Call it before anything else in tx; see the
-// package comment for that, and for which errors mean to run the transaction again.
+// package comment for that, and for which errors mean to run the transaction again. For a pgx.Tx use [RaisePgx].
 func (f *Fence) Raise(ctx context.Context, tx *sql.Tx, resource string, token fencing.Token, rules ...fencing.Rule) error {
 	c, err := fencing.NewCheck(token, rules...)
 	if err != nil {
 		return err
 	}
-	_, err = f.raise(ctx, tx, resource, c)
+	_, err = f.raise(ctx, sqlSession{tx}, resource, c)
 	return err
 }
 
@@ -33,7 +33,7 @@ func (f *Fence) Enter(ctx context.Context, db *sql.DB, resource string, token fe
 		return err
 	}
 	return f.transact(ctx, db, "enter", func(tx *sql.Tx) error {
-		_, err := f.raise(ctx, tx, resource, c)
+		_, err := f.raise(ctx, sqlSession{tx}, resource, c)
 		return err
 	})
 }
@@ -52,7 +52,7 @@ func (m marks) Load(ctx context.Context, resource string) (fencing.Claim, error)
 	if err := errors.Join(m.f.dialect.check(), checkName("resource", resource)); err != nil {
 		return fencing.Claim{}, err
 	}
-	claim, err := m.f.load(ctx, m.db, resource, "")
+	claim, err := m.f.load(ctx, sqlSession{m.db}, resource, "")
 	if errors.Is(err, sql.ErrNoRows) {
 		return fencing.Claim{}, nil
 	}
@@ -64,9 +64,9 @@ func (m marks) Raise(ctx context.Context, resource string, c fencing.Check) (mar
 		return fencing.Claim{}, fencing.ErrNoToken
 	}
 	err = m.f.transact(ctx, m.db, "raise", func(tx *sql.Tx) (err error) {
-		mark, err = m.f.raise(ctx, tx, resource, c)
+		mark, err = m.f.raise(ctx, sqlSession{tx}, resource, c)
 		if err == nil && c.Owner == "" { // the stored one stays with an equal token
-			mark, err = m.f.load(ctx, tx, resource, m.f.dialect.current())
+			mark, err = m.f.load(ctx, sqlSession{tx}, resource, m.f.dialect.current())
 		}
 		return err
 	})
@@ -77,12 +77,12 @@ func (m marks) Raise(ctx context.Context, resource string, c fencing.Check) (mar
 }
 
 // raise decides and raises the mark. It returns the claim, or a *StaleError and the mark.
-func (f *Fence) raise(ctx context.Context, tx *sql.Tx, resource string, c fencing.Check) (fencing.Claim, error) {
+func (f *Fence) raise(ctx context.Context, tx session, resource string, c fencing.Check) (fencing.Claim, error) {
 	if err := errors.Join(f.dialect.check(), checkName("resource", resource), checkName("owner", c.Owner)); err != nil {
 		return fencing.Claim{}, err
 	}
 	statement, args := f.upsert(resource, c)
-	res, err := tx.ExecContext(ctx, statement, args...)
+	res, err := tx.exec(ctx, statement, args...)
 	if err != nil {
 		return fencing.Claim{}, fmt.Errorf("sqlfence: raise the mark of %q: %w", resource, err)
 	}
@@ -106,8 +106,8 @@ func (f *Fence) raise(ctx context.Context, tx *sql.Tx, resource string, c fencin
 }
 
 // load returns the mark of a resource, or an error with sql.ErrNoRows in its chain.
-func (f *Fence) load(ctx context.Context, q Querier, resource, lock string) (claim fencing.Claim, err error) {
-	row := q.QueryRowContext(ctx, "SELECT token, owner FROM "+f.marks+" WHERE resource = "+f.dialect.db().Arg(1)+lock, resource)
+func (f *Fence) load(ctx context.Context, q session, resource, lock string) (claim fencing.Claim, err error) {
+	row := q.queryRow(ctx, "SELECT token, owner FROM "+f.marks+" WHERE resource = "+f.dialect.db().Arg(1)+lock, resource)
 	if err := row.Scan(&claim.Token, &claim.Owner); err != nil {
 		return fencing.Claim{}, fmt.Errorf("sqlfence: load the mark of %q: %w", resource, err)
 	}

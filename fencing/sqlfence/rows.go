@@ -14,7 +14,7 @@ import (
 // treat it as deleted.
 var ErrNoRow = errors.New("sqlfence: no such row")
 
-// Querier runs statements: a *sql.DB, *sql.Tx or *sql.Conn.
+// Querier runs statements: a *sql.DB, *sql.Tx or *sql.Conn. For pgx see [UpdatePgx].
 type Querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
@@ -56,6 +56,10 @@ const updateTries = 3
 //
 // A row keeps no owner: tokens that a lost counter gives twice are not told apart.
 func (r Rows) Update(ctx context.Context, q Querier, id any, token fencing.Token, set string, args ...any) error {
+	return r.update(ctx, sqlSession{q}, id, token, set, args)
+}
+
+func (r Rows) update(ctx context.Context, q session, id any, token fencing.Token, set string, args []any) error {
 	if err := r.check(token); err != nil {
 		return err
 	}
@@ -69,7 +73,7 @@ func (r Rows) Update(ctx context.Context, q Querier, id any, token fencing.Token
 	look := "SELECT COALESCE(" + r.Dialect.db().Quote(r.Token) + ", 0) FROM " + r.Dialect.db().Quote(r.Table) +
 		" WHERE " + r.Dialect.db().Quote(r.ID) + " = " + r.Dialect.db().Arg(1) + r.Dialect.current()
 	for range updateTries {
-		result, err := q.ExecContext(ctx, update, args...)
+		result, err := q.exec(ctx, update, args...)
 		if err != nil {
 			return fmt.Errorf("sqlfence: update %s: %w", resource, err)
 		}
@@ -81,7 +85,7 @@ func (r Rows) Update(ctx context.Context, q Querier, id any, token fencing.Token
 			return nil
 		}
 		var seen fencing.Token
-		err = q.QueryRowContext(ctx, look, id).Scan(&seen)
+		err = q.queryRow(ctx, look, id).Scan(&seen)
 		switch {
 		case errors.Is(err, sql.ErrNoRows):
 			return fmt.Errorf("%w: %s", ErrNoRow, resource)

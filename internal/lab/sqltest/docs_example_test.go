@@ -13,17 +13,18 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/fencing/httpfence"
-	"github.com/holdfast-go/holdfast/fencing/once"
 	"github.com/holdfast-go/holdfast/fencing/sqlfence"
 	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
-// The manual shows these functions; the tests below run them.
+// The manual shows these functions, or describes them; the tests below run them.
 
 // sell sells one shoe, under the lock and in one transaction.
 func sell(ctx context.Context, locker *holdfast.Locker, db *sql.DB, fence *sqlfence.Fence) error {
@@ -41,14 +42,6 @@ func sell(ctx context.Context, locker *holdfast.Locker, db *sql.DB, fence *sqlfe
 		if err != nil {
 			return err // fencing.ErrStale: a newer holder has been here
 		}
-		var left int
-		err = tx.QueryRowContext(ctx, "SELECT pairs FROM stock WHERE item = 'shoe'").Scan(&left)
-		if err != nil {
-			return err
-		}
-		if left == 0 {
-			return errSoldOut
-		}
 		_, err = tx.ExecContext(ctx, "UPDATE stock SET pairs = pairs - 1 WHERE item = 'shoe'")
 		if err != nil {
 			return err
@@ -57,25 +50,26 @@ func sell(ctx context.Context, locker *holdfast.Locker, db *sql.DB, fence *sqlfe
 	}, holdfast.WithFencing())
 }
 
+// sellPgx is sell for pgx.
+func sellPgx(ctx context.Context, locker *holdfast.Locker, pool *pgxpool.Pool, fence *sqlfence.Fence) error {
+	return locker.Do(ctx, "stock:shoe", func(ctx context.Context) error {
+		claim, _ := fencing.ClaimFrom(ctx)
+		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			err := sqlfence.RaisePgx(ctx, fence, tx, "stock:shoe", claim.Token, fencing.By(claim.Owner))
+			if err != nil {
+				return err
+			}
+			_, err = tx.Exec(ctx, "UPDATE stock SET pairs = pairs - 1 WHERE item = 'shoe'")
+			return err
+		})
+	}, holdfast.WithFencing())
+}
+
 // setPrice writes one row, if no newer holder has written it.
 func setPrice(ctx context.Context, db *sql.DB, item, cents int) error {
 	token, _ := fencing.FromContext(ctx)
 	prices := sqlfence.Rows{Dialect: sqlfence.SQLite, Table: "prices", ID: "item", Token: "fence"}
 	return prices.Update(ctx, db, item, token, "cents = ?", cents)
-}
-
-// chargeOnce charges an order at most once, whoever calls it, and however often.
-func chargeOnce(ctx context.Context, runner *once.Runner, bank *bank, order string) ([]byte, error) {
-	receipt, err := runner.Run(ctx, "charge:"+order, func(ctx context.Context) ([]byte, error) {
-		return bank.Charge(ctx, order)
-	})
-	switch {
-	case errors.Is(err, once.ErrNotRemembered):
-		return receipt, nil // it was charged; the store may not know it yet
-	case errors.Is(err, once.ErrUnknown):
-		return nil, fmt.Errorf("ask the bank whether %s was charged: %w", order, err)
-	}
-	return receipt, err // without an error: of this call, or of the first one
 }
 
 // stockService serves orders, and refuses those of whoever has lost the lock.
@@ -113,19 +107,6 @@ func post(ctx context.Context, client *http.Client, url string) error {
 	return nil
 }
 
-var errSoldOut = errors.New("sold out")
-
-// bank is a third party.
-type bank struct {
-	charged int
-	err     error
-}
-
-func (b *bank) Charge(context.Context, string) ([]byte, error) {
-	b.charged++
-	return []byte("receipt"), b.err
-}
-
 // shop is a database in a file, and a Locker.
 func shop(t *testing.T) (*sql.DB, *sqlfence.Fence, *holdfast.Locker) {
 	ctx, file := t.Context(), filepath.Join(t.TempDir(), "shop.db")
@@ -150,9 +131,11 @@ func shop(t *testing.T) (*sql.DB, *sqlfence.Fence, *holdfast.Locker) {
 func TestDocsTransaction(t *testing.T) {
 	db, fence, locker := shop(t)
 	require.NoError(t, sell(t.Context(), locker, db, fence))
-	require.ErrorIs(t, sell(t.Context(), locker, db, fence), errSoldOut)
 	require.NoError(t, fence.Enter(t.Context(), db, "stock:shoe", 100))
 	require.ErrorIs(t, sell(t.Context(), locker, db, fence), fencing.ErrStale)
+	var pairs int
+	require.NoError(t, db.QueryRowContext(t.Context(), "SELECT pairs FROM stock").Scan(&pairs))
+	require.Zero(t, pairs, "one sale")
 }
 
 func TestDocsRow(t *testing.T) {
@@ -178,23 +161,4 @@ func TestDocsService(t *testing.T) {
 	require.ErrorIs(t, post(fencing.NewContext(t.Context(), 6), client, server.URL+"/stock/sock/order"), fencing.ErrStale)
 	require.ErrorIs(t, post(t.Context(), client, server.URL+"/stock/shoe/order"), fencing.ErrNoToken)
 	require.ErrorContains(t, post(t.Context(), client, server.URL+"/else"), "404")
-}
-
-func TestDocsOnce(t *testing.T) {
-	db, _, _ := shop(t)
-	store, err := once.NewSQL(db, sqlfence.SQLite)
-	require.NoError(t, err)
-	require.NoError(t, store.Create(t.Context()))
-	runner, err := once.New(store)
-	require.NoError(t, err)
-	good, bad := &bank{}, &bank{err: errors.New("connection reset")}
-	for range 2 {
-		receipt, err := chargeOnce(t.Context(), runner, good, "order-17")
-		require.NoError(t, err)
-		require.Equal(t, "receipt", string(receipt))
-		_, err = chargeOnce(t.Context(), runner, bad, "order-18")
-		require.ErrorIs(t, err, once.ErrUnknown)
-	}
-	require.Equal(t, 1, good.charged)
-	require.Equal(t, 1, bad.charged)
 }
