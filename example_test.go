@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/signal"
 	"sync/atomic"
 	"syscall"
@@ -321,11 +320,11 @@ func Example_handler() {
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
+		case errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrClosed):
+			// The order may have been shipped, so ship must be safe to repeat.
+			http.Error(w, "try again", http.StatusServiceUnavailable)
 		case errors.Is(err, holdfast.ErrNotAcquired): // another request holds the lock
 			http.Error(w, "busy", http.StatusConflict)
-		case errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrClosed):
-			// The order may have been shipped nevertheless, so ship must be safe to repeat.
-			http.Error(w, "try again", http.StatusServiceUnavailable)
 		default:
 			http.Error(w, "failed", http.StatusInternalServerError)
 		}
@@ -412,41 +411,6 @@ func Example_schedule() {
 		if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) {
 			log.Print("report: ", err)
 		}
-	}
-}
-
-// A service has one Locker, and shuts it down after its HTTP server.
-func Example_service() {
-	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
-	defer client.Close()
-	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:"), holdfast.WithTTL(10*time.Second))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	http.HandleFunc("POST /report", func(w http.ResponseWriter, r *http.Request) {
-		if err := locker.Do(r.Context(), "report", writeReport); err != nil {
-			http.Error(w, "try again", http.StatusServiceUnavailable)
-		}
-	})
-
-	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer cancel()
-	server := &http.Server{Addr: "localhost:8080", ReadHeaderTimeout: 5 * time.Second}
-	go func() {
-		log.Print(server.ListenAndServe())
-		cancel()
-	}()
-	<-stop.Done()
-
-	grace, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-	defer cancel()
-	err = errors.Join(
-		server.Shutdown(grace), // waits for the handlers, which release their locks
-		locker.Shutdown(grace), // waits for other holders, then releases what is left
-	)
-	if err != nil {
-		log.Print(err)
 	}
 }
 
@@ -744,11 +708,18 @@ func ExampleForTick() {
 }
 
 func ExampleWithObserver() {
-	var acquired, released atomic.Int64 // or the counters of a metrics library
+	var held, lost atomic.Int64 // or the instruments of a metrics library
 	locker, err := holdfast.New(client, holdfast.WithObserver(holdfast.Observer{
-		Acquired: func(key string, wait time.Duration, attempts int) { acquired.Add(1) },
-		Released: func(key string, hold time.Duration) { released.Add(1) },
-		Lost:     func(key string, err error) { log.Print(err) },
+		HoldStarted: func(ctx context.Context, _ holdfast.LockEvent) context.Context {
+			held.Add(1)
+			return ctx
+		},
+		HoldEnded: func(_ context.Context, e holdfast.HoldEnd) {
+			held.Add(-1)
+			if errors.Is(e.Err, holdfast.ErrLost) {
+				lost.Add(1)
+			}
+		},
 	}))
 	if err != nil {
 		fmt.Println(err)
@@ -756,9 +727,12 @@ func ExampleWithObserver() {
 	}
 	defer locker.Close()
 
-	err = locker.Do(ctx, "measured", writeReport)
-	fmt.Println(acquired.Load(), "acquired,", released.Load(), "released, error:", err)
+	err = locker.Do(ctx, "measured", func(context.Context) error {
+		fmt.Println(held.Load(), "held")
+		return nil
+	})
+	fmt.Println(held.Load(), "held,", lost.Load(), "lost, error:", err)
 	// Output:
-	// wrote the report
-	// 1 acquired, 1 released, error: <nil>
+	// 1 held
+	// 0 held, 0 lost, error: <nil>
 }

@@ -7,6 +7,7 @@ updates:
       - /contrib/gocronlock
       - /contrib/otelholdfast
       - /examples/same-service
+      - /examples/service
       - /examples/stale-writer
       - /fencing/s3fence
       - /internal/lab

@@ -1,0 +1,179 @@
+// Command service is a whole service to copy: a handler, a scheduled job, a leader, metrics, the dashboard, a
+// readiness probe and a graceful shutdown. Run any number of replicas. docs/usage.md explains it.
+//
+//	go run ./examples/service
+//	curl -i -X POST localhost:8080/orders/7/ship
+//
+// It reads these variables:
+//
+//	REDIS_ADDRS     a server (localhost:6379), or with commas the Sentinels or the members of a Cluster
+//	REDIS_MASTER    the name of the primary, for Sentinel
+//	REDIS_PASSWORD
+//	LISTEN          for /orders and /readyz (localhost:8080)
+//	ADMIN_LISTEN    for /metrics and /debug/locks, which ask for no password (localhost:8081)
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"log"
+	"net/http"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/redis/go-redis/v9"
+	"github.com/robfig/cron/v3"
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/exporters/prometheus"
+	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/dashboard"
+	"github.com/holdfast-go/holdfast/contrib/otelholdfast"
+)
+
+// service has the work that needs locks. Each function must return when its context is canceled.
+type service struct {
+	ship        func(ctx context.Context, order string) error // for each order, one request at a time
+	writeReport func(ctx context.Context) error               // once for each time of schedule
+	relayOutbox func(ctx context.Context) error               // all the time, on one replica
+	schedule    cron.Schedule
+
+	locker *holdfast.Locker
+}
+
+func main() {
+	schedule, err := cron.ParseStandard("CRON_TZ=UTC * * * * *")
+	if err != nil {
+		log.Fatal(err)
+	}
+	s := &service{
+		ship:        func(ctx context.Context, order string) error { return work(ctx, "shipping order "+order) },
+		writeReport: func(ctx context.Context) error { return work(ctx, "writing the report") },
+		relayOutbox: func(ctx context.Context) error {
+			log.Print("relaying the outbox")
+			<-ctx.Done()
+			return ctx.Err()
+		},
+		schedule: schedule,
+	}
+	if err := s.run(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// work stands for yours.
+func work(ctx context.Context, what string) error {
+	log.Print(what)
+	select {
+	case <-time.After(time.Second):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// run connects, and serves until SIGTERM.
+func (s *service) run() error {
+	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer cancel()
+
+	exporter, err := prometheus.New()
+	if err != nil {
+		return err
+	}
+	otel.SetMeterProvider(sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter)))
+
+	client := redis.NewUniversalClient(&redis.UniversalOptions{
+		Addrs:      strings.Split(cmp.Or(os.Getenv("REDIS_ADDRS"), "localhost:6379"), ","),
+		MasterName: os.Getenv("REDIS_MASTER"), // for Sentinel
+		Password:   os.Getenv("REDIS_PASSWORD"),
+	})
+	defer client.Close()
+	s.locker, err = holdfast.New(client, holdfast.WithPrefix("lock:"), otelholdfast.Instrument())
+	if err != nil {
+		return err
+	}
+	defer s.locker.Close()
+	return s.serve(stop)
+}
+
+// serve runs all parts until stop is canceled or one of them fails, and then lets the running work finish.
+func (s *service) serve(stop context.Context) error {
+	public := http.NewServeMux()
+	public.HandleFunc("POST /orders/{id}/ship", s.shipOrder)
+	public.HandleFunc("GET /readyz", s.ready)
+	server := &http.Server{Addr: cmp.Or(os.Getenv("LISTEN"), "localhost:8080"), Handler: public, ReadHeaderTimeout: 5 * time.Second}
+
+	private := http.NewServeMux()
+	private.Handle("/metrics", promhttp.Handler())
+	private.Handle("/debug/locks", dashboard.New(s.locker))
+	admin := &http.Server{Addr: cmp.Or(os.Getenv("ADMIN_LISTEN"), "localhost:8081"), Handler: private, ReadHeaderTimeout: 5 * time.Second}
+	defer admin.Close()
+
+	timer := cron.New()
+	timer.Schedule(s.schedule, cron.FuncJob(s.report))
+	timer.Start()
+
+	running, fail := context.WithCancelCause(stop)
+	defer fail(nil)
+	go func() { fail(server.ListenAndServe()) }()
+	go func() { fail(admin.ListenAndServe()) }()
+	go func() { fail(s.locker.Lead(running, "outbox", s.relayOutbox)) }()
+
+	<-running.Done() // 1. The leader's function is canceled. When it returns, another replica leads.
+	timer.Stop()     // 2. No new job starts. Do not wait here: a job may be waiting for its lock.
+	deadline, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	err := errors.Join(
+		server.Shutdown(deadline),   // 3. The handlers finish.
+		s.locker.Shutdown(deadline), // 4. Waits are canceled; the running job and the leader finish.
+	)
+	if stop.Err() == nil { // no signal: a part has failed
+		return errors.Join(context.Cause(running), err)
+	}
+	return err
+}
+
+// shipOrder ships an order under its lock. The wait is long enough for a planned failover.
+func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
+	err := s.locker.Do(r.Context(), "order:"+r.PathValue("id"), func(ctx context.Context) error {
+		return s.ship(ctx, r.PathValue("id"))
+	}, holdfast.WithWait(10*time.Second))
+	switch {
+	case err == nil:
+		w.WriteHeader(http.StatusNoContent)
+	case errors.Is(err, holdfast.ErrLost), errors.Is(err, holdfast.ErrUnavailable), errors.Is(err, holdfast.ErrClosed):
+		// The order may have been shipped, so ship must be safe to repeat.
+		http.Error(w, "try again", http.StatusServiceUnavailable)
+	case errors.Is(err, holdfast.ErrNotAcquired), errors.Is(err, holdfast.ErrDeadlock):
+		http.Error(w, "busy", http.StatusConflict)
+	default:
+		log.Print("ship: ", err)
+		http.Error(w, "failed", http.StatusInternalServerError)
+	}
+}
+
+// report is called on every replica at each planned time. One runs the job; the others wait, and take over if it fails.
+func (s *service) report() {
+	err := s.locker.Do(context.Background(), "report", s.writeReport,
+		holdfast.OnSchedule(s.schedule), holdfast.WithWait(5*time.Minute))
+	if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) { // skipped: another replica has done it
+		log.Print("report: ", err)
+	}
+}
+
+// ready reports whether this replica can take locks. Each probe takes one that nobody else wants.
+func (s *service) ready(w http.ResponseWriter, r *http.Request) {
+	nothing := func(context.Context) error { return nil }
+	err := s.locker.Do(r.Context(), "health:"+rand.Text(), nothing, holdfast.WithWait(time.Second))
+	if err != nil {
+		http.Error(w, "cannot take locks", http.StatusServiceUnavailable)
+	}
+}
