@@ -1,7 +1,18 @@
 // Package holdfast provides distributed locks for Go services, on the Redis that they already run. Work runs
 // under the lock's context, which is canceled the moment ownership can no longer be trusted.
 //
-//	locker, err := holdfast.New(client)
+// Most services need only six things:
+//
+//   - [New], once for the process, with [WithPrefix].
+//   - [Locker.Do] runs a function under a lock.
+//   - [WithWait] limits how long it waits for the lock.
+//   - [OnSchedule] makes it run a scheduled job on one replica.
+//   - [Locker.Lead] elects a leader, for work that never ends.
+//   - [Locker.Shutdown] lets the running work finish.
+//
+// The directory examples/service has a program with all six. The shortest use is:
+//
+//	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:"))
 //	if err != nil {
 //		return err
 //	}
@@ -17,7 +28,7 @@
 // served in order of arrival. Only ctx limits the wait, unless the call has [WithWait].
 //
 // A lock is a lease. Its TTL ([WithTTL], 30 seconds) is how long the lock of a crashed process stays; the work may
-// take longer, up to [WithMaxHold].
+// take longer, up to [WithMaxHold] (10 minutes).
 //
 // Where a function does not fit, [Locker.Acquire] and [Locker.TryAcquire] return a [Lock] to release with defer.
 // Canceling their ctx cancels the lock's context and stops its renewal, unless the call has [WithoutCancel].

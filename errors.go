@@ -18,8 +18,8 @@ import (
 var (
 	// ErrNotAcquired says that somebody has the lock: at once from TryAcquire, at
 	// the end of the wait from Acquire (it then also matches the context's error
-	// and cause, if the context ended the wait). Go without, or try later. The
-	// detail is *HeldError.
+	// and cause, if the context ended the wait). Skip the work, or retry later.
+	// The detail is *HeldError.
 	ErrNotAcquired = store.ErrNotAcquired
 
 	// ErrTickSkipped says that Do has not run a scheduled job, because its tick has succeeded or the job is
@@ -82,7 +82,7 @@ const (
 	LossBroken  = store.LossBroken  // it was broken by force
 )
 
-// The reasons of a LostError, one for each LossKind but LossOther. Stores set them.
+// For authors of stores: the reasons of a LostError, one for each LossKind but LossOther.
 const (
 	LostExpired = store.LostExpired
 	LostGone    = store.LostGone

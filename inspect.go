@@ -182,8 +182,8 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 //	for info, err := range locker.List(ctx, "order:*") {
 //
 // An error is the last that it yields: ErrInvalid for an empty pattern and on etcd and
-// ZooKeeper, else ErrUnavailable. What it yields before that is true, but not all: a master that
-// fails does not keep it from asking the others.
+// ZooKeeper, else ErrUnavailable. The locks yielded before an error are valid, but the list is
+// incomplete: if one master fails, List still asks the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
 		err := l.checkInspector(ctx, "List")

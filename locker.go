@@ -77,11 +77,8 @@ type Locker struct {
 // A hook of the client that changes keys must change those of scripts as well as that of SET, else
 // nothing can be acquired; WithPrefix does it better.
 //
-// A Ring by default leaves a shard that does not answer its pings, each client for itself, and takes
-// the same locks elsewhere. So a client that has lost its way to one server lets in a second
-// holder, and the first never hears of it. A HeartbeatFn that always returns true keeps the Ring from
-// that: then the locks of that shard are not available until it answers.
-// A MultiDBClient has the same fault and no such remedy, and is refused.
+// A Ring admits a second holder unless its HeartbeatFn always returns true; see docs/guarantees.md. A MultiDBClient
+// has the same fault and no such remedy, and is refused.
 func New(client redis.UniversalClient, opts ...Option) (*Locker, error) {
 	if err := checkClient(client); err != nil {
 		return nil, err
@@ -128,7 +125,8 @@ func checkClient(client redis.UniversalClient) error {
 	return nil
 }
 
-// NewWithStore returns a Locker on a store of your own, see package [github.com/holdfast-go/holdfast/store].
+// NewWithStore is for authors of stores. It returns a Locker on a store of your own, see package
+// [github.com/holdfast-go/holdfast/store].
 func NewWithStore(s Store, opts ...Option) (*Locker, error) {
 	switch s := s.(type) {
 	case nil:

@@ -64,8 +64,8 @@ type Observer struct {
 	// runs in the background, and only for the observers of the Locker, not for those of a call.
 	PrimaryChanged func(e PrimaryChange)
 
-	// The remaining callbacks are simpler, and have no context. Their key is the lock's, without the prefix; with
-	// [ForTick] and [EachTick] it contains the time of the tick.
+	// Older callbacks follow; new code should use those above. They have no context. Their key is the lock's, without
+	// the prefix; with [ForTick] and [EachTick] it contains the time of the tick.
 
 	// Acquired is called when a call has got the lock. attempts counts its requests to the store.
 	Acquired func(key string, wait time.Duration, attempts int)

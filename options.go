@@ -389,9 +389,8 @@ func RequireGuarantees(least Guarantees) Option {
 	})
 }
 
-// StoreOption returns an Option that means something to the Store alone, which gets
-// value from NewWithStore in StoreSettings. It is for packages that offer a Store. Only
-// constructors take it.
+// StoreOption is for authors of stores. It returns an Option that passes value to the [Store], in [StoreSettings].
+// Only constructors take it.
 func StoreOption(value any) Option {
 	return optionFunc(func(c *config) error {
 		c.forStore = append(slices.Clip(c.forStore), value)
@@ -514,11 +513,12 @@ const (
 	defaultMaxHold       = 10 * time.Minute
 )
 
-// Option changes a setting. Those given to New are the defaults of the Locker;
-// those given to a call override them for that call. But Reentrant, WithFencing, WithInspect,
-// WithLabels, WithLimit, Shared, WithoutCancel, WithoutQueue, WithAcknowledgedRenewals, WithDeadlockBreak and the ticks no call can switch off: make a second Locker on the same client
-// for those that go without. An Option may be used any number of times and by any number of
-// goroutines.
+// Option changes a setting. Options given to [New] are the defaults of the Locker; those given to a call override
+// them for that call. An Option may be used any number of times and by any number of goroutines.
+//
+// A call cannot undo [Reentrant], [Shared], [WithLimit], [WithMinHold], [WithFencing], [WithInspect], [WithLabels],
+// [WithoutCancel], [WithoutQueue], [WithAcknowledgedRenewals], [WithDeadlockBreak], [AddObserver], [OnSchedule],
+// [ForTick] or [EachTick]. For locks without them, create a second Locker on the same client.
 type Option interface{ apply(*config) error }
 
 type optionFunc func(*config) error

@@ -16,11 +16,11 @@ import (
 	"github.com/holdfast-go/holdfast/store"
 )
 
-// Store is the place where a Locker keeps its locks. Package [store] has the contract: the methods, the optional
-// interfaces, and an example.
+// Store is for authors of stores: it is where a Locker keeps its locks. Package [store] has the contract: the methods,
+// the optional interfaces, and an example.
 type Store = store.Store
 
-// The types in the methods of a [Store]. Package [store] documents their fields.
+// For authors of stores: the types in the methods of a [Store]. Package [store] documents their fields.
 type (
 	Lease         = store.Lease        // one acquisition of a lock
 	Request       = store.Request      // one attempt to take a lock
@@ -199,7 +199,8 @@ func (l *Locker) drain(limit time.Duration) {
 // does not check that the replicas or the majority exist.
 func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
 
-// Store returns the Locker's store, for tests of stores and for a store's own methods. Do not take locks through it.
+// Store is for authors of stores. It returns the Locker's store, for tests and for a store's own methods. Do not take
+// locks through it.
 func (l *Locker) Store() Store { return l.store }
 
 // promised asks the store.

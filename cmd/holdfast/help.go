@@ -33,9 +33,9 @@ Without a pattern it needs a prefix. It scans all keys of the server.
 
 TTL is what is left of the lease. AGE is the time of the hold if the holder uses WithInspect or
 WithLabels, or is "holdfast run" on one server. Otherwise it begins with ≤, and includes any wait for
-the lock. It is "-" if the holder uses an older holdfast, and "?" if the holder's clock is ahead of
-the server's. For a lock with several holders, ls shows the one whose lease ends first and counts
-the others, as in "web-1 +2 (shared)". AGE is then that of the oldest.
+the lock. It is "-" if it is unknown, and "?" if the holder's clock is ahead of the server's. For a
+lock with several holders, ls shows the one whose lease ends first and counts the others, as in
+"web-1 +2 (shared)". AGE is then that of the oldest.
 `
 
 const fieldsLs = `server, key, held, holder, owner, ttl_ms (omitted if there is no expiry), age_ms, age_exact (omitted
@@ -67,7 +67,7 @@ const fieldsWatch = `the fields of ls except the age, and time (RFC 3339); one l
 const helpDeadlocks = `Shows the current deadlocks: each holder waits for the lock of the next, and the last for that of the
 first. Services resolve a deadlock themselves within seconds (see WithDeadlockAfter). If one persists,
 stop one of the processes, or break one of the locks with its OWNER. Beyond 100,000 keys it asks the
-waiting processes, and scans only if one of them runs an older version or does not answer.
+waiting processes, and scans only if one of them does not answer.
 `
 
 const fieldsDeadlocks = `one line for each deadlock, with server and cycle: a list of holder, owner, key, waits_for,
@@ -123,8 +123,8 @@ once there. SIGINT or SIGQUIT sent only to holdfast in the foreground does not r
 
 const helpJobs = `Lists the scheduled jobs of "run --cron", "run --tick" and services: the latest planned time that
 succeeded, its age by the server's clock, who runs the job now, and the latest planned time that
-failed. Without a KEY it lists all jobs under --prefix. Beyond 100,000 keys it reads an index, which
-older versions do not write, and scans only if that is empty, or for --max-age without a KEY.
+failed. Without a KEY it lists all jobs under --prefix. Beyond 100,000 keys it reads an index,
+and scans only if that is empty, or for --max-age without a KEY.
 `
 
 const fieldsJobs = `server, key, last_tick and last_failure (RFC 3339), age_ms (negative if in the future), holder,
