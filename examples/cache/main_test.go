@@ -4,14 +4,22 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"net"
 	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -36,6 +44,49 @@ func replica() {
 func TestEmbedded(t *testing.T) {
 	t.Setenv("REDIS_URL", "")
 	require.NoError(t, run(func(context.Context) (string, error) { return "report", nil }))
+}
+
+// Three replicas build the report once whenever it has expired, and return the error while Redis is down.
+func TestADay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var locks holdfasttest.Server
+		cache := memredis.NewMiniredis(t)
+		client := redis.NewClient(&redis.Options{
+			Addr: "127.0.0.1:1", Dialer: func(context.Context, string, string) (net.Conn, error) { return cache.Dial() },
+		})
+		defer client.Close()
+		var builds atomic.Int32
+		var replicas []*service
+		for range 3 {
+			locker := locks.Locker()
+			defer locker.Close()
+			replicas = append(replicas, &service{client, locker, func(context.Context) (string, error) {
+				time.Sleep(time.Minute)
+				return fmt.Sprint(builds.Add(1)), nil
+			}})
+		}
+		for hour := range 24 {
+			down, want := hour == 12, fmt.Sprint(builds.Load()+1)
+			if down {
+				cache.SetError("LOADING Redis is loading the dataset in memory")
+			}
+			var callers sync.WaitGroup
+			for i := range 9 {
+				callers.Go(func() {
+					report, err := replicas[i%3].report(t.Context())
+					if down {
+						assert.ErrorContains(t, err, "LOADING")
+					} else if assert.NoError(t, err) {
+						assert.Equal(t, want, report)
+					}
+				})
+			}
+			callers.Wait()
+			cache.SetError("")
+			time.Sleep(time.Hour)
+		}
+		require.EqualValues(t, 23, builds.Load())
+	})
 }
 
 func TestThreeProcesses(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 func main() {
 	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
 	defer client.Close()
-	locker, err := holdfast.New(client) // one for the whole process
+	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:")) // one for the whole process
 	if err != nil {
 		log.Fatal(err)
 	}

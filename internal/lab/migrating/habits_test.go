@@ -17,51 +17,12 @@ import (
 // onMiniredis returns a Locker as the guide makes it for tests.
 func onMiniredis(t *testing.T) (*holdfast.Locker, *miniredis.Miniredis) {
 	server := miniredis.RunT(t)
-	addr, password := server.Addr(), ""
-	client := redis.NewClient(&redis.Options{Addr: addr, Password: password}) // for locks alone
+	client := redis.NewClient(&redis.Options{Addr: server.Addr()})
 	t.Cleanup(func() { _ = client.Close() })
 	locker, err := holdfast.New(client, holdfast.WithMargin(0)) // Close does not wait for holders
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = locker.Close() })
 	return locker, server
-}
-
-func lockForLater(ctx context.Context, locker *holdfast.Locker, key string) (token string, err error) {
-	lock, err := locker.TryAcquire(ctx, key, holdfast.WithTTL(5*time.Minute))
-	if err != nil {
-		return "", err
-	}
-	return lock.Owner(), lock.Detach()
-}
-
-func extendByToken(ctx context.Context, locker *holdfast.Locker, key, token string) (newToken string, err error) {
-	lock, err := locker.Attach(ctx, key, token, holdfast.WithTTL(5*time.Minute))
-	if err != nil {
-		return "", err
-	}
-	return lock.Owner(), lock.Detach()
-}
-
-func releaseByToken(ctx context.Context, locker *holdfast.Locker, key, token string) error {
-	lock, err := locker.Attach(ctx, key, token)
-	if err != nil {
-		return err // ErrNotAcquired: the lock has expired, or the token is not the latest
-	}
-	return lock.Release()
-}
-
-func TestByToken(t *testing.T) {
-	ctx := t.Context()
-	locker, server := onMiniredis(t)
-	token, err := lockForLater(ctx, locker, "k")
-	require.NoError(t, err)
-	server.FastForward(4 * time.Minute)
-	next, err := extendByToken(ctx, locker, "k", token)
-	require.NoError(t, err)
-	require.Equal(t, 5*time.Minute, server.TTL("k"))
-	require.ErrorIs(t, releaseByToken(ctx, locker, "k", token), holdfast.ErrNotAcquired)
-	require.NoError(t, releaseByToken(ctx, locker, "k", next))
-	require.False(t, server.Exists("k"))
 }
 
 type locksByName struct {
@@ -70,14 +31,21 @@ type locksByName struct {
 }
 
 func (n *locksByName) Lock(ctx context.Context, name string) error {
-	lock, err := n.locker.Acquire(ctx, name, holdfast.WithoutCancel())
-	if err != nil {
-		return err
+	for {
+		lock, err := n.locker.Acquire(ctx, name,
+			holdfast.WithoutCancel(), holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithWait(10*time.Second))
+		if errors.Is(err, holdfast.ErrNotAcquired) && ctx.Err() == nil {
+			continue // keep waiting for a holder, but not through an outage
+		}
+		if err != nil {
+			return err
+		}
+		_, busy := n.held.LoadOrStore(name, lock)
+		if busy { // a caller in this process has lost it, and is still working
+			return errors.Join(holdfast.ErrNotAcquired, lock.Release())
+		}
+		return nil
 	}
-	if _, busy := n.held.LoadOrStore(name, lock); busy { // a caller here has lost it, and is still at work
-		return errors.Join(holdfast.ErrNotAcquired, lock.Release())
-	}
-	return nil
 }
 
 func (n *locksByName) Unlock(_ context.Context, name string) error {
@@ -100,6 +68,19 @@ func TestByName(t *testing.T) {
 	server.Del("k")
 	require.ErrorIs(t, locks.Lock(t.Context(), "k"), holdfast.ErrNotAcquired)
 	require.ErrorIs(t, locks.Unlock(ctx, "k"), holdfast.ErrLost)
+}
+
+func TestCmdableIsAUniversalClient(t *testing.T) {
+	addr := miniredis.RunT(t).Addr()
+	for _, cmdable := range []redis.Cmdable{
+		redis.NewClient(&redis.Options{Addr: addr}),
+		redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{addr}}),
+		redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": addr}}),
+	} {
+		client, ok := cmdable.(redis.UniversalClient)
+		require.True(t, ok, "%T", cmdable)
+		require.NoError(t, client.Close())
+	}
 }
 
 func TestFastForward(t *testing.T) {

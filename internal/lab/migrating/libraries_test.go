@@ -76,7 +76,7 @@ func withRueidislock(ctx context.Context, old rueidislock.Locker, ship work) err
 }
 
 func afterRueidislock(ctx context.Context, locker *holdfast.Locker, ship work) error {
-	return locker.DoAll(ctx, []string{"rueidislock:0:order:1", "rueidislock:1:order:1"}, ship)
+	return locker.DoAll(ctx, []string{"rueidislock:0:order:1", "rueidislock:1:order:1"}, ship, holdfast.WithMaxHold(holdfast.Unlimited))
 }
 
 func newLocker(t *testing.T, client redis.UniversalClient) *holdfast.Locker {
