@@ -62,6 +62,8 @@ linters:
         - (io.Closer).Close
         - (*github.com/redis/go-redis/v9.Client).Close
         - (*github.com/redis/go-redis/v9.Ring).Close
+        - (github.com/redis/go-redis/v9.UniversalClient).Close
+        - (*net/http.Server).Close
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln

@@ -83,7 +83,7 @@ func (w witness) record(kind, work, tick string) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer journal.Close()
+	defer func() { _ = journal.Close() }()
 	fmt.Fprintf(journal, "%s,%s,%s,%d\n", kind, work, tick, os.Getpid())
 }
 

@@ -36,7 +36,7 @@ func TestRoutes(t *testing.T) {
 func TestExitsIfAPartFails(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer taken.Close()
+	defer func() { _ = taken.Close() }()
 	env := []string{"REDIS_ADDRS=" + redistest.Start(t).Addr(), "LISTEN=" + taken.Addr().String(), "ADMIN_LISTEN=127.0.0.1:0"}
 	require.Equal(t, 1, redistest.Child(t, "main", env...).Wait())
 }
