@@ -80,7 +80,7 @@ func TestByNameInAnOutage(t *testing.T) {
 				time.Sleep(time.Minute + time.Second)
 				fail(&server)
 				go func() { locked <- second.Lock(t.Context(), "free") }()
-				time.Sleep(30 * time.Second)
+				time.Sleep(20 * time.Second)
 				require.Len(t, locked, 2, "they wait through the outage")
 				require.ErrorIs(t, <-locked, holdfast.ErrUnavailable)
 				require.ErrorIs(t, <-locked, holdfast.ErrUnavailable)
