@@ -81,10 +81,12 @@ func TestByNameInAnOutage(t *testing.T) {
 				fail(&server)
 				go func() { locked <- second.Lock(t.Context(), "free") }()
 				time.Sleep(20 * time.Second)
+				synctest.Wait()
 				require.Len(t, locked, 2, "they wait through the outage")
 				require.ErrorIs(t, <-locked, holdfast.ErrUnavailable)
 				require.ErrorIs(t, <-locked, holdfast.ErrUnavailable)
 
+				time.Sleep(time.Minute) // the outage outlasts the lease
 				server.Answer()
 				require.ErrorIs(t, first.Unlock(t.Context(), "k"), holdfast.ErrLost)
 				require.NoError(t, second.Lock(t.Context(), "k"))
