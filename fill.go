@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/turns"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -86,7 +86,7 @@ type fill[T any] struct {
 
 // fillers are the callers of one Locker that fill the same key. One at a time contends with the other processes.
 type fillers struct {
-	turn      chan struct{}         // one element while a caller contends
+	turn      turns.Stack           // the newest caller is next: the oldest may have less time left than a reply takes
 	filled    chan struct{}         // closed when it has the value
 	refusal   atomic.Pointer[error] // why the others have to wait, by the store's latest reply; nil before the first
 	doublings atomic.Int32          // how many computations have used up their overtime
@@ -110,9 +110,10 @@ func (f *fill[T]) afterMiss(ctx context.Context) (value T, err error) {
 
 // awaitTurn waits while another goroutine of this Locker is filling the key.
 func (f *fill[T]) awaitTurn(ctx context.Context) error {
-	f.passTurn = sync.OnceFunc(func() { <-f.local.turn })
+	turn, leave := f.local.turn.Join()
+	f.passTurn = leave
 	select {
-	case f.local.turn <- struct{}{}:
+	case <-turn:
 		return nil
 	default:
 	}
@@ -122,15 +123,16 @@ func (f *fill[T]) awaitTurn(ctx context.Context) error {
 	var err error
 	select {
 	case <-f.local.filled:
+		leave()
 		observed.end(0, nil)
 		return errFilledByOther
-	case f.local.turn <- struct{}{}:
+	case <-turn:
 		if f.outOfTime() {
-			f.passTurn()
+			leave()
 			err = f.waitError(ctx)
 		}
 	case <-waiting.Done():
-		f.passTurn = func() {}
+		leave()
 		// A brief wait can end before the first reply of a healthy store. The caller then asks for itself.
 		if f.cfg.wait < 0 || f.cfg.wait >= briefWait || f.local.refusal.Load() != nil {
 			err = f.waitError(ctx)
@@ -179,7 +181,7 @@ func (f *fill[T]) join() *fillers {
 	defer f.l.mu.Unlock()
 	local := f.l.fillers[f.full]
 	if local == nil {
-		local = &fillers{turn: make(chan struct{}, 1), filled: make(chan struct{})}
+		local = &fillers{filled: make(chan struct{})}
 		f.l.fillers[f.full] = local
 	}
 	local.users++
@@ -330,7 +332,7 @@ type computation[T any] struct {
 }
 
 // computeInBackground is computeUnder on another goroutine, which keeps running if the caller leaves. Otherwise a
-// backlog would never clear: the next to compute is the oldest waiter, who has the least time left.
+// computation that takes longer than its caller has left would never finish.
 func (f *fill[T]) computeInBackground(caller context.Context, k *Lock) (value T, err error) {
 	ctx, cancel := context.WithCancelCause(k.Context())
 	done := make(chan computation[T], 1)

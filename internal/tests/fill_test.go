@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -226,6 +227,45 @@ func TestFillRecoversWhileCallersGiveUp(t *testing.T) {
 				require.Equal(t, c.computes, s.computes.Load())
 			})
 		})
+	}
+}
+
+// The oldest waiter of a backlog has less time left than the store takes to reply.
+func TestFillRecoversWhenCallersComeFasterThanReplies(t *testing.T) {
+	for name, giveUp := range map[string]func(*testing.T, time.Duration) context.Context{"deadline": timeoutAfter, "cancel": cancelledAfter} {
+		for _, processes := range []int{1, 3} {
+			t.Run(fmt.Sprint(name, processes), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					table := memstore.NewTable(memstore.Config{})
+					var lockers []*Locker
+					for range processes {
+						lockers = append(lockers, fakeLocker(t, distantStore{table.NewStore()}))
+					}
+					s, start := &database{takes: firstTakes(time.Hour)}, time.Now()
+					var requests sync.WaitGroup
+					defer requests.Wait()
+					for n := 0; s.value.Load() == 0; n++ {
+						require.Less(t, time.Since(start), 7*time.Second)
+						requests.Go(func() { _, _ = Fill(giveUp(t, time.Second), lockers[n%processes], "k", s.load, s.compute) })
+						time.Sleep(5 * time.Millisecond)
+					}
+				})
+			})
+		}
+	}
+}
+
+// distantStore is a store whose acquisitions take 20 ms.
+type distantStore struct{ Store }
+
+func (distantStore) KeepsKinds() {}
+
+func (s distantStore) Acquire(ctx context.Context, r Request) (Grant, error) {
+	select {
+	case <-time.After(20 * time.Millisecond):
+		return s.Store.Acquire(ctx, r)
+	case <-ctx.Done():
+		return Grant{}, ctx.Err()
 	}
 }
 

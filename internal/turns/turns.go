@@ -1,5 +1,5 @@
 // Package turns is the queue within one process, for stores and keys that have none of their own.
-// Waiters take turns, first come first served, and only the first polls the store.
+// Waiters take turns, first come first served, and only the first polls the store. [Stack] is for the callers of Fill.
 package turns
 
 import (
