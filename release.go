@@ -1,8 +1,10 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
@@ -48,16 +50,29 @@ type handle interface {
 	Release() error
 }
 
+// joinReleaseError adds the error of k.Release to that of its function, except for losses that the function has returned.
+func joinReleaseError(err error, k handle, released error) error {
+	if err == nil || released == nil {
+		return cmp.Or(err, released)
+	}
+	perLock := []error{released}
+	_, several := k.(*Locks)
+	if joined, ok := released.(interface{ Unwrap() []error }); ok && several {
+		perLock = slices.Clone(joined.Unwrap())
+	}
+	perLock = slices.DeleteFunc(perLock, func(e error) bool { return errors.Is(err, e) })
+	if len(perLock) == 0 {
+		return err
+	}
+	return errors.Join(err, errors.Join(perLock...))
+}
+
 // runUnder runs fn and releases k, as Do says.
 func runUnder(k handle, fn func(context.Context) error) (err error) {
 	defer func() {
 		ended := k.Err() // before Release, which may still find the key
-		switch released := k.Release(); {
-		case err == nil:
-			err = released
-		case released != nil && !errors.Is(err, released):
-			err = errors.Join(err, released)
-		}
+		released := k.Release()
+		err = joinReleaseError(err, k, released)
 		if err == nil && errors.Is(ended, ErrLost) && !errors.Is(context.Cause(k.Context()), ErrLost) {
 			err = ended // the context had been canceled before, and so could not notify fn
 		}

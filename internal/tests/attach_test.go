@@ -248,7 +248,7 @@ func TestAttachToAnExpiredLockSaysSo(t *testing.T) {
 		require.NoError(t, k.Detach())
 		time.Sleep(defaultTTL + time.Second)
 		o := attach(t.Context(), l, "k", k.Owner())
-		o.refusal(t)
+		o.fails(t, ErrNotAcquired)
 		require.EqualError(t, o.err, `holdfast: attach "k": the lock has expired or was released`)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
 // Without any answer the context ends exactly at validUntil, and Err
@@ -209,4 +210,20 @@ func TestDoReportsTheFirstLossOnly(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestDoAllReportsEachLossOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, server := holdfasttest.New(quiet())
+		defer l.Close()
+		err := l.DoAll(t.Context(), []string{"a", "b"}, func(ctx context.Context) error {
+			server.Lose("a")
+			server.Lose("b")
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+		for _, key := range []string{`"a" lost`, `"b" lost`} {
+			require.Equal(t, 1, strings.Count(err.Error(), key), "%v", err)
+		}
+	})
 }

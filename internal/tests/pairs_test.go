@@ -73,6 +73,9 @@ var pairFeatures = []pairFeature{
 		return err
 	}},
 	{name: "nesting", take: plainDo},
+	{name: "WithoutCancel on one lock", take: func(ctx context.Context, l *Locker, key string, _ *rand.Rand, fn func(context.Context, Kind) error) error {
+		return l.Do(ctx, key, exclusively(fn), WithoutCancel(), WithTTL(4*pairTTL)) // it outlasts the stall
+	}},
 	{name: "WithoutCancel", option: WithoutCancel()},
 	{name: "WithoutQueue", option: WithoutQueue()},
 	{name: "WithMinHold", option: WithMinHold(time.Second)},
@@ -103,8 +106,9 @@ func TestPairsOfFeatures(t *testing.T) {
 }
 
 const (
-	pairTTL     = 6 * time.Second
-	pairMaxWork = 2 * time.Second
+	pairTTL      = 6 * time.Second
+	pairWorkTime = 2 * time.Second // usually, at most
+	pairMaxWork  = 3 * pairTTL     // at times, so that a cancellation and then a loss come during the same work
 )
 
 // pairScene is three processes that use two features.
@@ -151,7 +155,7 @@ func randomDuration(r *rand.Rand, most time.Duration) time.Duration {
 
 func (s *pairScene) run(m *miniredis.Miniredis, n *network, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 0))
-	end := time.Now().Add(30 * time.Second)
+	end := time.Now().Add(24 * time.Second)
 	var wg sync.WaitGroup
 	for i := range 6 {
 		r := rand.New(rand.NewPCG(seed, uint64(1+i)))
@@ -206,7 +210,10 @@ func pairKey(level int) string { return fmt.Sprintf("level%d:", level) }
 // enter takes the lock of a level, and those after it.
 func (s *pairScene) enter(ctx context.Context, l *Locker, level int, seed uint64) error {
 	r, outer := rand.New(rand.NewPCG(seed, uint64(level))), LockFrom(ctx)
-	work := randomDuration(r, pairMaxWork)
+	work := randomDuration(r, pairWorkTime)
+	if r.IntN(4) == 0 {
+		work = randomDuration(r, pairMaxWork)
+	}
 	return s.levels[level](ctx, l, pairKey(level), r, func(ctx context.Context, kind Kind) error {
 		defer s.begin(LockFrom(ctx), pairWork{level, kind})()
 		if level+1 < len(s.levels) {
