@@ -22,6 +22,9 @@ import (
 const (
 	inspectLimit = 5 * time.Second
 
+	// maxPattern has room for the longest key, escaped. A pattern is sent with each page of a scan.
+	maxPattern = 4 * maxKey
+
 	// holderKey is put before a holder's name, for the key that says that it is in use.
 	holderKey = "holdfast:holder:"
 )
@@ -187,8 +190,12 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
 		err := l.checkInspector(ctx, "List")
-		if err == nil && pattern == "" {
+		switch {
+		case err != nil:
+		case pattern == "":
 			err = invalid("List: empty pattern")
+		case len(pattern) > maxPattern:
+			err = invalid("List: pattern of %d bytes: at most %d", len(pattern), maxPattern)
 		}
 		if err != nil {
 			yield(LockInfo{}, err)

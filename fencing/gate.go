@@ -39,7 +39,7 @@ type Gate struct {
 	configuring bool // NewGate is applying options
 }
 
-// maxResource is the greatest length of a resource's name in bytes, which a Gate keeps in memory.
+// maxResource is the greatest length in bytes of a resource's name and of an owner, which a Gate keeps in memory.
 const maxResource = 256 << 10
 
 // shard holds what is known of some resources.
@@ -223,6 +223,9 @@ func (g *Gate) Len() (n int) {
 func (g *Gate) admit(ctx context.Context, resource string, c Check, r *run) ([]*run, error) {
 	if len(resource) > maxResource {
 		return nil, fmt.Errorf("fencing: a resource name of %d bytes: at most %d", len(resource), maxResource)
+	}
+	if len(c.Owner) > maxResource {
+		return nil, fmt.Errorf("fencing: an owner of %d bytes: at most %d", len(c.Owner), maxResource)
 	}
 	if err := bound.Err(ctx); err != nil {
 		return nil, fmt.Errorf("fencing: not asked for %q: %w", resource, err)

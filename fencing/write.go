@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/plain"
 )
 
 // ErrConflict is what [Versioned.WriteIf] returns when the object has another version.
@@ -86,7 +87,7 @@ func update(ctx context.Context, store Versioned, name string, token Token, rule
 	for n := 0; ; n++ {
 		o, err := store.Read(ctx, name)
 		if err != nil {
-			return fmt.Errorf("fencing: read %q: %w", name, err)
+			return fmt.Errorf("fencing: read %q: %w", plain.Short(name), err)
 		}
 		if slices.Contains(tried, o.Stamp) {
 			return nil // the conflict was with ourselves
@@ -112,14 +113,14 @@ func update(ctx context.Context, store Versioned, name string, token Token, rule
 			return nil
 		}
 		if !errors.Is(err, ErrConflict) {
-			return fmt.Errorf("fencing: write %q: %w", name, err)
+			return fmt.Errorf("fencing: write %q: %w", plain.Short(name), err)
 		}
 		tried = append(tried, o.Stamp)
 		pause := min(firstBackoff<<min(n, 10), maxBackoff)
 		select {
 		case <-time.After(mathrand.N(pause) + 1):
 		case <-ctx.Done():
-			return fmt.Errorf("fencing: write %q: %w", name, errors.Join(bound.Err(ctx), ErrConflict))
+			return fmt.Errorf("fencing: write %q: %w", plain.Short(name), errors.Join(bound.Err(ctx), ErrConflict))
 		}
 	}
 }

@@ -192,3 +192,11 @@ func TestStickyFolder(t *testing.T) {
 	require.NoError(t, os.Chown(lockFile(t, d), 65534, 65534))
 	require.NoError(t, fencing.Enter(t.Context(), d, "o", 2))
 }
+
+func TestHugeNameIsNotRepeatedInTheError(t *testing.T) {
+	d, err := New(t.TempDir())
+	require.NoError(t, err)
+	err = fencing.Enter(t.Context(), d, strings.Repeat("a", 1<<20), 1)
+	require.ErrorContains(t, err, "a name of 1048576 bytes")
+	require.Less(t, len(err.Error()), 2000)
+}

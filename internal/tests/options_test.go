@@ -159,6 +159,10 @@ func TestOversizedInputIsRefusedBriefly(t *testing.T) {
 				require.ErrorContains(t, err, " 104857", "the size before any encoding")
 			}
 		}
+		var listed error
+		for _, listed = range l.List(t.Context(), huge) {
+		}
+		require.EqualError(t, listed, "holdfast: List: pattern of 1048576 bytes: at most 262144")
 		err := l.Break(t.Context(), "k", huge[:maxKey])
 		require.ErrorIs(t, err, ErrNotHeld)
 		require.Less(t, len(err.Error()), 2000)
