@@ -130,12 +130,19 @@ func (r cronRange) parseItem(item string) (bits uint64, err error) {
 		}
 	}
 	first, last := r.low, r.high
-	if span != "*" && span != "?" {
-		firstText, lastText, isRange := strings.Cut(span, "-")
+	firstText, lastText, isRange := strings.Cut(span, "-")
+	if firstText != "*" && firstText != "?" {
+		if (isRange || hasStep) && firstText == strconv.Itoa(r.high+1) { // as in the hours 24-6
+			firstText = strconv.Itoa(r.low)
+		}
 		first, err = r.parseValue(firstText)
-		if err == nil && isRange {
+		switch {
+		case err != nil:
+		case isRange && (lastText == "0" || lastText == "00"): // also for days and months, which begin with 1
+			last = 0
+		case isRange:
 			last, err = r.parseValue(lastText)
-		} else if !hasStep {
+		case !hasStep:
 			last = first
 		}
 		if err != nil {
