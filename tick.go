@@ -313,7 +313,8 @@ func (j *job) checkClocks(r tickRecord) {
 	j.offSchedule = called.Sub(j.tick) > min(max(next.Sub(j.tick)/4, time.Minute), maxLate)
 }
 
-// warnOffSchedule logs, once for each job, a skipped call that was probably meant as a run of its own.
+// warnOffSchedule logs, once for each job, a skipped call that was probably meant as a run of its own. The command
+// knows this line by the attribute "called".
 func (j *job) warnOffSchedule() {
 	if j.offSchedule && j.l.warnings.firstOffSchedule(j.full) {
 		j.warn("call skipped, far from any planned time: unless it is a retry or a run by hand, "+

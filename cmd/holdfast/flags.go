@@ -193,7 +193,7 @@ func runFlags() []flagSpec {
 the latest planned time by the server's clock, or to one at most 30s ahead. The exit
 code is 75 if that time has already succeeded or the job is running. holdfast waits,
 for the lock or the server, only with --wait. Even with --quiet it reports planned times
-that were missed or found the lock held, and a call skipped far from any planned time.`,
+that were missed or found the lock held.`,
 		set: func(i *invocation, text string) error { i.cron = &text; return nil },
 	}, {
 		name: "tz", value: "ZONE", summary: "the time zone of --cron, such as Europe/Berlin (default: $CRON_TZ, or this host's)",

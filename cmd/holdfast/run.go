@@ -73,6 +73,7 @@ func (i *invocation) afterRelease(status, failed error) error {
 }
 
 // tickLog prints the library's warnings about ticks, also with --quiet: they report runs that did not happen.
+// The exception is a call far from any planned time, which may be a retry.
 // All else that the library would log, the command reports itself.
 type tickLog struct{ i *invocation }
 
@@ -82,16 +83,18 @@ func (h tickLog) WithGroup(string) slog.Handler          { return h }
 
 func (h tickLog) Handle(_ context.Context, r slog.Record) error {
 	var details []string
-	hasTick := false
+	hasTick, offSchedule := false, false
 	for a := range r.Attrs {
 		hasTick = hasTick || a.Key == "tick"
+		offSchedule = offSchedule || a.Key == "called"
 		value := quoteWord(a.Value.String())
 		if a.Value.Kind() == slog.KindTime {
 			value = a.Value.Time().UTC().Format(time.RFC3339Nano)
 		}
 		details = append(details, a.Key+"="+value)
 	}
-	if hasTick {
+	silenced := offSchedule && h.i.quiet
+	if hasTick && !silenced {
 		h.i.warnf("%s (%s)", strings.TrimPrefix(r.Message, "holdfast: "), strings.Join(details, " "))
 	}
 	return nil
