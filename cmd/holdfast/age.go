@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,7 +14,9 @@ const (
 	// clockTolerance is how far a holder's clock may be ahead before its lock's age counts as unknown.
 	clockTolerance = time.Second
 
+	// A listing takes at most 16 further round trips, however many locks it has.
 	parallelInspections = 16
+	maxInspections      = 256
 )
 
 // addHoldTimes fills in since when the listed locks are held, which only Inspect reports. A lock that is not
@@ -21,21 +24,32 @@ const (
 func (s *server) addHoldTimes(ctx context.Context, infos []holdfast.LockInfo, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	locks := worthInspecting(infos)
 	var wg sync.WaitGroup
-	for first := range min(parallelInspections, len(infos)) {
+	for first := range min(parallelInspections, len(locks)) {
 		wg.Go(func() { // ends with ctx
-			for n := first; n < len(infos) && ctx.Err() == nil; n += parallelInspections {
-				if !kindOf(infos[n]).Exclusive() { // List has the times of readers and places
-					continue
-				}
-				inspected, err := s.locker.Inspect(ctx, infos[n].Key)
-				if err == nil && inspected.Owner == infos[n].Owner {
-					infos[n].Holders = inspected.Holders
+			for n := first; n < len(locks) && ctx.Err() == nil; n += parallelInspections {
+				inspected, err := s.locker.Inspect(ctx, locks[n].Key)
+				if err == nil && inspected.Owner == locks[n].Owner {
+					locks[n].Holders = inspected.Holders
 				}
 			}
 		})
 	}
 	wg.Wait()
+}
+
+// worthInspecting returns the locks that look most stuck: those with waiters, and then the oldest.
+func worthInspecting(infos []holdfast.LockInfo) (locks []*holdfast.LockInfo) {
+	for n, info := range infos {
+		if kindOf(info).Exclusive() { // List has the times of readers and places
+			locks = append(locks, &infos[n])
+		}
+	}
+	slices.SortFunc(locks, func(a, b *holdfast.LockInfo) int {
+		return cmp.Or(cmp.Compare(len(b.Waiters), len(a.Waiters)), a.Requested.Compare(b.Requested))
+	})
+	return locks[:min(len(locks), maxInspections)]
 }
 
 // age is for how long a lock has been held. It is negative if the holder's clock is ahead.

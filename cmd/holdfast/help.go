@@ -33,9 +33,10 @@ Without a pattern it needs a prefix. It scans all keys of the server.
 
 TTL is what is left of the lease. AGE is the time of the hold if the holder uses WithInspect or
 WithLabels, or is "holdfast run" on one server. Otherwise it begins with ≤, and includes any wait for
-the lock. It is "-" if it is unknown, and "?" if the holder's clock is ahead of the server's. For a
-lock with several holders, ls shows the one whose lease ends first and counts the others, as in
-"web-1 +2 (shared)". AGE is then that of the oldest.
+the lock. Only the 256 locks with the most waiters, and then the oldest, get the exact time. AGE is
+"-" if it is unknown, and "?" if the holder's clock is ahead of the server's. For a lock with several
+holders, ls shows the one whose lease ends first and counts the others, as in "web-1 +2 (shared)".
+AGE is then that of the oldest.
 `
 
 const fieldsLs = `server, key, held, holder, owner, ttl_ms (omitted if there is no expiry), age_ms, age_exact (omitted

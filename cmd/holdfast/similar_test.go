@@ -223,6 +223,18 @@ func TestAgeOfAHolderThatHasWaited(t *testing.T) {
 	expect(t, words("ls plain"+url), 0, "≤")
 }
 
+func TestOnlyLocksThatLookStuckAreInspected(t *testing.T) {
+	now, infos := time.Now(), make([]holdfast.LockInfo, 5000)
+	for n := range infos {
+		infos[n] = holdfast.LockInfo{Requested: now.Add(-time.Duration(n) * time.Second), Holders: make([]holdfast.HolderInfo, 1)}
+	}
+	infos[7].Waiters = make([]holdfast.WaiterInfo, 1)
+	locks := worthInspecting(infos)
+	if len(locks) != maxInspections || locks[0] != &infos[7] || locks[1] != &infos[4999] {
+		t.Errorf("%d locks, beginning with %+v and %+v", len(locks), locks[0], locks[1])
+	}
+}
+
 func TestPrefixFromTheEnvironment(t *testing.T) {
 	server := redistest.Start(t)
 	holdLock(t, server.Admin(), "lock:order:7")
