@@ -18,8 +18,9 @@ import (
 
 // Where a password can come from, as messages name it.
 const (
-	fromURL  advice = "the URL"
-	fromFile advice = "--password-file"
+	fromURL    advice = "the URL"
+	fromFile   advice = "--password-file"
+	fromValkey advice = "$VALKEYCLI_AUTH"
 )
 
 // passwordVariables are those of redis-cli and valkey-cli. The first one that is set counts.
@@ -41,14 +42,29 @@ type login struct {
 	user, password string
 	source         advice // of the password; "": there is none
 	lone           bool   // the URL has one word before its @, which may be a user or a password
+	alternative    *login // the other reading of that word, if it is in doubt
 }
 
 // complete decides which password a URL uses. A lone word before the @ is the password, as for redis-cli,
 // unless there is a different password elsewhere: then it is the user.
 func (a access) complete(l login) login {
-	if l.lone && slices.Contains(a.known, l.user) { // as a user, it would be written to the server's ACL LOG
-		l = login{password: l.user}
+	if !l.lone || a.password == "" {
+		return a.addPassword(l)
 	}
+	asUser, asPassword := a.addPassword(l), login{password: l.user, source: fromURL}
+	switch {
+	case slices.Contains(a.known, l.user): // as a user, it would be written to the server's ACL LOG
+		asPassword = a.addPassword(asPassword)
+		asPassword.alternative = &asUser
+		return asPassword
+	case a.source == fromValkey: // older releases ignore that variable
+		asUser.alternative = &asPassword
+	}
+	return asUser
+}
+
+// addPassword gives a login the password that takes precedence.
+func (a access) addPassword(l login) login {
 	switch {
 	case a.password != "" && (l.password == "" || a.overrides):
 		l.password, l.source = a.password, a.source

@@ -127,6 +127,29 @@ func TestLogin(t *testing.T) {
 	}
 }
 
+func TestLoneWordInDoubt(t *testing.T) {
+	redistest.NeedVersion(t, 6, 0)
+	const app = "app on >app ~* &* +@all"
+	secured := redistest.Start(t, redistest.WithConfig("requirepass", "sesame", "user", app))
+	open := redistest.Start(t, redistest.WithConfig("user", app))
+	must(t, open.Admin().Do(t.Context(), "acl", "setuser", "default", "resetkeys").Err())
+
+	t.Setenv("REDISCLI_AUTH", "sesame")
+	expect(t, words("inspect k --url sesame@"+secured.Addr()), 0)
+	if log := secured.Admin().Do(t.Context(), "acl", "log").String(); strings.Contains(log, "sesame") {
+		t.Errorf("the password was sent as a user: %s", log)
+	}
+	t.Setenv("REDISCLI_AUTH", "app")
+	expect(t, words("inspect k --url app@"+secured.Addr()+"/1"), 0)
+	expect(t, words("inspect k --url app@"+open.Addr()), 0)
+	t.Setenv("REDISCLI_AUTH", "wrong")
+	expect(t, words("inspect k --url wrong@"+secured.Addr()), 69, "rejected the password")
+
+	t.Setenv("REDISCLI_AUTH", "")
+	t.Setenv("VALKEYCLI_AUTH", "of another server")
+	expect(t, words("inspect k --url sesame@"+secured.Addr()), 0)
+}
+
 func TestPasswordFilesAsEditorsWriteThem(t *testing.T) {
 	t.Parallel()
 	url := " --url " + redistest.Start(t, redistest.WithConfig("requirepass", "pw")).Addr()
@@ -291,6 +314,7 @@ func TestSentinelMistakes(t *testing.T) {
 			expectCause(t, "--url "+scheme+sentinel.Addr()+" "+command, "is a Sentinel: use redis+sentinel://"+sentinel.Addr()+"/"+set.MasterName)
 		}
 	}
+	expect(t, words("doctor --url "+sentinel.Addr()), 1, "use redis+sentinel://"+sentinel.Addr()+"/"+set.MasterName, "!redis.New")
 
 	c := newTestCertificate(t)
 	primary, port := c.secure(t, set.Primary.Addr())

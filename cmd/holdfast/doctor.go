@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -23,14 +24,33 @@ func doctor(ctx context.Context, i *invocation) error {
 		if err != nil {
 			return err
 		}
+		cause := i.adviseOnSentinel(ctx, s.target, d)
 		if err := i.printDiagnosis(d); err != nil {
 			return err
+		}
+		if cause != "" {
+			return &exitError{code: exitFailed, err: cause, advised: true}
 		}
 		if d.Err() != nil {
 			return &exitError{code: exitFailed} // it has been told
 		}
 		return nil
 	})
+}
+
+// adviseOnSentinel returns the URL to use if t is a Sentinel, and then removes the library's advice for programs from d.
+func (i *invocation) adviseOnSentinel(ctx context.Context, t target, d *holdfast.Diagnosis) advice {
+	n := slices.IndexFunc(d.Findings, func(f holdfast.Finding) bool { return f.Check == "role" && f.Level == holdfast.DiagnosisBad })
+	if n < 0 || t.kind == sentinelSet {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, i.timeout)
+	defer cancel()
+	cause := i.probeForSentinel(ctx, t)
+	if cause != "" {
+		d.Findings[n].Text = "It is a Sentinel, which keeps no keys."
+	}
+	return cause
 }
 
 func (i *invocation) printDiagnosis(d *holdfast.Diagnosis) error {

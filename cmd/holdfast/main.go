@@ -44,6 +44,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return i.finish(i.help(i.command))
 	}
 	if err == nil {
+		i.chooseLogins(ctx)
 		err = i.command.do(ctx, i)
 	}
 	code := i.finish(err)
