@@ -17,7 +17,7 @@ linters:
             - $all
             - "!$test"
             - "!${config-path}/{cmd,contrib,examples}/**"
-            - "!${config-path}/{store/etcd,store/zookeeper,fencing/s3fence}/**"
+            - "!${config-path}/{store/etcd,store/redigo,store/rueidis,store/valkey,store/zookeeper,fencing/s3fence}/**"
             - "!${config-path}/{holdfasttest,fencing/once/oncetest,store/internal/storetest,fencing/internal/fencetest}/**"
             - "!${config-path}/internal/{lab,faultproxy,kindtest,leaktest,memredis,redistest,zktest}/**"
           allow:

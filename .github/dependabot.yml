@@ -12,6 +12,9 @@ updates:
       - /fencing/s3fence
       - /internal/lab
       - /store/etcd
+      - /store/redigo
+      - /store/rueidis
+      - /store/valkey
       - /store/zookeeper
     schedule:
       interval: monthly

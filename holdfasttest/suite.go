@@ -58,7 +58,7 @@ var checks = []check{
 	{"exclusion", nil, exclusion},
 	{"many keys", nil, manyKeys},
 	{"odd keys", nil, oddKeys},
-	{"refusal", nil, refusal},
+	{"refusal", nil, refusals},
 	{"owners", nil, owners},
 	{"acquire again", nil, acquireAgain},
 	{"renew", nil, renew},

@@ -105,8 +105,8 @@ func oddKeys(s *suite) {
 	}
 }
 
-// refusal: a caller that does not get a lock is told who has it.
-func refusal(s *suite) {
+// refusals: a caller that does not get a lock is told who has it.
+func refusals(s *suite) {
 	l, other := s.locker(holdfast.WithHolder("the-holder")), s.locker(s.lasting())
 	s.usually("the refusals of a held lock name its holder", func() bool {
 		k := s.hold(l)

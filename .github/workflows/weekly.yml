@@ -26,7 +26,7 @@ jobs:
           - name: govulncheck
             run: |
               go install golang.org/x/vuln/cmd/govulncheck@v1.11.0
-              govulncheck ./... ./cmd/holdfast/... ./contrib/gocronlock/... ./contrib/otelholdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/zookeeper/...
+              govulncheck ./... ./cmd/holdfast/... ./contrib/gocronlock/... ./contrib/otelholdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/redigo/... ./store/rueidis/... ./store/valkey/... ./store/zookeeper/...
           - name: fuzz
             run: make redis fuzz FUZZTIME=1m
     steps:

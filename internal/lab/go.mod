@@ -130,5 +130,8 @@ replace (
 	github.com/holdfast-go/holdfast/contrib/otelholdfast => ../../contrib/otelholdfast
 	github.com/holdfast-go/holdfast/fencing/s3fence => ../../fencing/s3fence
 	github.com/holdfast-go/holdfast/store/etcd => ../../store/etcd
+	github.com/holdfast-go/holdfast/store/redigo => ../../store/redigo
+	github.com/holdfast-go/holdfast/store/rueidis => ../../store/rueidis
+	github.com/holdfast-go/holdfast/store/valkey => ../../store/valkey
 	github.com/holdfast-go/holdfast/store/zookeeper => ../../store/zookeeper
 )

@@ -18,4 +18,4 @@ export GIT_CONFIG_COUNT=$((n + 1))
 export GOPRIVATE="$module,$module/*" GOWORK=off GOFLAGS="${GOFLAGS:-} -mod=mod"
 
 # published lists the folders of the modules that users load: no replace line may be in their go.mod.
-published="cmd/holdfast contrib/gocronlock contrib/otelholdfast fencing/s3fence store/etcd store/zookeeper"
+published="cmd/holdfast contrib/gocronlock contrib/otelholdfast fencing/s3fence store/etcd store/redigo store/rueidis store/valkey store/zookeeper"

@@ -269,7 +269,7 @@ func TestWaitEndsInGrace(t *testing.T) {
 
 // A grant of the old primary that arrives after the switch is asked for again.
 func TestGrantStraddlesSwitch(t *testing.T) {
-	endpointBubble(t, func(t *testing.T, e *endpoint) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
 		a := new(process)
 		client := e.client(a)
 		var slow atomic.Bool
@@ -391,7 +391,7 @@ func TestGraceOptions(t *testing.T) {
 }
 
 func TestGraceCostsNothingInNormalOperation(t *testing.T) {
-	endpointBubble(t, func(t *testing.T, e *endpoint) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
 		a := e.newcomer()
 		releaseHeld(t, acquire(t.Context(), a.Locker, "k").after(t, 0).lock(t))
 		require.Equal(t, map[string]int{"set": 100, "evalsha": 100}, e.commandsDuring(func() { cycles(t, a.Locker, 1, 100) }))
@@ -417,7 +417,7 @@ func TestGraceCostsNothingInNormalOperation(t *testing.T) {
 }
 
 func TestNewPrimaryIsLogged(t *testing.T) {
-	endpointBubble(t, func(t *testing.T, e *endpoint) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
 		var log bytes.Buffer
 		a := e.process(WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 		k := hold(t, a.Locker, "k")

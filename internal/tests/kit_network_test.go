@@ -163,10 +163,11 @@ func once(o *redis.Options) { o.MaxRetries, o.DialerRetries = -1, 1 }
 // impatient is a client that soon gives up a reply and sends the command again.
 func impatient(o *redis.Options) { o.ReadTimeout = 200 * time.Millisecond }
 
-// topologyBubbles is networkBubble three times: the server stands alone, behind a Sentinel, and in a Cluster.
+// topologyBubbles is networkBubble four times: the server stands alone, behind a Sentinel, and in a Cluster, and it is
+// reached through a Connector.
 func topologyBubbles(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis, n *network)) {
 	t.Helper()
-	for name, kind := range map[string]clients.Kind{"single": clients.Single, "sentinel": clients.Sentinel, "cluster": clients.Cluster} {
+	for name, kind := range map[string]clients.Kind{"single": clients.Single, "sentinel": clients.Sentinel, "cluster": clients.Cluster, "connector": viaConnector} {
 		t.Run(name, func(t *testing.T) {
 			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				n.kind = kind
@@ -175,6 +176,9 @@ func topologyBubbles(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis,
 		})
 	}
 }
+
+// viaConnector is the kind of a network whose clients are adapted.
+const viaConnector = clients.MultiDB + 1
 
 // topologyClient returns a client of the network's kind. Of the changes only retries and the read timeout
 // apply to Sentinel and Cluster clients.
@@ -186,6 +190,8 @@ func (n *network) topologyClient(t *testing.T, change ...func(*redis.Options)) r
 		f(&o)
 	}
 	switch n.kind {
+	case viaConnector:
+		return adapters["connector"](n.client(t))
 	case clients.Sentinel:
 		m := memredis.NewMiniredis(t)
 		memredis.Host(n.memory, sentinel, m)

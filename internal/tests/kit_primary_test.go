@@ -27,18 +27,27 @@ const (
 type endpoint struct {
 	t       *testing.T
 	network *faultproxy.Memory
+	adapt   func(*redis.Client) redis.UniversalClient // see adapters
 
 	mu      sync.Mutex
 	primary *memredis.Server
 	started int
 }
 
+// endpointBubble runs fn for each of adapters.
 func endpointBubble(t *testing.T, fn func(t *testing.T, e *endpoint)) {
+	t.Helper()
+	for adapter := range adapters {
+		t.Run(adapter, func(t *testing.T) { endpointBubbleWith(t, adapter, fn) })
+	}
+}
+
+func endpointBubbleWith(t *testing.T, adapter string, fn func(t *testing.T, e *endpoint)) {
 	t.Helper()
 	redistest.NoServer(t)
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // of virtual time: what clients that were closed have begun ends
-		e := &endpoint{t: t, network: faultproxy.NewMemory()}
+		e := &endpoint{t: t, network: faultproxy.NewMemory(), adapt: adapters[adapter]}
 		e.primary = e.start()
 		e.primary.SetReplicas(1)
 		fn(t, e)
@@ -94,9 +103,14 @@ var primaryChanges = map[string]func(e *endpoint) (change func()){
 func eachPrimaryChange(t *testing.T, fn func(t *testing.T, e *endpoint, loseWrites func() (change func()))) {
 	t.Helper()
 	for name, begin := range primaryChanges {
-		t.Run(name, func(t *testing.T) {
-			endpointBubble(t, func(t *testing.T, e *endpoint) { fn(t, e, func() func() { return begin(e) }) })
-		})
+		for adapter := range adapters {
+			if name == "planned" && adapter == "pooled" {
+				continue // its client stays with the old primary, and the Locker has no other way
+			}
+			t.Run(name+" "+adapter, func(t *testing.T) {
+				endpointBubbleWith(t, adapter, func(t *testing.T, e *endpoint) { fn(t, e, func() func() { return begin(e) }) })
+			})
+		}
 	}
 }
 
@@ -133,7 +147,7 @@ func (e *endpoint) client(p *process) *redis.Client {
 // newcomer returns a process that has not talked to any server.
 func (e *endpoint) newcomer(opts ...Option) *process {
 	p := new(process)
-	p.start(e.t, e.client(p), opts)
+	p.start(e.t, e.adapt(e.client(p)), opts)
 	return p
 }
 

@@ -75,7 +75,7 @@ func TestSmoke(t *testing.T) {
 		t.Run(w.id, func(t *testing.T) {
 			t.Parallel()
 			b, text := smoke(t, w)
-			text, goals, _ := strings.Cut(text, "| Workload | Figure of holdfast")
+			text, goals, _ := strings.Cut(text, "| Workload | Subject | Figure")
 			require.Equal(t, targeted(w.id, "holdfast"), goals != "")
 			if len(b.table.remarks) == 0 {
 				require.NotContains(t, goals, "not measured")

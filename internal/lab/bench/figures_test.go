@@ -121,7 +121,7 @@ func TestTargetsCompareWithinRounds(t *testing.T) {
 		{"", figRate, "", atMost, 40}: "met", {"", figRate, "", atMost, 39}: "missed",
 		{"", figKeys, "", atMost, 0}: "not measured",
 	} {
-		_, verdict := target.judge(b)
+		_, verdict := target.judge(b, "holdfast")
 		require.Equal(t, want, verdict, target)
 	}
 }

@@ -3,25 +3,39 @@ package main
 import (
 	"context"
 
+	"github.com/redis/rueidis"
+
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/redlock"
+	rueidisstore "github.com/holdfast-go/holdfast/store/rueidis"
 )
 
 // holdfastSubject is set as in its README: nothing but the TTL of all subjects.
 type holdfastSubject struct {
-	clients clients
-	locks   *holdfast.Locker
+	closeClients func()
+	locks        *holdfast.Locker
 }
 
 func openHoldfast(s settings) (subject, error) {
 	all := clients{oneRedis(s)}
 	locks, err := holdfast.New(all[0], holdfast.WithTTL(s.ttl))
-	return &holdfastSubject{all, locks}, err
+	return &holdfastSubject{all.close, locks}, err
+}
+
+const onRueidis = "holdfast on rueidis"
+
+func openHoldfastOnRueidis(s settings) (subject, error) {
+	client, err := rueidis.NewClient(rueidisClient(s))
+	if err != nil {
+		return nil, err
+	}
+	locks, err := rueidisstore.New(client, holdfast.WithTTL(s.ttl))
+	return &holdfastSubject{client.Close, locks}, err
 }
 
 func (h *holdfastSubject) close() {
 	_ = h.locks.Close() // what it could not settle shows as keys left
-	h.clients.close()
+	h.closeClients()
 }
 
 // openHoldfastMajority locks on a majority. Its servers have just been started for this
@@ -30,7 +44,7 @@ func (h *holdfastSubject) close() {
 func openHoldfastMajority(s settings) (subject, error) {
 	all := connect(s)
 	locks, err := redlock.New(all, holdfast.WithTTL(s.ttl), redlock.WithDurableInstances())
-	return &holdfastSubject{all, locks}, err
+	return &holdfastSubject{all.close, locks}, err
 }
 
 type holdfastHold struct{ *holdfast.Lock }

@@ -58,6 +58,7 @@ var subjects = []description{
 	{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsync},
 	{name: "rueidislock", module: "github.com/redis/rueidis", open: openRueidislock},
 	{name: "holdfast", module: "github.com/holdfast-go/holdfast", open: openHoldfast},
+	{name: onRueidis, open: openHoldfastOnRueidis},
 }
 
 // majoritySubjects are those that take a lock over independent servers. A library that

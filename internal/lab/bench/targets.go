@@ -1,6 +1,7 @@
 package main
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -52,17 +53,31 @@ var targets = []target{
 	{"cluster-many", figRate, "bare rueidis", atLeast, 0.9},
 }
 
+// rueidisTargets are those of holdfast on that client.
+var rueidisTargets = []target{
+	{"one", figCycleMean, "bare rueidis", atMost, 1.1},
+	{"one", figCycleMean, "rueidislock", atMost, 1},
+	{"many", figRate, "bare rueidis", atLeast, 0.9},
+	{"many", figRate, "rueidislock", atLeast, 1},
+}
+
+// targetsOf has the targets of each subject.
+var targetsOf = map[string][]target{"holdfast": targets, onRueidis: rueidisTargets}
+
 // targeted reports whether a target needs this subject in this workload.
 func targeted(workload, subject string) bool {
-	return slices.ContainsFunc(targets, func(t target) bool {
-		return t.workload == workload && (subject == "holdfast" || subject == t.peer)
-	})
+	for own, targets := range targetsOf {
+		if slices.ContainsFunc(targets, func(t target) bool { return t.workload == workload && (subject == own || subject == t.peer) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // judge returns the value of each round, and whether their median meets the target. A ratio is
 // taken within a round, so that a change in the machine's load cancels out.
-func (t target) judge(b *block) (values []float64, verdict string) {
-	values = b.values("holdfast", t.figure)
+func (t target) judge(b *block, subject string) (values []float64, verdict string) {
+	values = b.values(subject, t.figure)
 	if t.peer != "" {
 		for i, theirs := range b.values(t.peer, t.figure) {
 			values[i] /= theirs
@@ -80,16 +95,18 @@ func (t target) judge(b *block) (values []float64, verdict string) {
 
 // writeTargets writes a table of the targets of the workloads that have run.
 func (t *table) writeTargets(out *strings.Builder) {
-	head := "\n| Workload | Figure of holdfast | Divided by that of | Measured | Target | |\n| --- | --- | --- | ---: | ---: | --- |\n"
+	head := "\n| Workload | Subject | Figure | Divided by that of | Measured | Target | |\n| --- | --- | --- | --- | ---: | ---: | --- |\n"
 	for _, b := range t.blocks {
-		for _, target := range targets {
-			if target.workload != b.id {
-				continue
+		for _, subject := range slices.Sorted(maps.Keys(targetsOf)) {
+			for _, target := range targetsOf[subject] {
+				if target.workload != b.id {
+					continue
+				}
+				out.WriteString(head)
+				head = ""
+				values, verdict := target.judge(b, subject)
+				row(out, []string{b.title, subject, string(target.figure), target.peer, cell(values), target.relation + " " + number(target.bound), verdict})
 			}
-			out.WriteString(head)
-			head = ""
-			values, verdict := target.judge(b)
-			row(out, []string{b.title, string(target.figure), target.peer, cell(values), target.relation + " " + number(target.bound), verdict})
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -101,6 +102,8 @@ func (c *wireClient) LinkFor(ctx context.Context, key string) (wire.Link, error)
 func (c *wireClient) Pin(ctx context.Context, lane wire.Lane, fn func(wire.Pinned) error) error {
 	return c.pin(ctx, lane == wire.Renewals, func(p *Pinned) error { return fn(wirePinned{p}) })
 }
+
+func (c *wireClient) Close(time.Duration) { c.Router.Close() }
 
 func (c *wireClient) Reload() { c.client.Reload() }
 

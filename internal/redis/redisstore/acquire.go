@@ -81,7 +81,7 @@ func (s *Store) take(ctx context.Context, to wire.Sender, r store.Request, refus
 			reply.Err = s.probe.checkRenaming(cmd, r.Key)
 		}
 		resent = reply.Resent
-		if reply.Err != nil || reply.Value != nil {
+		if reply.Err != nil || reply.Value == "OK" {
 			return store.Grant{Repeated: resent}, s.grade(reply.Err)
 		}
 		if refused == leaveHolderToQueue && !resent {

@@ -135,8 +135,8 @@ func (s *Store) Guarantees(c store.CallSettings) store.Guarantees {
 }
 
 // Drain closes the Store's connections. It can still be used afterwards.
-func (s *Store) Drain(time.Duration) {
-	s.client.Close()
+func (s *Store) Drain(limit time.Duration) {
+	s.client.Close(limit)
 }
 
 // Holding says whether locks are held, for which a connection is kept.

@@ -55,8 +55,8 @@ type Client interface {
 	// LoggedIn reports whether the client has a connection on which the server has accepted its credentials.
 	LoggedIn() bool
 
-	// Close closes the Locker's own connections. The Client still works afterwards.
-	Close()
+	// Close closes the Locker's own connections, and returns within limit. The Client still works afterwards.
+	Close(limit time.Duration)
 }
 
 // Traits are what the protocols must know of a client.

@@ -1,0 +1,77 @@
+package rueidis
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	driver "github.com/redis/rueidis"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/redisconn"
+)
+
+func connect(t *testing.T, option driver.ClientOption) driver.Client {
+	t.Helper()
+	client, err := driver.NewClient(option)
+	require.NoError(t, err)
+	t.Cleanup(client.Close)
+	return client
+}
+
+func noWork(context.Context) error { return nil }
+
+func TestTopologies(t *testing.T) {
+	redistest.Long(t)
+	for name, start := range map[string]func(*testing.T) driver.ClientOption{
+		"server": func(t *testing.T) driver.ClientOption {
+			return driver.ClientOption{InitAddress: []string{redistest.Start(t).Addr()}, ConnLifetime: 200 * time.Millisecond}
+		},
+		"Sentinel with RESP2": func(t *testing.T) driver.ClientOption {
+			set := redistest.StartSentinel(t)
+			return driver.ClientOption{
+				InitAddress: set.SentinelAddrs(), Sentinel: driver.SentinelOption{MasterSet: set.MasterName}, AlwaysRESP2: true, DisableCache: true,
+			}
+		},
+		"Cluster": func(t *testing.T) driver.ClientOption {
+			return driver.ClientOption{InitAddress: []string{redistest.StartCluster(t, 3).Nodes[0].Addr()}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if redistest.Alone(t) { // TestStore must have all Lockers of its process
+				holdfasttest.TestClient(t, adapt(connect(t, start(t))))
+			}
+		})
+	}
+}
+
+func TestNilClient(t *testing.T) {
+	_, err := New(nil)
+	require.ErrorIs(t, err, holdfast.ErrInvalid)
+}
+
+func TestClientStaysTheCallers(t *testing.T) {
+	client := connect(t, driver.ClientOption{InitAddress: []string{redistest.Start(t).Addr()}})
+	l, err := New(client)
+	require.NoError(t, err)
+	require.NoError(t, l.Do(t.Context(), "k", noWork))
+	require.NoError(t, l.Close())
+	require.NoError(t, client.Do(t.Context(), client.B().Ping().Build()).Error())
+
+	l, err = New(client)
+	require.NoError(t, err)
+	defer l.Close()
+	client.Close()
+	require.ErrorIs(t, l.Do(t.Context(), "k", noWork), redisconn.ErrClosed)
+}
+
+func TestErrorsKeepTheirCodes(t *testing.T) {
+	client := adapt(connect(t, driver.ClientOption{InitAddress: []string{redistest.Start(t).Addr()}}))
+	for _, text := range []string{"ERR max number of clients reached", "ERR DB index is out of range", "READONLY no writes"} {
+		reply := client.Do(t.Context(), redisconn.Command{Args: []string{"eval", "return {err = ARGV[1]}", "0", text}})
+		require.Equal(t, redisconn.ServerError(text), reply.Err)
+	}
+}
