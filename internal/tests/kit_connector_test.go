@@ -15,6 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
@@ -46,11 +47,12 @@ func (o pooled) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
 	for i, arg := range cmd.Args {
 		args[i] = arg
 	}
-	value, err := o.client.Do(ctx, args...).Result()
+	once := clients.OnceCmd{Cmd: redis.NewCmd(ctx, args...)}
+	err := o.client.Process(ctx, once)
 	if errors.Is(err, redis.Nil) {
 		err = nil
 	}
-	return redisconn.Reply{Value: value, Err: err}
+	return redisconn.Reply{Value: once.Val(), Err: err, SentOnce: true}
 }
 
 func (o pooled) PubSub(ctx context.Context, _ string) (redisconn.PubSub, error) {

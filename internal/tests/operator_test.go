@@ -47,6 +47,7 @@ func TestOperatorCallsEndWithTheirContext(t *testing.T) {
 			requireEnds(name)
 		}
 		n.Heal()
+		time.Sleep(attemptLimit) // for what has begun in the background
 
 		n.onNext(faultproxy.Command("GETRANGE"), faultproxy.Hang()) // after the SCAN
 		requireEnds("List")

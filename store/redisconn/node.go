@@ -237,8 +237,10 @@ func (n *node) replaceIfSilent() {
 	defer n.mu.Unlock()
 	if old := n.locks; old != nil && old.users > 0 && old.silentFor(clock.Now()) >= stallTime && n.router.ctx.Err() == nil {
 		owingSince := old.owingSince
+		// The first probes give up soon, as their own connections may hang. A distant server needs longer ones.
+		limit := min(4*old.silentFor(clock.Now()), dialLimit)
 		n.mu.Unlock()
-		c, works := n.probe()
+		c, works := n.probe(limit)
 		n.mu.Lock()
 		c.users--
 		if works && !c.retired && n.locks == old && old.owingSince == owingSince {
@@ -256,9 +258,9 @@ func (n *node) replaceIfSilent() {
 }
 
 // probe is dialAndWait, and reports whether the server replies. Then it leaves replies on other connections time to come.
-func (n *node) probe() (c *conn, works bool) {
+func (n *node) probe(limit time.Duration) (c *conn, works bool) {
 	n.router.Reload() // in a Cluster the server may have been replaced
-	ctx, cancel := context.WithTimeout(n.router.ctx, dialLimit)
+	ctx, cancel := context.WithTimeout(n.router.ctx, limit)
 	defer cancel()
 	c, err := n.dialAndWait(ctx)
 	return c, err == nil && isReply(c.send(ctx, wire.New("ping")).Err) && bound.Sleep(ctx, stallTime/4)
