@@ -161,7 +161,7 @@ func (s *pairScene) run(m *miniredis.Miniredis, n *network, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, uint64(1+i)))
 		wg.Go(func() {
 			for ; time.Now().Before(end); time.Sleep(randomDuration(r, time.Second)) {
-				s.call(s.lockers[i%3], r.Uint64(), randomDuration(r, 5*time.Second))
+				_ = s.call(s.lockers[i%3], r.Uint64(), randomDuration(r, 5*time.Second)) // it checks the error
 			}
 		})
 	}
