@@ -15,7 +15,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	. "github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
@@ -47,12 +46,11 @@ func (o pooled) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
 	for i, arg := range cmd.Args {
 		args[i] = arg
 	}
-	once := clients.OnceCmd{Cmd: redis.NewCmd(ctx, args...)}
-	err := o.client.Process(ctx, once)
+	value, err := o.client.Do(ctx, args...).Result()
 	if errors.Is(err, redis.Nil) {
 		err = nil
 	}
-	return redisconn.Reply{Value: once.Val(), Err: err, SentOnce: true}
+	return redisconn.Reply{Value: value, Err: err, SentOnce: true} // here go-redis retries only what a dead server has not run
 }
 
 func (o pooled) PubSub(ctx context.Context, _ string) (redisconn.PubSub, error) {

@@ -91,7 +91,7 @@ func (n *node) take(ctx context.Context, lane wire.Lane) (*conn, error) {
 	shared := &n.reading
 	if lane != wire.Reading {
 		shared = &n.locks
-		n.watch()
+		n.watch(stallTime)
 	}
 	if *shared == nil {
 		*shared = n.dial(lane != wire.Reading)
@@ -220,11 +220,11 @@ func (n *node) dialAndWait(ctx context.Context) (*conn, error) {
 	return c, c.awaitDial(ctx)
 }
 
-// watch makes sure that replaceIfSilent runs soon; mu is held.
-func (n *node) watch() {
+// watch makes sure that replaceIfSilent runs after d, unless it is due or running; mu is held.
+func (n *node) watch(d time.Duration) {
 	if !n.watching {
 		n.watching = true
-		time.AfterFunc(stallTime, n.replaceIfSilent)
+		time.AfterFunc(d, n.replaceIfSilent)
 	}
 }
 
@@ -253,7 +253,11 @@ func (n *node) replaceIfSilent() {
 	}
 	n.watching = false
 	if n.locks != nil && n.locks.users > 0 {
-		n.watch()
+		next := stallTime - n.locks.silentFor(clock.Now())
+		if next <= 0 { // the probe has failed
+			next = stallTime
+		}
+		n.watch(next)
 	}
 }
 
