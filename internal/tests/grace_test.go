@@ -524,7 +524,7 @@ func TestLockOutlastsTwoPrimaries(t *testing.T) {
 
 // The address points back to the old primary, which knows nothing of the new one's locks.
 func TestFormerPrimaryIsRefused(t *testing.T) {
-	endpointBubble(t, func(t *testing.T, e *endpoint) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
 		a, b, old := e.process(), e.process(), e.server()
 		primaryChanges["planned"](e)()
 		time.Sleep(afterGrace)
@@ -539,7 +539,7 @@ func TestFormerPrimaryIsRefused(t *testing.T) {
 }
 
 func TestMinHoldOutlastsRestart(t *testing.T) {
-	endpointBubble(t, func(t *testing.T, e *endpoint) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
 		a := e.process()
 		require.NoError(t, hold(t, a.Locker, "k", WithMinHold(time.Minute)).Release())
 		e.server().Restart()

@@ -42,6 +42,14 @@ func endpointBubble(t *testing.T, fn func(t *testing.T, e *endpoint)) {
 	}
 }
 
+// ownConnectionsBubble is endpointBubble for what needs a Locker that identifies a server before it sends a command there.
+func ownConnectionsBubble(t *testing.T, fn func(t *testing.T, e *endpoint)) {
+	t.Helper()
+	for _, adapter := range []string{"go-redis", "connector"} {
+		t.Run(adapter, func(t *testing.T) { endpointBubbleWith(t, adapter, fn) })
+	}
+}
+
 func endpointBubbleWith(t *testing.T, adapter string, fn func(t *testing.T, e *endpoint)) {
 	t.Helper()
 	redistest.NoServer(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -51,6 +52,7 @@ func TestOperatorCallsEndWithTheirContext(t *testing.T) {
 
 		n.onNext(faultproxy.Command("GETRANGE"), faultproxy.Hang()) // after the SCAN
 		requireEnds("List")
+		synctest.Wait() // until its connection is given up
 
 		n.onNext(faultproxy.Command("PUBSUB"), faultproxy.Hang()) // after the release
 		start := time.Now()
