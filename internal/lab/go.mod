@@ -15,18 +15,23 @@ require (
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/go-zookeeper/zk v1.0.4
+	github.com/gomodule/redigo v1.9.3
 	github.com/hibiken/asynq v0.26.0
 	github.com/holdfast-go/holdfast v0.0.0
 	github.com/holdfast-go/holdfast/contrib/gocronlock v0.0.0
 	github.com/holdfast-go/holdfast/contrib/otelholdfast v0.0.0
 	github.com/holdfast-go/holdfast/fencing/s3fence v0.0.0
 	github.com/holdfast-go/holdfast/store/etcd v0.0.0
+	github.com/holdfast-go/holdfast/store/redigo v0.0.0
+	github.com/holdfast-go/holdfast/store/rueidis v0.0.0
+	github.com/holdfast-go/holdfast/store/valkey v0.0.0
 	github.com/holdfast-go/holdfast/store/zookeeper v0.0.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/redis/rueidis v1.0.80
 	github.com/robfig/cron/v3 v3.0.1
 	github.com/stretchr/testify v1.12.1
+	github.com/valkey-io/valkey-go v1.0.80
 	go.etcd.io/etcd/client/v3 v3.7.4
 	go.etcd.io/etcd/server/v3 v3.7.4
 	go.opentelemetry.io/otel/metric v1.48.0

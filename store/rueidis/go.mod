@@ -3,7 +3,16 @@ module github.com/holdfast-go/holdfast/store/rueidis
 go 1.26.0
 
 require (
+	github.com/holdfast-go/holdfast v0.0.0-20261226163258-9c7bf4e2822e
 	github.com/redis/rueidis v1.0.80
-	github.com/holdfast-go/holdfast v0.0.0-20261226125145-aeb21f920387
 	github.com/stretchr/testify v1.12.1
+)
+
+require (
+	github.com/cespare/xxhash/v2 v2.3.0 // indirect
+	github.com/google/uuid v1.6.0 // indirect
+	github.com/redis/go-redis/v9 v9.24.1 // indirect
+	go.uber.org/atomic v1.12.0 // indirect
+	go.yaml.in/yaml/v3 v3.0.6 // indirect
+	golang.org/x/sys v0.50.0 // indirect
 )
