@@ -5,7 +5,8 @@
 -- it has not published because their channel is mine.
 
 -- admissions is how many more waiters the script may admit. Then it asks the first waiter to call, and that one admits a
--- whole STEP. So the long steps run one after the other, however many holders come and go meanwhile.
+-- whole STEP, as does a writer that leaves. So the long steps run one after the other, however many holders
+-- come and go meanwhile.
 local admissions, moreToAdmit = 8, false
 
 local function usage(limit) -- how many places are taken, and the smallest limit

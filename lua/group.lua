@@ -20,7 +20,7 @@ end
 local function holder(owner) -- its limit, token and slots
   return string.match(g and redis.call('HGET', P, owner) or '', '^(%d+) (%d+) (.*)$')
 end
-local function remove(owner)
+local function remove(owner) -- reports whether it was a holder
   local limit, _, slots = holder(owner)
   if limit then
     local freed = limit == '0' and 1 or mark(slots, '0')
@@ -34,6 +34,7 @@ local function remove(owner)
     redis.call('DEL', K, H, P)
     g, value = nil, false
   end
+  return limit ~= nil
 end
 local function expire(owner, ms)
   redis.call('ZADD', H, now + ms, owner)

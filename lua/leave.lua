@@ -1,12 +1,13 @@
 -- Gives up a shared lock, places of a limit, or the wait for them, and serves the queue. Keys as in group.lua.
--- ARGV[1] owner value; ARGV[2] the caller's channel; ARGV[3], unless '': what it has stays taken for so many ms
--- Returns {1 given up, 0 absent, or -1 somebody else's; messages for the caller's waiters}; AGAIN, also
---         behind these, see steps.lua.
+-- ARGV[1] owner value; ARGV[2] the caller's channel; ARGV[3], unless '': what it has stays taken for so many ms;
+-- ARGV[i] from 4 on: further holders that leave with it
+-- Returns {1 given up, 0 absent, or -1 somebody else's; messages for the caller's waiters; for each further holder
+--         1 given up, or else it must leave by itself}; AGAIN, also in place of the first or behind the last, see steps.lua.
 if unfinished then
   save()
   return AGAIN
 end
-local owner, kept, out = ARGV[1], ARGV[3] ~= '' and ARGV[1] .. '.kept', 1
+local owner, kept, out = ARGV[1], ARGV[3] ~= '' and ARGV[1] .. '.kept', {1, {}}
 local limit, token, slots = holder(owner)
 if limit and kept and not holder(kept) then -- else a late copy has let it in once more
   redis.call('HDEL', P, owner, '@' .. owner)
@@ -15,8 +16,10 @@ if limit and kept and not holder(kept) then -- else a late copy has let it in on
   redis.call('ZREM', H, owner)
 elseif limit then
   remove(owner)
-elseif value == owner then -- it was not converted
-  value = kept
+  for i = 4, #ARGV do out[i - 1] = g and remove(ARGV[i]) and 1 or 0 end
+  admissions = admissions + #ARGV - 3
+elseif value == owner then -- a writer, or it was not converted
+  value, admissions = kept, STEP
   if kept then
     redis.call('PEXPIRE', K, ARGV[3]) -- after a write, a full server lets a script go on
     redis.call('SET', K, kept, 'PX', ARGV[3])
@@ -25,14 +28,16 @@ elseif value == owner then -- it was not converted
   end
 elseif not (kept and (value == kept or holder(kept))) then
   if Q then drop(Q, W, owner) end
-  out = others(K, not g and value)
+  out[1] = others(K, not g and value)
   if Q and g then g.changed = true end -- K may have been prolonged for this waiter, see awaitKept
 end
-local untold = Q and select(2, admit(nil, ARGV[2])) or {}
-if unfinished and out == 1 and not value then -- the caller keeps the key until the next step, so that nobody overtakes
+if Q then out[2] = select(2, admit(nil, ARGV[2])) end
+if unfinished and out[1] == 1 and not value then -- the caller keeps the key until the next step, so that nobody overtakes
   redis.call('SET', K, owner, 'PX', '2000')
-  return AGAIN
+  out[1] = AGAIN
+  return out[3] and out or AGAIN
 end
 save()
 if Q then awaitKept() end
-return {out, untold, unfinished and AGAIN or nil}
+if unfinished then out[#out + 1] = AGAIN end
+return out

@@ -76,16 +76,6 @@ func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error)
 	return g, s.unlessRestoring(r.Owner, sent, err)
 }
 
-// leave is Release for a holder in a group, or a waiter for one.
-func (s *Store) leave(ctx context.Context, l store.Lease) error {
-	sent := clock.Early()
-	reply := s.runGroup(ctx, s.urgent, leaveScript, once, l, ownerArg, s.channelOf(l.Key), keepArg(l))
-	s.deliver(reply.Value)
-	s.finishAdmission(ctx, l, reply.Value)
-	reply.Value = script.Field[any](reply.Value, 0)
-	return s.released(reply, sent)
-}
-
 // deliver passes on the messages for this Locker's waiters in a reply of the leave script.
 func (s *Store) deliver(reply any) {
 	for _, text := range script.Field[[]any](reply, 1) {

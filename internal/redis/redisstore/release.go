@@ -20,10 +20,13 @@ import (
 func (s *Store) Release(ctx context.Context, l store.Lease) error {
 	changes, sent := s.primaryChanges.Load(), clock.Early()
 	var err error
-	if l.Exclusive() {
-		err = s.releaseExclusive(ctx, l)
-	} else {
+	switch {
+	case !l.Exclusive():
 		err = s.leave(ctx, l)
+	case s.groupIsNext(l):
+		err = s.releaseToGroup(ctx, l)
+	default:
+		err = s.releaseExclusive(ctx, l)
 	}
 	if isSplit(err) || inGrace(err) {
 		err = s.releaseWithoutHandOver(ctx, l)

@@ -52,6 +52,7 @@ type Store struct {
 	probe                                        probe
 	followers                                    followers
 	formerWaiters                                formerWaiters
+	leaveBatches                                 leaveBatches
 	attendance                                   attendance
 	rolls                                        rolls
 	indexedJobs                                  indexedJobs

@@ -29,7 +29,7 @@ const (
 
 var (
 	keys  = []string{"k", "queue", "waiters", "fence", "holders", "places", "readers"}
-	steps = []string{"try", "wait", "release", "keep", "renew", "extend", "share"}
+	steps = []string{"try", "wait", "release", "keep", "renew", "extend", "share", "together"}
 )
 
 // client is what an owner asks for.
@@ -101,6 +101,12 @@ func (m *model) send(s *state, i int, step string) (reply, told []string) {
 	}
 	call, asks := map[string]int{"try": 0, "wait": 1}[step]
 	switch member := c.limit != exclusive || s.shares[i]; {
+	case step == "together" && !c.released: // a batch of all owners, itself twice; or a writer's release to a group
+		args := []any{i, "mine", ""}
+		for j := range m.clients {
+			args = append(args, j)
+		}
+		return m.run(s, lua.Leave, keys, args...)
 	case step == "share":
 		return m.run(s, lua.Enter, keys, i, -1, 1, 0, 0, "0 1+0+0")
 	case asks && c.limit != exclusive:
@@ -136,9 +142,18 @@ func (m *model) after(s state, i int, step string) state {
 			s.grants[i].until = s.now + map[string]int{"renew": lease, "extend": short}[step]
 		}
 		return s
-	case "release", "keep":
+	case "release", "keep", "together":
 		s.expect(yes || !s.holds(i), "a lease of its own")
+		inGroup := s.holds(i) && s.grants[i].limit != exclusive
 		s.release(i, map[string]int{"keep": keep}[step])
+		if step == "together" && inGroup && !c.released {
+			for j, result := range reply[len(reply)-len(m.clients):] {
+				s.expect((result == "1") == s.holds(j), "a lease of its own")
+				if result == "1" {
+					s.release(j, 0)
+				}
+			}
+		}
 		m.hear(&s, told, nil)
 	default:
 		m.answered(&s, i, step, reply, told)

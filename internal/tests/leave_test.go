@@ -1,0 +1,142 @@
+package tests
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/lua"
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// onOneProcessor makes goroutines that are ready run one after the other, so that their releases meet.
+func onOneProcessor(t *testing.T) {
+	before := runtime.GOMAXPROCS(1)
+	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
+}
+
+// fullLimit takes all n places of "k", and lets as many wait.
+func fullLimit(t *testing.T, l *Locker, n int) (holders []*Lock, waiting []<-chan outcome) {
+	for range n {
+		holders = append(holders, hold(t, l, "k", WithLimit(n)))
+	}
+	for range n {
+		waiting = append(waiting, acquiring(t.Context(), l, "k", WithLimit(n)))
+		time.Sleep(time.Millisecond)
+	}
+	return holders, waiting
+}
+
+// Each release has its own result, also if the reply to their script is lost.
+func TestHoldersThatReleaseTogetherShareAScript(t *testing.T) {
+	onOneProcessor(t)
+	for _, loseReply := range []bool{false, true} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			const n, expired = 50, 7
+			var largest atomic.Int64
+			l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+				err := next(ctx, cmd)
+				if others := int64(len(cmd.Args()) - 13); err == nil && runs(cmd, lua.Leave) && others > largest.Load() {
+					largest.Store(others)
+					if loseReply {
+						return io.ErrUnexpectedEOF
+					}
+				}
+				return err
+			})
+			holders, waiting := fullLimit(t, l, n)
+			_, err := m.ZAdd("{k}:holders", 1, holders[expired].Owner())
+			require.NoError(t, err)
+			together(n, func(i int) {
+				err := holders[i].Release()
+				if i != expired {
+					assert.NoError(t, err)
+				} else if !loseReply {
+					assert.ErrorIs(t, err, ErrLost)
+				}
+			})
+			requireBetween(t, largest.Load(), 1, 31)
+			for _, got := range waiting {
+				k := granted(t, got, patience)
+				defer releaseHeld(t, k)
+			}
+			require.Len(t, infoOf(t, l, "k").Holders, n)
+		})
+	}
+}
+
+// The last holders leave in one script, which stops among dead waiters.
+func TestReleasesTogetherBeforeManyDeadWaiters(t *testing.T) {
+	onOneProcessor(t)
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		readers := []*Lock{hold(t, l, "k", Shared()), hold(t, l, "k", Shared()), hold(t, l, "k", Shared())}
+		deadWaiters(t, l, "k", 120, queue.Entry{HandOverTTL: time.Second})
+		writer := acquiring(t.Context(), l, "k")
+		time.Sleep(3 * time.Second)
+		together(len(readers), func(i int) { assert.NoError(t, readers[i].Release()) })
+		require.NoError(t, granted(t, writer, slack).Release())
+	})
+}
+
+// writerBeforeReaders returns a writer, and readers of the same Locker that wait for it.
+func writerBeforeReaders(t *testing.T, l *Locker, n int) (writer *Lock, waiting []<-chan outcome) {
+	writer = hold(t, l, "k")
+	for range n {
+		waiting = append(waiting, acquiring(t.Context(), l, "k", Shared()))
+		time.Sleep(time.Millisecond)
+	}
+	return writer, waiting
+}
+
+func TestWriterAdmitsReadersInOneCommand(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		warm(t, l, Shared())
+		writer, waiting := writerBeforeReaders(t, l, 20)
+		n.ResetLog()
+		require.NoError(t, writer.Release())
+		for _, got := range waiting {
+			k := granted(t, got, slack)
+			defer releaseHeld(t, k)
+		}
+		require.Len(t, n.Commands(), 1)
+		require.Equal(t, defaultTTL, m.TTL("k"))
+	})
+}
+
+func TestWriterWhoseLockReadersHaveTaken(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		writer := hold(t, l, "k")
+		m.Del("k")
+		reader := hold(t, memLocker(t, m), "k", Shared())
+		got := acquiring(t.Context(), l, "k", WithLimit(2))
+		time.Sleep(time.Millisecond)
+		require.Equal(t, store.LostTaken, errorAs[*LostError](t, writer.Release()).Reason)
+		passThrough(t, reader, slack, got)
+	})
+}
+
+// A call that has run late has left the writer's entry at the head of the queue.
+func TestWriterThatIsHandedItsOwnLock(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		writer, waiting := writerBeforeReaders(t, l, 1)
+		_, err := m.ZAdd("{k}:queue", 1, writer.Owner())
+		require.NoError(t, err)
+		m.HSet("{k}:waiters", writer.Owner(), fmt.Sprintf("1 %d 2000 0  ", time.Now().Add(time.Second).UnixMilli()))
+		passThrough(t, writer, slack, waiting...)
+	})
+}
