@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // campaign lets l stand for election until the function that it returns is called, and sends name whenever it leads.
@@ -61,6 +62,32 @@ func TestFollowers(t *testing.T) {
 		end := time.Now().Add(m.TTL("k"))
 		<-leads
 		require.WithinRange(t, time.Now(), end, end.Add(slack))
+	})
+}
+
+func TestManyFollowersDoNotAllTryAtOnce(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const followers = 100
+		leads := make(chan int, followers)
+		stop := campaign(t, memLocker(t, m), 0, leads)
+		<-leads
+		var attempts atomic.Int32
+		for i := range followers {
+			campaign(t, intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+				if runs(cmd, lua.Acquire) {
+					attempts.Add(1)
+				}
+				return next(ctx, cmd)
+			}), i, leads)
+		}
+		time.Sleep(2 * time.Second)
+		attempts.Store(0)
+		start := time.Now()
+		stop()
+		<-leads
+		synctest.Wait()
+		require.Less(t, time.Since(start), 10*time.Millisecond)
+		requireBetween(t, attempts.Load(), 1, followers/2)
 	})
 }
 

@@ -3,6 +3,8 @@ package redisstore
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -23,6 +26,7 @@ import (
 // of them in two seconds. They subscribe to a channel of the key, on which the leader publishes heartbeats:
 // the milliseconds left of its lease, and its owner value, because the same key in other databases has the
 // same channel. Any other message says that the leader may have changed. A follower that gets no heartbeat polls.
+// That of a change is "0/receivers owner", with the receivers of the latest heartbeat; earlier releases send "0 owner".
 
 const (
 	// pollInterval is how long a follower waits for a heartbeat before it polls.
@@ -31,6 +35,10 @@ const (
 	// The pauses between resubscriptions while heartbeats are missing.
 	firstResubscribePause = 4 * time.Second
 	maxResubscribePause   = time.Minute
+
+	// After a change, candidates spread their attempts, so that the first is not slowed by all others.
+	attemptsPerMillisecond = 4
+	maxSpread              = 100 * time.Millisecond
 )
 
 // Follower follows the lock of one key. Its methods are for one goroutine.
@@ -42,8 +50,10 @@ type Follower struct {
 	heartbeat chan time.Duration // one element: what is left of the leader's lease
 
 	// Guarded by followers.mu.
-	leader string // the owner value that was last seen
-	stale  bool   // a message since then suggests another leader
+	leader    string        // the owner value that was last seen
+	stale     bool          // a message since then suggests another leader
+	receivers int64         // of this Store's latest heartbeat on the channel
+	spread    time.Duration // over which candidates spread their next attempts
 
 	failures      int           // of attempts, in a row
 	resubscribes  int           // since heartbeats last came regularly
@@ -87,12 +97,29 @@ func (f *Follower) Await(ctx context.Context, last error) error {
 		leader := f.currentLeader(ctx)
 		if left := held.TTL - clock.Now().Sub(asked); left > 0 || held.TTL <= 0 {
 			f.AwaitChange(ctx, leader, left)
+			f.stagger(ctx)
 		}
 	} else {
 		f.failures++
 		bound.Sleep(ctx, schedule.Backoff(f.failures, schedule.FirstPause, pollInterval))
 	}
 	return context.Cause(ctx)
+}
+
+// stagger delays the attempt that follows a change by a random part of the spread. Among few followers that is nothing.
+func (f *Follower) stagger(ctx context.Context) {
+	f.s.followers.mu.Lock()
+	spread := f.spread
+	f.spread = 0
+	f.s.followers.mu.Unlock()
+	if spread <= 0 {
+		return
+	}
+	bound.Sleep(ctx, rand.N(spread).Truncate(time.Millisecond))
+	select {
+	case <-f.changed: // the attempt will see this change, too
+	default:
+	}
 }
 
 // currentLeader returns the owner value of the holder, which a refused attempt does not report; "" if it is
@@ -184,14 +211,19 @@ func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 	return refusal.Contain(func() error {
 		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
 		sent := clock.Early()
-		err := s.ownership(s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key)))
-		return s.unlessRestoring(l.Owner, sent, err)
+		reply, err := s.run(ctx, s.renewals, leadScript, repeatable, 1, l.Key, l.Owner, s.publishCommand(), leadChannel(l.Key))
+		if _, ok := reply.([]any); ok {
+			s.followers.setReceivers(leadChannel(l.Key), script.Field[int64](reply, 1))
+			reply = script.Field[any](reply, 0)
+		}
+		return s.unlessRestoring(l.Owner, sent, s.ownership(reply, err))
 	})
 }
 
 // PublishChange notifies the followers of key that owner has begun or ceased to lead. Those that miss it poll.
 func (s *Store) PublishChange(ctx context.Context, key, owner string) {
-	cmd := wire.New(s.publishCommand(), leadChannel(key), "0 "+owner)
+	channel := leadChannel(key)
+	cmd := wire.New(s.publishCommand(), channel, fmt.Sprintf("0/%d %s", s.followers.receivers(channel), owner))
 	_ = refusal.Contain(func() error { return s.urgent.Send(ctx, cmd).Err })
 }
 
@@ -202,6 +234,25 @@ func (s *Store) publishCommand() string {
 	return "publish"
 }
 
+// setReceivers notes how many have received a heartbeat on channel. The leader's own Follower keeps the number.
+func (set *followers) setReceivers(channel string, n int64) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for _, f := range set.all[channel] {
+		f.receivers = n
+	}
+}
+
+// receivers returns that number, or 0.
+func (set *followers) receivers(channel string) int64 {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if all := set.all[channel]; len(all) > 0 {
+		return all[0].receivers
+	}
+	return 0
+}
+
 // tell passes a message on to the followers on its channel.
 func (set *followers) tell(channel, text string) {
 	set.mu.Lock()
@@ -209,10 +260,11 @@ func (set *followers) tell(channel, text string) {
 	number, owner, _ := strings.Cut(text, " ")
 	ms, err := strconv.ParseInt(number, 10, 64)
 	isHeartbeat := err == nil && ms > 0
+	receivers, _ := strconv.ParseInt(strings.TrimPrefix(number, "0/"), 10, 32)
 	for _, f := range set.all[channel] {
 		switch {
 		case !isHeartbeat:
-			f.stale = true
+			f.stale, f.spread = true, min(time.Duration(receivers)*time.Millisecond/attemptsPerMillisecond, maxSpread)
 			select {
 			case f.changed <- struct{}{}:
 			default:
