@@ -83,6 +83,7 @@ func TestRenewalsShareTheOnlyConnection(t *testing.T) {
 		hang.Store(true)
 		n.Slow(17 * time.Millisecond)
 		cycles(t, l, 8, 150)
+		hang.Store(false) // a release cancels a renewal in flight, which may cost the connection
 		releaseHeld(t, k)
 	})
 }

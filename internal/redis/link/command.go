@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding"
 	"errors"
+	"strconv"
 	"sync/atomic"
 	"unsafe"
 
@@ -57,8 +58,12 @@ func translate(ctx context.Context, c wire.Command) (t translated) {
 			c.Args[i] = t.owner
 		}
 	}
-	if c.Name() == "set" { // for hooks a refused SET NX is then no error
+	switch c.Name() {
+	case "set": // for hooks a refused SET NX is then no error
 		t.cmd = redis.NewBoolCmd(ctx, c.Args...)
+		return t
+	case "scan": // a hook that changes keys finds them in the reply of this type
+		t.cmd = redis.NewScanCmd(ctx, nil, c.Args...)
 		return t
 	}
 	cmd := redis.NewCmd(ctx, c.Args...)
@@ -79,6 +84,9 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 		if cmd.Val() {
 			r.Value = "OK"
 		}
+	case *redis.ScanCmd:
+		keys, cursor := cmd.Val()
+		r.Value = []any{strconv.FormatUint(cursor, 10), keys}
 	case anyValue:
 		r.Value = cmd.Val()
 	}

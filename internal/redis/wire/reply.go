@@ -9,7 +9,7 @@ import (
 
 // Reply is the result of a [Command].
 type Reply struct {
-	// Value is nil, a string, an int64 or a []any of those. With RESP3 it may also be a float64 or a map.
+	// Value is nil, a string, an int64, a []string, or a []any of those. With RESP3 it may also be a float64 or a map.
 	Value any
 
 	// Err is not set for a nil reply. Package refusal tells whether the server has replied it.
@@ -67,6 +67,8 @@ func appendStrings(all []string, value any) []string {
 	case nil:
 	case string:
 		all = append(all, value)
+	case []string:
+		all = append(all, value...)
 	case []any:
 		for _, element := range value {
 			all = appendStrings(all, element)
