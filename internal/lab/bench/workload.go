@@ -114,8 +114,10 @@ func (sc scale) waking() workload {
 
 func (sc scale) holding() workload {
 	return workload{
-		id: "held", title: fmt.Sprintf("%d locks held for %v, TTL %v", sc.heldLocks, sc.held, sc.heldTTL), rows: heldRows, subjects: subjects,
-		measure: measureHeld, job: job{Kind: "held", TTL: sc.heldTTL, Keys: sc.heldLocks, Duration: sc.held},
+		id: "held", title: fmt.Sprintf("%d locks held for %v, TTL %v", sc.heldLocks, sc.held, sc.heldTTL), rows: heldRows,
+		// On rueidis the buffers of connections that come and go would outweigh the locks.
+		subjects: slices.DeleteFunc(slices.Clone(subjects), func(d description) bool { return d.name == onRueidis }),
+		measure:  measureHeld, job: job{Kind: "held", TTL: sc.heldTTL, Keys: sc.heldLocks, Duration: sc.held},
 	}
 }
 
