@@ -286,3 +286,18 @@ func TestIndexOfJobsFollowsTheirRecords(t *testing.T) {
 		require.Empty(t, indexed())
 	})
 }
+
+func TestJobIsIndexedAgainOnANewPrimary(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		a := e.process()
+		fail := func() {
+			err := a.Do(t.Context(), "export", func(context.Context) error { return errCause }, EachTick(time.Second))
+			require.ErrorIs(t, err, errCause)
+		}
+		fail()
+		e.server().Restart()
+		time.Sleep(afterGrace)
+		fail()
+		require.Equal(t, []string{"export"}, surveyedJobs(t, surveyOf(t, a.Locker)))
+	})
+}

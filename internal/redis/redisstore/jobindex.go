@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -49,10 +50,21 @@ func (j *indexedJobs) remove(key string) {
 	delete(j.keys, key)
 }
 
+// reset forgets all jobs, whose entries a new primary may lack.
+func (j *indexedJobs) reset() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.keys = nil
+}
+
 // IndexJob implements [contract.Surveyor].
 func (s *Store) IndexJob(ctx context.Context, prefix, key string, keep time.Duration) {
-	if s.indexedJobs.add(prefix + key) {
-		_, _ = s.run(ctx, s.ordinary, indexScript, repeatable, 1, keyspace.JobIndex(prefix), key, clock.Millis(keep), maxIndexedJobs)
+	if !s.indexedJobs.add(prefix + key) {
+		return
+	}
+	_, err := s.run(ctx, s.ordinary, indexScript, repeatable, 1, keyspace.JobIndex(prefix), key, clock.Millis(keep), maxIndexedJobs)
+	if err != nil && !refusal.IsFinal(err) {
+		s.indexedJobs.remove(prefix + key) // its next run tries again
 	}
 }
 
