@@ -2,9 +2,8 @@ package rueidis
 
 import (
 	"context"
-	"errors"
-	"net"
-	"sync"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	driver "github.com/redis/rueidis"
@@ -13,18 +12,57 @@ import (
 )
 
 // conn is a [redisconn.Conn]. A dedicated connection pipelines concurrent commands, and neither reconnects nor expires.
-type conn struct{ dedicated driver.DedicatedClient }
+type conn struct {
+	dedicated driver.DedicatedClient
+	switched  func() bool // reports whether the client has moved on to another primary
+
+	// The numbers of the latest call, and of the latest that was not canceled. Replies come in order, so only the
+	// calls in between can still be in the client's queue.
+	begun, finished atomic.Int64
+}
+
+// errSwitched is what a former primary replies once it has been demoted. Until then it would accept writes.
+const errSwitched = redisconn.ServerError("READONLY the Sentinels have named another primary")
+
+// safeQueueLength is half of the smallest queue that the client recommends, see its RingScaleEachConn.
+const safeQueueLength = 128
 
 // build does not mark the keys, which the client would check to be in one hash slot for the life of the connection.
-func (c conn) build(cmd redisconn.Command) driver.Completed {
+func (c *conn) build(cmd redisconn.Command) driver.Completed {
 	return c.dedicated.B().Arbitrary(cmd.Args...).Build()
 }
 
-func (c conn) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
+func (c *conn) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
+	if c.mayBlock() {
+		return c.DoAll(ctx, []redisconn.Command{cmd})[0]
+	}
+	if c.switched() {
+		return redisconn.Reply{Err: errSwitched}
+	}
+	defer c.finish(ctx, c.begun.Add(1))
 	return replyOf(cmd, c.dedicated.Do(cancelable{ctx}, c.build(cmd)))
 }
 
-func (c conn) DoAll(ctx context.Context, cmds []redisconn.Command) []redisconn.Reply {
+func (c *conn) DoAll(ctx context.Context, cmds []redisconn.Command) []redisconn.Reply {
+	failAll := func(err error) []redisconn.Reply { return slices.Repeat([]redisconn.Reply{{Err: err}}, len(cmds)) }
+	if c.switched() {
+		return failAll(errSwitched)
+	}
+	if !c.mayBlock() {
+		return c.doAll(ctx, cmds)
+	}
+	replies := make(chan []redisconn.Reply, 1)
+	go func() { replies <- c.doAll(ctx, cmds) }() // ends with the connection at the latest
+	select {
+	case r := <-replies:
+		return r
+	case <-ctx.Done():
+		return failAll(ctx.Err())
+	}
+}
+
+func (c *conn) doAll(ctx context.Context, cmds []redisconn.Command) []redisconn.Reply {
+	defer c.finish(ctx, c.begun.Add(1))
 	built := make([]driver.Completed, len(cmds))
 	for i, cmd := range cmds {
 		built[i] = c.build(cmd)
@@ -36,7 +74,16 @@ func (c conn) DoAll(ctx context.Context, cmds []redisconn.Command) []redisconn.R
 	return replies
 }
 
-func (c conn) Close() error {
+// mayBlock reports whether the client's queue may be full. A call then waits for room, and ignores its context.
+func (c *conn) mayBlock() bool { return c.begun.Load()-c.finished.Load() >= safeQueueLength }
+
+func (c *conn) finish(ctx context.Context, call int64) {
+	if ctx.Err() == nil {
+		c.finished.Store(call)
+	}
+}
+
+func (c *conn) Close() error {
 	c.dedicated.Close()
 	return nil
 }
@@ -46,71 +93,3 @@ func (c conn) Close() error {
 type cancelable struct{ context.Context }
 
 func (cancelable) Deadline() (time.Time, bool) { return time.Time{}, false }
-
-// pubSub is a [redisconn.PubSub].
-type pubSub struct {
-	dedicated driver.DedicatedClient
-	messages  chan redisconn.Message
-	failed    <-chan error
-	closed    chan struct{}
-	closeOnce sync.Once
-}
-
-func (a adapter) PubSub(_ context.Context, addr string) (redisconn.PubSub, error) {
-	dedicated, err := a.dedicate(addr)
-	if err != nil {
-		return nil, err
-	}
-	const buffered = 64 // Send waits for its confirmation, which must fit while nobody receives yet
-	p := &pubSub{dedicated: dedicated, messages: make(chan redisconn.Message, buffered), closed: make(chan struct{})}
-	p.failed = dedicated.SetPubSubHooks(driver.PubSubHooks{
-		OnMessage: func(m driver.PubSubMessage) {
-			p.deliver(redisconn.Message{Kind: "message", Channel: m.Channel, Payload: m.Message})
-		},
-		OnSubscription: func(s driver.PubSubSubscription) { p.deliver(redisconn.Message{Kind: s.Kind, Channel: s.Channel}) },
-	})
-	return p, nil
-}
-
-func (p *pubSub) deliver(m redisconn.Message) {
-	select {
-	case p.messages <- m:
-	case <-p.closed:
-	}
-}
-
-func (p *pubSub) Send(ctx context.Context, command, channel string) error {
-	var built driver.Completed
-	switch b := p.dedicated.B(); command {
-	case "subscribe":
-		built = b.Subscribe().Channel(channel).Build()
-	case "unsubscribe":
-		built = b.Unsubscribe().Channel(channel).Build()
-	case "ssubscribe":
-		built = b.Ssubscribe().Channel(channel).Build()
-	default:
-		built = b.Sunsubscribe().Channel(channel).Build()
-	}
-	return translate(p.dedicated.Do(ctx, built).Error())
-}
-
-func (p *pubSub) Receive(ctx context.Context) (redisconn.Message, error) {
-	select {
-	case m := <-p.messages:
-		return m, nil
-	case err := <-p.failed:
-		return redisconn.Message{}, errors.Join(net.ErrClosed, translate(err))
-	case <-p.closed:
-		return redisconn.Message{}, net.ErrClosed
-	case <-ctx.Done():
-		return redisconn.Message{}, ctx.Err()
-	}
-}
-
-func (p *pubSub) Close() error {
-	p.closeOnce.Do(func() {
-		close(p.closed)
-		p.dedicated.Close()
-	})
-	return nil
-}

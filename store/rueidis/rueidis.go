@@ -1,7 +1,8 @@
 // Package rueidis makes a Locker on a client of github.com/redis/rueidis: for one server, Sentinel or a Cluster.
 //
 // The Locker borrows a few dedicated connections of the client, so that it always knows which server it talks to, and
-// nothing is resent behind its back.
+// nothing is resent behind its back. A BlockingPoolSize must leave room for them: four for each Locker, and one for each
+// call that waits for WithReplicas.
 package rueidis
 
 import (
@@ -63,6 +64,7 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 }
 
 func (a adapter) Connect(ctx context.Context, addr string) (redisconn.Conn, error) {
+	switched := a.watchPrimary()
 	dedicated, err := a.dedicate(addr)
 	if err != nil {
 		return nil, err
@@ -79,7 +81,19 @@ func (a adapter) Connect(ctx context.Context, addr string) (redisconn.Conn, erro
 		}
 		return nil, err
 	}
-	return conn{dedicated}, nil
+	return &conn{dedicated: dedicated, switched: switched}, nil
+}
+
+// watchPrimary returns a function that reports whether a Sentinel client has changed its servers since this call.
+// The client does not close dedicated connections when it does.
+func (a adapter) watchPrimary() (switched func() bool) {
+	if a.client.Mode() != driver.ClientModeSentinel {
+		return func() bool { return false }
+	}
+	before := a.client.Nodes()
+	return func() bool {
+		return !maps.EqualFunc(before, a.client.Nodes(), func(_, _ driver.Client) bool { return true })
+	}
 }
 
 // isLoginError reports whether a server has refused the connection, and not just one command.
