@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -100,7 +101,7 @@ func (n *node) dial(guarded bool) *conn {
 		case err != nil && errors.Is(ctx.Err(), context.Canceled):
 			err = errDiscarded
 		case err != nil && ctx.Err() != nil:
-			err = fmt.Errorf("no connection within %v", dialLimit)
+			err = fmt.Errorf("no connection within %v: the server is silent, or the client's pool is exhausted", dialLimit)
 		}
 		c.finishDial(err)
 	})
@@ -239,6 +240,19 @@ func (c *conn) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 		}
 		return replies
 	})
+}
+
+// read is sendAll within readLimit.
+func (c *conn) read(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	limited, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	replies := c.sendAll(limited, cmds)
+	for i, r := range replies {
+		if !isReply(r.Err) && limited.Err() != nil && ctx.Err() == nil {
+			replies[i].Err = fmt.Errorf("no reply within %v: %w", readLimit, os.ErrDeadlineExceeded)
+		}
+	}
+	return replies
 }
 
 // connReply translates the reply of a [Conn]. An error that is neither the server's nor that of ctx is the connection's.

@@ -71,6 +71,21 @@ func (l *layout) primaries() (all []wire.Server) {
 	return all
 }
 
+// unknown reports whether the client does not know the member n, and so may be unable to connect to it.
+func (l *layout) unknown(n *node) bool { return !slices.Contains(l.cluster.Nodes(), n.addr) }
+
+// introducePrimaries makes the client learn of the primaries that it does not know.
+func (l *layout) introducePrimaries(ctx context.Context) {
+	seen := make(map[*node]bool)
+	for slot := range l.slots {
+		n := l.slots[slot].Load()
+		if n != nil && !seen[n] && l.unknown(n) {
+			l.router.introduce(ctx, keyspace.TagFor(slot))
+		}
+		seen[n] = true
+	}
+}
+
 // load fetches the layout, or waits for the load that is in flight.
 func (l *layout) load(ctx context.Context) error {
 	load := l.startLoad()
@@ -164,17 +179,7 @@ func (n *node) peerAddr(host, port string) string {
 }
 
 // redirect points a delivery that has failed to the member that should get it next, and reports whether there is one.
-func (l *layout) redirect(ctx context.Context, d *delivery) bool {
-	if ctx.Err() != nil {
-		return false
-	}
-	if isDialError(d.reply.Err) && !d.retried && !slices.Contains(l.cluster.Nodes(), d.to.addr) {
-		d.retried = true
-		_, _ = bound.Call(ctx, func() (Reply, error) { // the client follows the same redirect, and so learns of the member
-			return l.router.client.Do(ctx, commandOf(wire.New("pttl", d.cmd.FirstKey()))), nil
-		})
-		return true
-	}
+func (l *layout) redirect(d *delivery) bool {
 	text, _ := refusal.Text(d.reply.Err)
 	fields := strings.Fields(text) // MOVED or ASK, the slot, the address
 	if len(fields) != 3 || !refusal.Redirected(d.reply.Err) {

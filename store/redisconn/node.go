@@ -10,12 +10,12 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
-	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 const (
 	dialLimit = 5 * time.Second
+	readLimit = 5 * time.Second  // for the lane [wire.Reading], whose contexts need not have a deadline
 	idleLimit = 15 * time.Second // longer than the default time between renewals
 
 	// A connection can die without an error. When that of locks has owed a reply for stallTime, another is tried.
@@ -51,6 +51,9 @@ func newNode(r *router, addr string) *node {
 
 // send sends one command on the connection of its lane.
 func (n *node) send(ctx context.Context, lane wire.Lane, cmd wire.Command) wire.Reply {
+	if lane == wire.Reading {
+		return n.sendAll(ctx, lane, []wire.Command{cmd})[0]
+	}
 	c, err := n.take(ctx, lane)
 	if err != nil {
 		return wire.Reply{Err: err}
@@ -69,7 +72,11 @@ func (n *node) sendAll(ctx context.Context, lane wire.Lane, cmds []wire.Command)
 	if err != nil {
 		return slices.Repeat([]wire.Reply{{Err: err}}, len(cmds))
 	}
-	replies := c.sendAll(ctx, cmds)
+	send := c.sendAll
+	if lane == wire.Reading {
+		send = c.read
+	}
+	replies := send(ctx, cmds)
 	n.put(c, worstError(replies))
 	return replies
 }
@@ -77,7 +84,7 @@ func (n *node) sendAll(ctx context.Context, lane wire.Lane, cmds []wire.Command)
 // worstError returns the error among replies that says most about their connection.
 func worstError(replies []wire.Reply) error {
 	for _, r := range replies {
-		if isBroken(r.Err) || refusal.Has(r.Err, "READONLY") {
+		if isBroken(r.Err) || isDemoted(r.Err) {
 			return r.Err
 		}
 	}
@@ -124,7 +131,7 @@ func (n *node) put(c *conn, err error) {
 		}
 	}
 	suspect := c == n.reading && !isReply(err) // nothing watches it, because large batches look like silence
-	if c.retired || suspect || isBroken(err) || refusal.Has(err, "READONLY") || n.router.closed.Load() {
+	if c.retired || suspect || isBroken(err) || isDemoted(err) || n.router.closed.Load() {
 		n.retire(c)
 	}
 }

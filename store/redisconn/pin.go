@@ -73,7 +73,7 @@ func (p *pinned) Wait(ctx context.Context, replicas int, timeout time.Duration) 
 func (p *pinned) exchange(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	replies := p.conn.sendAll(ctx, cmds)
 	err := worstError(replies)
-	if (!isReply(err) && refusal.MayHaveRun(err)) || refusal.Has(err, "READONLY") {
+	if (!isReply(err) && refusal.MayHaveRun(err)) || isDemoted(err) {
 		p.failure = err
 	}
 	return replies

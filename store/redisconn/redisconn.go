@@ -124,8 +124,8 @@ type Conn interface {
 	Close() error
 }
 
-// Cluster is a [Connector] for a Redis Cluster. The Locker reads the layout, and follows redirects itself. If it is
-// redirected to a member that Nodes lacks, it sends a command by [Client.Do], so that the client learns of that member.
+// Cluster is a [Connector] for a Redis Cluster. The Locker reads the layout with CLUSTER SLOTS, and follows redirects itself.
+// If it needs a member that Nodes lacks, it sends a command by [Client.Do], so that the client learns of that member.
 type Cluster interface {
 	Connector
 

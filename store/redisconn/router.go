@@ -2,17 +2,19 @@ package redisconn
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
-	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/group"
 )
+
+// introduceLimit keeps a client whose own connections hang from delaying a failover for long.
+const introduceLimit = time.Second
 
 // router is the [wire.Client] of a [Connector]. It has a node for the primary, or for each member of a Cluster.
 type router struct {
@@ -121,6 +123,7 @@ func (r *router) Primaries(ctx context.Context) ([]wire.Server, error) {
 		return []wire.Server{r.only}, nil
 	}
 	err := r.layout.load(ctx)
+	r.layout.introducePrimaries(ctx)
 	return r.layout.primaries(), err
 }
 
@@ -152,135 +155,12 @@ func (r *router) Close(limit time.Duration) {
 	r.closing.Wait(limit)
 }
 
-// maxRedirects bounds how often one command is sent again.
-const maxRedirects = 5
-
-// route is a [wire.Sender] that finds the primary of each command, follows redirects, and retries once where another
-// connection may succeed at once.
-type route struct {
-	router *router
-	lane   wire.Lane
-}
-
-// delivery is a command and its latest attempt.
-type delivery struct {
-	cmd     wire.Command
-	to      *node // nil: the primary of its key
-	asking  bool  // ASKING must come before it
-	retried bool
-	reply   wire.Reply
-}
-
-// Send is SendAll for one command, and allocates less if the first attempt succeeds.
-func (rt *route) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	n, err := rt.router.nodeFor(ctx, cmd.FirstKey())
-	if err != nil {
-		return wire.Reply{Err: refusal.Unsent(err)}
-	}
-	reply := n.send(ctx, rt.lane, cmd)
-	if reply.Err == nil {
-		return reply
-	}
-	d := &delivery{cmd: cmd, to: n, reply: reply}
-	rt.retry(ctx, []*delivery{d})
-	return d.reply
-}
-
-func (rt *route) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
-	all := make([]*delivery, len(cmds))
-	for i, cmd := range cmds {
-		all[i] = &delivery{cmd: cmd}
-	}
-	rt.attempt(ctx, all)
-	rt.retry(ctx, slices.Clone(all))
-	replies := make([]wire.Reply, len(all))
-	for i, d := range all {
-		replies[i] = d.reply
-	}
-	return replies
-}
-
-func (rt *route) retry(ctx context.Context, attempted []*delivery) {
-	for range maxRedirects {
-		attempted = rt.router.retryable(ctx, attempted)
-		if len(attempted) == 0 {
-			return
-		}
-		rt.attempt(ctx, attempted)
-	}
-}
-
-// attempt sends each command once, in one round trip to each server. Servers do not wait for each other.
-func (rt *route) attempt(ctx context.Context, all []*delivery) {
-	byNode := make(map[*node][]*delivery)
-	var unroutable error // to fetch the layout again for each command would take long
-	for _, d := range all {
-		if d.to == nil && unroutable == nil {
-			d.to, unroutable = rt.router.nodeFor(ctx, d.cmd.FirstKey())
-		}
-		if d.to == nil {
-			d.setReply(wire.Reply{Err: refusal.Unsent(unroutable)})
-			continue
-		}
-		byNode[d.to] = append(byNode[d.to], d)
-	}
-	var wg sync.WaitGroup
-	for n, part := range byNode {
-		wg.Go(func() { // ends with ctx at the latest
-			deliver(part, func(cmds []wire.Command) []wire.Reply { return n.sendAll(ctx, rt.lane, cmds) })
-		})
-	}
-	wg.Wait()
-}
-
-// deliver sends commands for one server through send.
-func deliver(all []*delivery, send func([]wire.Command) []wire.Reply) {
-	var cmds []wire.Command
-	for _, d := range all {
-		if d.asking {
-			cmds = append(cmds, wire.New("asking"))
-		}
-		cmds = append(cmds, d.cmd)
-	}
-	replies := send(cmds)
-	for _, d := range all {
-		if d.asking {
-			replies = replies[1:]
-		}
-		d.setReply(replies[0])
-		replies = replies[1:]
-	}
-}
-
-// setReply stores the reply to another attempt.
-func (d *delivery) setReply(reply wire.Reply) {
-	reply.Resent = d.reply.Resent || (d.reply.Err != nil && refusal.MayHaveRun(d.reply.Err))
-	d.reply = reply
-}
-
-// retryable returns the deliveries that are worth another attempt, and sets where that goes. It reuses the slice.
-func (r *router) retryable(ctx context.Context, attempted []*delivery) []*delivery {
-	reload := sync.OnceFunc(func() { _ = r.layout.load(ctx) }) // else the retry fails as before
-	return slices.DeleteFunc(attempted, func(d *delivery) bool {
-		err := d.reply.Err
-		if err == nil || d.to == nil {
-			return true
-		}
-		if r.layout != nil && r.layout.redirect(ctx, d) {
-			return false
-		}
-		if isBroken(err) || isDialError(err) || refusal.Has(err, "CLUSTERDOWN") {
-			r.Reload()
-		}
-		demoted := errors.Is(err, wire.ErrReplica) || refusal.Has(err, "READONLY")
-		promising := demoted || errors.Is(err, errDiscarded) || (isBroken(err) && !d.cmd.Once)
-		if !promising || d.retried || ctx.Err() != nil {
-			return true
-		}
-		if demoted && r.layout != nil {
-			reload()
-		}
-		d.to, d.asking, d.retried = nil, false, true
-		return false
+// introduce sends a harmless command for key through the client itself, which follows redirects and so learns of the
+// primary of key. A client that only the Locker uses would never hear of a new one.
+func (r *router) introduce(ctx context.Context, key string) {
+	ctx, cancel := context.WithTimeout(ctx, introduceLimit)
+	defer cancel()
+	_, _ = bound.Call(ctx, func() (Reply, error) { // the next dial shows whether it has helped
+		return r.client.Do(ctx, commandOf(wire.New("pttl", key))), nil
 	})
 }

@@ -77,6 +77,9 @@ func isReply(err error) bool {
 	return err == nil || replied
 }
 
+// isDemoted reports whether err is the reply of a replica to a command for the primary.
+func isDemoted(err error) bool { return refusal.Has(err, "READONLY") || refusal.Has(err, "REDIRECT") }
+
 // hideLoginError keeps a Guard from taking the refusal of a login for the reply to its own command.
 func hideLoginError(r wire.Reply) wire.Reply {
 	if refusal.Has(r.Err, "WRONGPASS") || refusal.Has(r.Err, "NOAUTH") {

@@ -22,7 +22,7 @@ func RecordOnNode(prefix, nodes string) string {
 		if !mine {
 			continue
 		}
-		if key := Record(prefix) + ":{" + tagFor(slot) + "}"; Slot(key) == slot {
+		if key := Record(prefix) + ":{" + TagFor(slot) + "}"; Slot(key) == slot {
 			return key
 		}
 		break // the prefix has an odd brace
@@ -65,8 +65,8 @@ func ownSlots(nodes string) *[Slots]bool {
 	return owned
 }
 
-// tagFor returns the smallest number whose digits hash to slot. Each slot has one below 110,000.
-func tagFor(slot int) string {
+// TagFor returns the smallest number whose digits hash to slot. Each slot has one below 110,000.
+func TagFor(slot int) string {
 	for n := 0; ; n++ {
 		if tag := strconv.Itoa(n); Slot(tag) == slot {
 			return tag

@@ -26,15 +26,15 @@ type Link interface {
 // reply reaches a caller before the Guard has seen the server that it came from.
 type Guard interface {
 	// Identify is called for each new connection, and by [Link.Check]. After an error the connection is closed and its
-	// commands fail, unless the error is [ErrReplica].
+	// commands fail; but see [ErrReplica].
 	Identify(ctx context.Context, conn Conn) error
 
 	// Admit is called just before a command is written. If it returns an error, the command fails with that instead.
 	Admit(cmd Command) error
 }
 
-// ErrReplica says that a connection leads to a replica. Its commands are sent all the same, because the server's own
-// refusal may name the primary.
+// ErrReplica says that a connection leads to a replica. A Link may send its commands all the same, because the
+// server's own refusal may name the primary.
 var ErrReplica = errors.New("the server is a replica")
 
 // Conn is a connection as a [Guard] sees it. Only errors that the server has replied to the command count as replies.

@@ -212,3 +212,15 @@ func TestMovingSlotWithReplicas(t *testing.T) {
 		require.NoError(t, k.Release())
 	}
 }
+
+// An adapter may also say READONLY by itself. The lock has been written by then, and may have reached the new primary.
+func TestDemotionBeforeWaitLeavesNoLock(t *testing.T) {
+	eachAdapter(t, func(t *testing.T, open opener) {
+		server := redistest.Start(t)
+		proxy := faultproxy.New(t, server.Addr())
+		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Refuse("READONLY it is a replica now")})
+		_, err := open.locker(t, at(proxy.Addr())).TryAcquire(t.Context(), "k", holdfast.WithReplicas(1, time.Second))
+		require.ErrorContains(t, err, "READONLY")
+		redistest.Eventually(t, patience, "the key is gone", func() bool { return server.Admin().Exists(t.Context(), "k").Val() == 0 })
+	})
+}

@@ -1,0 +1,113 @@
+package clients
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/rueidis"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+	rueidisstore "github.com/holdfast-go/holdfast/store/rueidis"
+)
+
+// This file is about what rueidis does not do for its dedicated connections.
+
+// idleRueidis returns a Locker, and its client, which nothing else uses.
+func idleRueidis(t *testing.T, option rueidis.ClientOption, opts ...holdfast.Option) (*holdfast.Locker, rueidis.Client) {
+	client, err := rueidis.NewClient(option)
+	require.NoError(t, err)
+	t.Cleanup(client.Close)
+	open := func(_ *testing.T, _ target, opts ...holdfast.Option) (*holdfast.Locker, error) {
+		return rueidisstore.New(client, opts...)
+	}
+	return opener(open).locker(t, target{}, opts...), client
+}
+
+// The client's queue has 1,024 places, and nothing interrupts the wait for one.
+func TestDeadlinesHoldWhenTheQueueIsFull(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	server := redistest.Start(t)
+	l, _ := idleRueidis(t, rueidis.ClientOption{InitAddress: []string{server.Addr()}, ConnWriteTimeout: time.Hour})
+	require.NoError(t, l.Do(t.Context(), "warm", noWork))
+	server.Stop()
+	defer server.Cont()
+	const calls = 1200
+	results := make(chan error, calls)
+	for i := range calls {
+		go func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := l.TryAcquire(ctx, strconv.Itoa(i))
+			results <- err
+		}()
+	}
+	redistest.Eventually(t, patience, "all calls have returned", func() bool { return len(results) == calls })
+	require.ErrorIs(t, <-results, context.DeadlineExceeded)
+}
+
+// Without a grace period nothing checks the old primary, which goes on accepting writes.
+func TestLockerSwitchesWithItsSentinelClient(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	set := redistest.StartSentinel(t)
+	option := rueidis.ClientOption{InitAddress: set.SentinelAddrs(), Sentinel: rueidis.SentinelOption{MasterSet: set.MasterName}}
+	l, client := idleRueidis(t, option, holdfast.WithGrace(0))
+	require.NoError(t, l.Do(t.Context(), "warm", noWork))
+	require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err())
+	redistest.Eventually(t, patience, "the client has switched", func() bool { return client.Nodes()[set.Replica.Addr()] != nil })
+	k := hold(t, l, "k")
+	require.Equal(t, k.Owner(), set.Replica.Admin().Get(t.Context(), "k").Val())
+}
+
+func TestReadingFromAMemberThatTheClientDoesNotKnow(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	set := redistest.StartCluster(t, 1)
+	option := rueidis.ClientOption{InitAddress: []string{set.Nodes[0].Addr()}}
+	inspecting, _ := idleRueidis(t, option)
+	listing, _ := idleRueidis(t, option)
+	next := set.AddReplica(0)
+	require.NoError(t, next.Admin().Do(t.Context(), "cluster", "failover", "takeover").Err())
+	redistest.Eventually(t, patience, "the old primary has stepped down", func() bool {
+		return strings.Contains(set.Nodes[0].Admin().ClusterNodes(t.Context()).Val(), "myself,slave")
+	})
+	hold(t, opener(onRueidis).locker(t, at(next.Addr())), "k")
+
+	info, err := inspecting.Inspect(t.Context(), "k")
+	listed := 0
+	for _, listErr := range listing.List(t.Context(), "*") {
+		listed, err = listed+1, errors.Join(err, listErr)
+	}
+	require.NoError(t, err)
+	require.Len(t, info.Holders, 1)
+	require.Equal(t, 1, listed)
+}
+
+func TestRedirectOfAStandaloneValkey(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	old := redistest.Start(t)
+	if old.Admin().Do(t.Context(), "client", "capa", "redirect").Err() != nil {
+		t.Skip("needs Valkey 8 or later")
+	}
+	next := redistest.Start(t, redistest.ReplicaOf(old))
+	option := rueidis.ClientOption{InitAddress: []string{old.Addr()}, Standalone: rueidis.StandaloneOption{EnableRedirect: true}}
+	connected, _ := idleRueidis(t, option)
+	unused, _ := idleRueidis(t, option)
+	k := hold(t, connected, "k")
+	redistest.Eventually(t, patience, "the failover has begun", func() bool { return old.Admin().Do(t.Context(), "failover").Err() == nil })
+	redistest.Eventually(t, patience, "the failover has ended", func() bool {
+		info := old.Admin().Info(t.Context(), "replication").Val()
+		return strings.Contains(info, fmt.Sprint("master_port:", next.Port())) && strings.Contains(info, "no-failover")
+	})
+	require.NoError(t, k.Release())
+	require.NoError(t, unused.Do(t.Context(), "k", noWork))
+}
