@@ -46,7 +46,7 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 	if err != nil {
 		return replyOf(nil, err)
 	}
-	defer conn.Close()
+	defer func() { _ = conn.Close() }() // which only returns it to the pool
 	return replyOf(redis.DoContext(conn, ctx, cmd.Args[0], arguments(cmd)...))
 }
 

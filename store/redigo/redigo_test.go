@@ -41,7 +41,7 @@ func TestUnusablePools(t *testing.T) {
 func TestLocksWorkWhileThePoolIsUsedUp(t *testing.T) {
 	pool := newPool(t, redistest.Start(t).Addr())
 	busy := pool.Get()
-	defer busy.Close()
+	defer func() { _ = busy.Close() }()
 	l, err := New(pool)
 	require.NoError(t, err)
 	defer l.Close()

@@ -88,7 +88,7 @@ func primaryOf(ctx context.Context, to target) (string, error) {
 		return to.addrs[0], nil
 	}
 	sentinel := redis.NewSentinelClient(&redis.Options{Addr: to.addrs[0]})
-	defer sentinel.Close()
+	defer func() { _ = sentinel.Close() }()
 	addr, err := sentinel.GetMasterAddrByName(ctx, to.masterName).Result()
 	if err != nil {
 		return "", err
