@@ -36,8 +36,9 @@ type background[T any] struct {
 // outcome is the result of a call in the background.
 type outcome[T any] struct {
 	result[T]
-	at  time.Time
-	due time.Time // when to call again
+	at   time.Time // when the call began: the result may be that old
+	took time.Duration
+	due  time.Time // when to call again
 }
 
 // get returns the latest outcome, or errPending if there is no recent one. It starts a call if one is due.
@@ -73,8 +74,11 @@ func (b *background[T]) run(call func(context.Context) (T, error)) outcome[T] {
 	defer cancel()
 	started := time.Now()
 	value, err := call(ctx)
-	now := time.Now()
-	rest := restFactor * now.Sub(started)
+	took := time.Since(started)
+	rest := restFactor * took
+	if !b.latest.at.IsZero() { // a single slow call has waited for a stall, after which the result matters most
+		rest = min(rest, restFactor*b.latest.took)
+	}
 	if !b.scans {
 		rest = min(rest, maxRest)
 	}
@@ -83,7 +87,7 @@ func (b *background[T]) run(call func(context.Context) (T, error)) outcome[T] {
 	} else {
 		rest = max(rest, b.every)
 	}
-	return outcome[T]{result: result[T]{value, err}, at: now, due: now.Add(rest)}
+	return outcome[T]{result: result[T]{value, err}, at: started, took: took, due: started.Add(took + rest)}
 }
 
 // forget discards the latest outcome, and that of the call in flight.

@@ -54,7 +54,7 @@ func TestWhenCallsAreRepeated(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			b := background[bool]{scans: c.scans, every: time.Minute, bad: func(bad bool) bool { return bad }}
 			got := b.run(c.call)
-			require.Equal(t, c.want, got.due.Sub(got.at), name)
+			require.Equal(t, c.want, got.due.Sub(got.at)-got.took, name)
 		})
 	}
 }

@@ -164,14 +164,21 @@ func leaderGaps(found *reading) []gap {
 	return nil
 }
 
-func jobGaps(found *reading) []gap {
-	switch j := found.jobs; {
-	case unsupported(j.err):
+// maxJobsAge is for how long a reading of the jobs counts as current. It equals maxAge in app.js.
+const maxJobsAge = 15 * time.Second
+
+func jobGaps(found *reading) (gaps []gap) {
+	j := found.jobs
+	if unsupported(j.err) {
 		return []gap{{Text: "This store cannot list jobs."}}
-	case len(j.value) > maxJobs:
-		return []gap{{Text: fmt.Sprintf("%d of %d jobs are left out; holdfast jobs prints all.", len(j.value)-maxJobs, len(j.value))}}
 	}
-	return nil
+	if j.err == nil && time.Since(j.at) > maxJobsAge {
+		gaps = append(gaps, blind("%s are slow to read, and may have changed.%s", partJobs, lastReadText(j.at)))
+	}
+	if len(j.value) > maxJobs {
+		gaps = append(gaps, gap{Text: fmt.Sprintf("%d of %d jobs are left out; holdfast jobs prints all.", len(j.value)-maxJobs, len(j.value))})
+	}
+	return gaps
 }
 
 func diagnosisGaps(found *reading) []gap {

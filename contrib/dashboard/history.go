@@ -17,7 +17,7 @@ type history struct {
 	holds        map[holdKey]sighting
 	began        time.Time       // when that began
 	held         map[string]bool // the keys of those holds
-	lastComplete time.Time       // when the latest reading began that has listed all locks
+	lastComplete time.Time       // when the latest reading began that has listed all locks; zero if one has missed some since
 }
 
 type holdKey struct{ key, owner string }
@@ -38,8 +38,11 @@ func (h *history) record(found *reading, now time.Time) {
 		}
 	}
 	h.now, h.holds, h.began, h.held = now, holds, found.started, held
-	if found.exhaustive() {
+	switch {
+	case found.exhaustive():
 		h.lastComplete = found.started
+	case !found.complete(): // a hold that it has missed will look new, although that reading may have had it
+		h.lastComplete = time.Time{}
 	}
 }
 

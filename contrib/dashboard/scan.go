@@ -30,7 +30,7 @@ type scanner struct {
 	credit   time.Duration // how long it may scan; negative after a long step
 	creditAt time.Time
 	status   scanStatus
-	midway   bool // a pass is under way
+	midway   bool // a pass is under way, or has failed and will be resumed
 }
 
 // scanStatus is how far the scan has come.
@@ -60,7 +60,7 @@ func (s *scanner) advance() scanStatus {
 	resumed := s.midway
 	for s.credit > 0 {
 		done, err := s.step()
-		s.status.done, s.status.err, s.midway = done, err, done < 1
+		s.status.done, s.status.err, s.midway = done, err, done < 1 || err != nil
 		if done == 1 && err == nil {
 			s.status.covered, s.status.endedAt, s.status.whole = true, time.Now(), !resumed
 		}
