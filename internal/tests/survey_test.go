@@ -18,6 +18,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -299,5 +300,87 @@ func TestJobIsIndexedAgainOnANewPrimary(t *testing.T) {
 		time.Sleep(afterGrace)
 		fail()
 		require.Equal(t, []string{"export"}, surveyedJobs(t, surveyOf(t, a.Locker)))
+	})
+}
+
+func TestSurveyReportsThatItOmitsLocksOfOtherLibraries(t *testing.T) {
+	s, ctx := parallelServer(t), t.Context()
+	admin, l := s.Admin(), newTestLocker(t, s.Client(), WithWait(Unlimited))
+	for i := range 101 {
+		require.NoError(t, admin.Set(ctx, fmt.Sprint(i), "token of another library", time.Hour).Err())
+		acquiring(ctx, l, fmt.Sprint(i))
+	}
+	survey := surveyOf(t, l)
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		locks, err := survey.Locks(ctx)
+		require.ErrorContains(c, err, "locks of other libraries")
+		require.Len(c, locks, 100)
+	}, patience, 100*time.Millisecond)
+}
+
+func TestResumedScanDoesNotExcuseASilentProcess(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		client, steps := memClient(t, m), 0
+		client.AddHook(redistest.Hook(func(cmds []redis.Cmder, send func() error) error {
+			scan, ok := cmds[0].(*redis.ScanCmd)
+			if !ok {
+				return send()
+			}
+			steps++
+			switch steps {
+			case 1:
+				scan.SetVal(nil, 1)
+			case 2:
+				scan.SetErr(io.EOF)
+			}
+			return scan.Err()
+		}))
+		survey := surveyOf(t, newTestLocker(t, client))
+		closeAtEnd(t, memClient(t, m).Subscribe(t.Context(), rollChannel)).Channel() // reads, and does not answer
+		for _, fails := range []bool{false, true, false} {
+			time.Sleep(time.Minute)
+			_, err := survey.Scan(t.Context())
+			require.Equal(t, fails, err != nil)
+		}
+		_, err := survey.Locks(t.Context())
+		require.ErrorContains(t, err, "have not answered")
+	})
+}
+
+func TestSurveyForgetsFreeKeysWhileAnotherServerIsDown(t *testing.T) {
+	bubble(t, func(t *testing.T, healthy *miniredis.Miniredis) {
+		broken := memredis.NewMiniredis(t)
+		shards, reads := map[string]*miniredis.Miniredis{"healthy": healthy, "broken": broken}, 0
+		ring := closeAtEnd(t, redis.NewRing(&redis.RingOptions{
+			Addrs:              map[string]string{"healthy": "healthy", "broken": "broken"},
+			HeartbeatFrequency: time.Hour,
+			NewClient: func(o *redis.Options) *redis.Client {
+				client := memClient(t, shards[o.Addr], func(own *redis.Options) { own.Addr = o.Addr })
+				client.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+					if o.Addr == "healthy" && strings.Contains(cmd.String(), "order:") {
+						reads++
+					}
+				}))
+				return client
+			},
+		}))
+		for i := range 20 {
+			require.NoError(t, ring.Set(t.Context(), fmt.Sprint("order:", i), ownerOfTheDead, time.Hour).Err())
+		}
+		survey := surveyOf(t, newTestLocker(t, ring))
+		_, err := survey.Scan(t.Context())
+		require.NoError(t, err)
+		healthy.FlushAll()
+		broken.SetError("ERR out of order")
+
+		for _, wantReads := range []bool{true, false} {
+			reads = 0
+			_, err = survey.Locks(t.Context())
+			require.ErrorContains(t, err, "out of order")
+			require.Equal(t, wantReads, reads > 0)
+		}
+		broken.SetError("")
+		locks, _ := survey.Locks(t.Context()) // the roll call may need longer to recover
+		require.Len(t, locks, len(broken.Keys()))
 	})
 }

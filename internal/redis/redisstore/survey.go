@@ -3,6 +3,7 @@ package redisstore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -26,6 +27,8 @@ const (
 	// maxForeign is how many awaited keys a listing reads one by one, because their values are not a Locker's.
 	maxForeign = 100
 )
+
+var errManyForeign = fmt.Errorf("only %d awaited locks of other libraries are read", maxForeign)
 
 // survey implements [contract.Survey].
 type survey struct {
@@ -52,7 +55,7 @@ func (s *Store) Survey(prefix string) contract.Survey {
 func (v *survey) Scan(ctx context.Context) (float64, error) {
 	v.scanning.Lock()
 	defer v.scanning.Unlock()
-	if v.pass.cursors == nil {
+	if v.pass.cursors == nil && len(v.pass.failed) == 0 { // a pass that resumes a failed one is as old as that
 		v.began = clock.Now()
 	}
 	// The prefix is also inside the name of a queue, by which alone the lock of another library can be told from data.
@@ -121,9 +124,6 @@ func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 	v.mu.Unlock()
 
 	held, err = v.read(ctx, known)
-	if err == nil {
-		v.forgetFree(known, held)
-	}
 	leaders = make(map[string]bool)
 	for key, as := range called {
 		if as == roleLed {
@@ -137,10 +137,10 @@ func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 }
 
 // forgetFree forgets the keys that were read and are not held.
-func (v *survey) forgetFree(read map[string]role, held []store.LockState) {
+func (v *survey) forgetFree(read []string, held []store.LockState) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for key := range read {
+	for _, key := range read {
 		delete(v.locks, key)
 	}
 	for _, lock := range held {
@@ -151,7 +151,8 @@ func (v *survey) forgetFree(read map[string]role, held []store.LockState) {
 	}
 }
 
-// read returns those of some keys that are held. It asks all servers at once, so that one that hangs hides no other's locks.
+// read returns those of some keys that are held, and forgets the others. It asks all servers at once, so that one that
+// hangs hides no other's locks.
 func (v *survey) read(ctx context.Context, known map[string]role) (held []store.LockState, err error) {
 	byServer, err := bound.Run(ctx, func(ctx context.Context) (map[any][]string, error) {
 		byServer := make(map[any][]string)
@@ -169,7 +170,11 @@ func (v *survey) read(ctx context.Context, known map[string]role) (held []store.
 		wg.Go(func() { // ends with ctx
 			found, failure := v.s.readLocks(ctx, keys)
 			if failure == nil {
-				found, failure = v.addForeign(ctx, found, slices.DeleteFunc(keys, func(key string) bool { return known[key] != roleAwaited }))
+				awaited := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return known[key] != roleAwaited })
+				found, failure = v.addForeign(ctx, found, awaited)
+			}
+			if failure == nil || errors.Is(failure, errManyForeign) {
+				v.forgetFree(keys, found)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -208,6 +213,10 @@ func (v *survey) addForeign(ctx context.Context, held []store.LockState, awaited
 		if len(lock.Holders) > 0 && len(lock.Waiters) > 0 {
 			held = append(held, lock)
 		}
+	}
+	// If none of those keys was another library's, the rest are likely to be just released too, or in another database.
+	if len(awaited) > maxForeign && len(held) > len(listed) {
+		return held, errManyForeign
 	}
 	return held, nil
 }
