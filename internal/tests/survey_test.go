@@ -349,15 +349,16 @@ func TestResumedScanDoesNotExcuseASilentProcess(t *testing.T) {
 
 func TestSurveyForgetsFreeKeysWhileAnotherServerIsDown(t *testing.T) {
 	bubble(t, func(t *testing.T, healthy *miniredis.Miniredis) {
+		const healthyAddr, brokenAddr = "127.0.0.1:1", "127.0.0.1:2" // in memory
 		broken := memredis.NewMiniredis(t)
-		shards, reads := map[string]*miniredis.Miniredis{"healthy": healthy, "broken": broken}, 0
+		shards, reads := map[string]*miniredis.Miniredis{healthyAddr: healthy, brokenAddr: broken}, 0
 		ring := closeAtEnd(t, redis.NewRing(&redis.RingOptions{
-			Addrs:              map[string]string{"healthy": "healthy", "broken": "broken"},
+			Addrs:              map[string]string{"healthy": healthyAddr, "broken": brokenAddr},
 			HeartbeatFrequency: time.Hour,
 			NewClient: func(o *redis.Options) *redis.Client {
 				client := memClient(t, shards[o.Addr], func(own *redis.Options) { own.Addr = o.Addr })
 				client.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
-					if o.Addr == "healthy" && strings.Contains(cmd.String(), "order:") {
+					if o.Addr == healthyAddr && strings.Contains(cmd.String(), "order:") {
 						reads++
 					}
 				}))
@@ -382,5 +383,48 @@ func TestSurveyForgetsFreeKeysWhileAnotherServerIsDown(t *testing.T) {
 		broken.SetError("")
 		locks, _ := survey.Locks(t.Context()) // the roll call may need longer to recover
 		require.Len(t, locks, len(broken.Keys()))
+	})
+}
+
+func TestFullSurveyKeepsSayingSo(t *testing.T) {
+	redistest.Long(t)
+	s, ctx := parallelServer(t), t.Context()
+	client := s.Client(func(o *redis.Options) { o.ReadTimeout = patience })
+	const script = `for i = 1, 40001 do redis.call('SET', i, ARGV[1]) end return 1`
+	require.NoError(t, client.Eval(ctx, script, nil, ownerOfTheDead).Err())
+	survey := surveyOf(t, newTestLocker(t, client))
+	for done := 0.0; done < 1; {
+		var err error
+		done, err = survey.Scan(ctx)
+		require.NoError(t, err)
+	}
+	for range 2 {
+		_, err := survey.Locks(ctx)
+		require.ErrorContains(t, err, "more than 40000 locks")
+	}
+}
+
+func TestScanForgetsJobsThatAreGone(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		client, reads := memClient(t, m), 0
+		client.AddHook(redistest.EachCommand(func(cmd redis.Cmder) {
+			if strings.Contains(cmd.String(), "retired") {
+				reads++
+			}
+		}))
+		survey := surveyOf(t, newTestLocker(t, client))
+		jobsAfterScan := func() []string {
+			time.Sleep(time.Second)
+			_, err := survey.Scan(t.Context())
+			require.NoError(t, err)
+			return surveyedJobs(t, survey)
+		}
+		require.NoError(t, m.Set("retired:tick:done", "1000"))
+		require.Equal(t, []string{"retired"}, jobsAfterScan())
+
+		m.Del("retired:tick:done")
+		reads = 0
+		require.Empty(t, jobsAfterScan())
+		require.Zero(t, reads)
 	})
 }

@@ -40,15 +40,15 @@ type survey struct {
 	began    clock.Instant // of that pass
 
 	mu         sync.Mutex
-	locks      map[string]role // the keys that may be held
-	jobs       map[string]bool // those whose records the scan has seen
-	seenAt     clock.Instant   // when the latest pass began that has ended without an error
-	overflowed bool            // a key was dropped since the latest listing
+	locks      map[string]role          // the keys that may be held
+	jobs       map[string]clock.Instant // when the scan has last seen their records
+	seenAt     clock.Instant            // when the latest pass began that has ended without an error
+	overflowed bool                     // a key was dropped, and no listing has had room since
 }
 
 // Survey implements [contract.Surveyor].
 func (s *Store) Survey(prefix string) contract.Survey {
-	return &survey{s: s, prefix: prefix, locks: make(map[string]role), jobs: make(map[string]bool)}
+	return &survey{s: s, prefix: prefix, locks: make(map[string]role), jobs: make(map[string]clock.Instant)}
 }
 
 // Scan implements [contract.Survey].
@@ -64,6 +64,7 @@ func (v *survey) Scan(ctx context.Context) (float64, error) {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		v.seenAt = v.began
+		maps.DeleteFunc(v.jobs, func(_ string, seen clock.Instant) bool { return seen < v.began })
 	}
 	return done, v.s.grade(err)
 }
@@ -104,8 +105,8 @@ func (v *survey) remember(locks map[string]role, jobs []string) {
 		v.locks[key] = max(known, as)
 	}
 	for _, job := range jobs {
-		if len(v.jobs) < maxRollKeys {
-			v.jobs[job] = true
+		if _, known := v.jobs[job]; known || len(v.jobs) < maxRollKeys {
+			v.jobs[job] = clock.Now()
 		}
 	}
 }
@@ -117,7 +118,7 @@ func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 	v.remember(called, nil)
 	v.mu.Lock()
 	known, overflowed := maps.Clone(v.locks), v.overflowed
-	v.overflowed = false
+	v.overflowed = overflowed && len(known) >= roomFor(roleHeld)
 	if v.seenAt != 0 && started.Sub(v.seenAt) < time.Second { // the scan has just found all that a missing answer could name
 		rollErr = nil
 	}
