@@ -68,7 +68,7 @@ func runFollowers(j job) *report {
 	for _, s := range followers {
 		go func() { exitOn(lead(s.subject, func() { first <- now(); select {} })) }() // ends with this process
 	}
-	time.Sleep(j.Duration / 4) // their first attempts are not counted
+	time.Sleep(max(j.Pause, j.Duration/4)) // their first attempts are not counted
 	sent := sentDuring(j.Duration, followers...)
 	return &report{Sent: sent, Times: []int64{<-first}}
 }

@@ -26,6 +26,7 @@ type scale struct {
 	largeLimit, followers int
 	crowded               time.Duration // of the large limit, whose sections are long
 	leaderTTL, following  time.Duration
+	settling              time.Duration // before followers are counted: a Locker checks its server for 15 s after a call
 }
 
 var (
@@ -33,13 +34,13 @@ var (
 		rounds: 5, longRounds: 3, tries: 2, cycles: time.Second, processes: 8, wakeKeys: 32, wakeSlots: 3,
 		heldLocks: 10_000, heapLocks: 100_000, waiters: 10_000, heldTTL: 3 * time.Second, held: 9 * time.Second, waiting: 4 * time.Second,
 		silentTTL: 3 * time.Second, silentWait: 30 * time.Second, callLimit: 30 * time.Second,
-		largeLimit: 1000, crowded: 5 * time.Second, followers: 200, leaderTTL: 3 * time.Second, following: 20 * time.Second,
+		largeLimit: 1000, crowded: 5 * time.Second, followers: 200, leaderTTL: 3 * time.Second, following: 20 * time.Second, settling: 17 * time.Second,
 	}
 	quickScale = scale{
 		rounds: 1, longRounds: 1, tries: 2, cycles: 300 * time.Millisecond, processes: 8, wakeKeys: 32, wakeSlots: 1,
 		heldLocks: 2_000, heapLocks: 100_000, waiters: 10_000, heldTTL: time.Second, held: 1500 * time.Millisecond, waiting: 2 * time.Second,
 		silentTTL: time.Second, silentWait: 3 * time.Second, callLimit: 2 * time.Second,
-		largeLimit: 1000, crowded: 3 * time.Second, followers: 200, leaderTTL: time.Second, following: 10 * time.Second,
+		largeLimit: 1000, crowded: 3 * time.Second, followers: 200, leaderTTL: time.Second, following: 5 * time.Second, settling: 17 * time.Second,
 	}
 )
 
@@ -143,7 +144,7 @@ func (sc scale) kinds() []workload {
 		election("leader-ends", "a leader ends in order", job{Workers: 2, TTL: defaultTTL, Duration: idleWait}, figNextLeader),
 		election("leader-dies", "a leader dies", job{Workers: 2, TTL: sc.leaderTTL, Duration: idleWait, Dies: true}, figNextLeader, figAfterLease),
 		election("leader-followers", fmt.Sprint("a leader works for ", sc.following),
-			job{Workers: sc.followers, TTL: defaultTTL, Duration: sc.following}, figSentRate, figNextLeader),
+			job{Workers: sc.followers, TTL: defaultTTL, Duration: sc.following, Pause: sc.settling}, figSentRate, figNextLeader),
 	}
 }
 
