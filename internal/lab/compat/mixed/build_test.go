@@ -16,6 +16,7 @@ var commits = map[string]string{
 	"release1": "723e6a7c13c548e487d231839183187e66c28729",
 	"release2": "947a724b6beeb85d6f8c894845d00c1d5a661a7b",
 	"release3": "ac59519ea76cdd09ad116db6d2ccbad0ecdcb4fd",
+	"release4": "1f152c7d422d1106148d429ca28007f35be0f85a",
 }
 
 const checkoutRoot = "../../../.."

@@ -47,7 +47,7 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Stored", stored, 2, []int{1, 3}},
 		{"Schedule", schedule, 3, []int{1, 3}},
 	} {
-		for _, release := range []string{"release1", "release2", "release3"}[scene.since-1:] {
+		for _, release := range []string{"release1", "release2", "release3", "release4"}[scene.since-1:] {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
