@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding"
 	"errors"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"unsafe"
@@ -90,7 +91,9 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 	case anyValue:
 		r.Value = cmd.Val()
 	}
-	if err != nil && !errors.Is(err, redis.Nil) {
+	// A Sentinel client also fails with redis.Nil, if the Sentinels do not know its primary.
+	isNil := errors.Is(err, redis.Nil) && slices.Contains(mayReplyNil, t.cmd.Name())
+	if !isNil {
 		r.Err = err
 	}
 	once := t.cmd.NoRetry()
@@ -101,6 +104,9 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 	}
 	return r
 }
+
+// mayReplyNil are the commands to which a nil reply is no error. go-redis takes care of SET.
+var mayReplyNil = []string{"get", "hget", "zscore"}
 
 // anyValue is a [redis.Cmd], with or without [clients.OnceCmd] around it.
 type anyValue interface{ Val() any }
