@@ -13,6 +13,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
+// These tests run on virtual time.
+
 func TestLongHoldOutlastsAFailedReading(t *testing.T) {
 	var failing atomic.Bool
 	hook := func(cmds []redis.Cmder, send func() error) error {

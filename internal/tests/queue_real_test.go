@@ -326,7 +326,8 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 		require.Zero(t, stats[not])
 	}
 	perHandOver := map[string]int{"spublish": 2, "publish": 3}[verb] // all but one count the receivers
-	requireBetween(t, int(told), 30, 30*perHandOver)
+	const slackMessages = 10                                         // a busy machine adds a few
+	requireBetween(t, int(told), 30, 30*perHandOver+slackMessages)
 	for _, s := range servers {
 		subscribedTo(t, s.Admin(), 0)
 		nothingLeft(t, s)

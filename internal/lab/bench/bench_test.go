@@ -248,10 +248,12 @@ func checkCycles(t *testing.T, d description, values func(figure) float64) {
 	require.Positive(t, values(figRate))
 	require.LessOrEqual(t, values(figLeast), values(figMost))
 	require.Positive(t, values(figMost))
-	require.GreaterOrEqual(t, values(figSent), 1.9, "%s cannot do with less than two commands", d.name)
+	least := 1.9
 	if d.name == "holdfast" {
+		least = 1 // holders of a group can share the command of their release
 		require.Zero(t, values(figFailures)+values(figStuck))
 	}
+	require.GreaterOrEqual(t, values(figSent), least, "%s cannot do with fewer commands", d.name)
 }
 
 // A run that is broken off leaves nothing behind either.
