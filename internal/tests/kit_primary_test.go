@@ -52,6 +52,9 @@ func ownConnectionsBubble(t *testing.T, fn func(t *testing.T, e *endpoint)) {
 
 func endpointBubbleWith(t *testing.T, adapter string, fn func(t *testing.T, e *endpoint)) {
 	t.Helper()
+	if testing.Short() && adapter == "pooled" {
+		t.Skip("the long tests run it")
+	}
 	redistest.NoServer(t)
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // of virtual time: what clients that were closed have begun ends
