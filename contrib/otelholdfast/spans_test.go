@@ -118,14 +118,16 @@ func (s *countingStore) Inspect(ctx context.Context, key string) (store.LockStat
 func TestInspectionsAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T, s service) {
 		counting := &countingStore{Store: s.Store(), CallChecker: s.Store().(store.CallChecker), Inspector: s.Store().(store.Inspector)}
-		l, err := holdfast.NewWithStore(counting, s.option, holdfast.WithInspect(), holdfast.WithWait(time.Second))
+		l, err := holdfast.NewWithStore(counting, s.option, holdfast.WithInspect())
 		require.NoError(t, err)
 		defer l.Close()
 		var wg sync.WaitGroup
 		for i := range 200 {
 			key := fmt.Sprint("order:", i)
 			s.hold(t.Context(), key)
-			wg.Go(func() { _, _ = l.Acquire(t.Context(), key) }) // ends with WithWait
+			// Hundreds of timers that fire at one virtual instant can crash the race detector.
+			wait := holdfast.WithWait(time.Second + time.Duration(i)*time.Millisecond)
+			wg.Go(func() { _, _ = l.Acquire(t.Context(), key, wait) }) // ends with WithWait
 		}
 		time.Sleep(990 * time.Millisecond)
 		require.EqualValues(t, 80, counting.inspections.Load())

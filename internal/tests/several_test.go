@@ -25,7 +25,7 @@ func TestAcquireAllIsOneCommand(t *testing.T) {
 		n.ResetLog()
 		all, err := l.AcquireAll(t.Context(), []string{"b", "a", "c", "b"}, WithFencing())
 		require.NoError(t, err)
-		require.Len(t, n.Commands(), 1)
+		require.Equal(t, 1, n.CountMatch(faultproxy.Any())) // the releases above may still be dialing
 		require.Len(t, all.All(), 3)
 		require.Positive(t, all.Token("b"))
 		_, carries := fencing.ClaimFrom(all.Context())
