@@ -23,28 +23,46 @@ import (
 	"github.com/holdfast-go/holdfast/lua"
 )
 
-// longestScript returns the most commands that one script has run during fn.
-func longestScript(t *testing.T, s *redistest.Server, fn func()) int {
+// recordScripts records the scripts that run on s until stop, which returns for each the lines of MONITOR for its commands.
+func recordScripts(t *testing.T, s *redistest.Server) (stop func() [][]string) {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", s.Addr())
 	require.NoError(t, err)
-	defer func() { _ = conn.Close() }()
+	t.Cleanup(func() { _ = conn.Close() })
 	_, err = fmt.Fprint(conn, "MONITOR\r\n")
 	require.NoError(t, err)
 	lines := bufio.NewScanner(conn)
 	lines.Buffer(nil, 16<<20)
 	require.True(t, lines.Scan())
-	longest := inBackground(func() (most int) {
-		for run := 0; lines.Scan() && !strings.Contains(lines.Text(), "end of the count"); most = max(most, run) {
-			run++
-			if !strings.Contains(lines.Text(), " lua] ") {
-				run = 0
+	recorded := inBackground(func() (scripts [][]string) {
+		defer func() { _ = conn.Close() }()
+		var commands []string
+		for lines.Scan() {
+			line := lines.Text()
+			if strings.Contains(line, " lua] ") {
+				commands = append(commands, line)
+			} else if commands != nil {
+				scripts, commands = append(scripts, commands), nil
+			}
+			if strings.Contains(line, "end of the record") {
+				break
 			}
 		}
-		return most
+		return scripts
 	})
+	return func() [][]string {
+		require.NoError(t, s.Admin().Echo(t.Context(), "end of the record").Err())
+		return <-recorded
+	}
+}
+
+// longestScript returns the most commands that one script has run during fn.
+func longestScript(t *testing.T, s *redistest.Server, fn func()) (most int) {
+	stop := recordScripts(t, s)
 	fn()
-	require.NoError(t, s.Admin().Echo(t.Context(), "end of the count").Err())
-	return <-longest
+	for _, commands := range stop() {
+		most = max(most, len(commands))
+	}
+	return most
 }
 
 // crowd writes what n other processes would have left beside the key "k".

@@ -308,10 +308,12 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 		}
 		return n == 30
 	})
+	var stops []func() [][]string
 	for _, s := range servers {
 		s.ResetStats()
+		stops = append(stops, recordScripts(t, s))
 	}
-	asked, told := 0, int64(0)
+	asked := 0
 	for i, got := range waiting {
 		before := 1 + callsOf(l, locks[i].Key()) // the SET that was refused
 		next := handOver(t, locks[i], got, patience)
@@ -321,18 +323,40 @@ func sharded(t *testing.T, client func() redis.UniversalClient, servers []*redis
 	require.Less(t, asked, 15, "by their calls each would have asked once more")
 	for _, s := range servers {
 		stats := s.CommandStats()
-		told += stats[verb]
 		require.Positive(t, stats[verb])
 		require.Zero(t, stats[not])
 	}
 	perHandOver := map[string]int{"spublish": 2, "publish": 3}[verb] // all but one count the receivers
-	const slackMessages = 10                                         // a busy machine adds a few
-	requireBetween(t, int(told), 30, 30*perHandOver+slackMessages)
+	told := 0
+	for _, stop := range stops {
+		for _, commands := range stop() {
+			messages, empty := published(commands)
+			told += messages
+			if messages > 0 { // a heartbeat that is late counts receivers too, see forgiveStall
+				require.LessOrEqual(t, messages+empty, perHandOver)
+			}
+		}
+	}
+	require.Equal(t, 30, told)
 	for _, s := range servers {
 		subscribedTo(t, s.Admin(), 0)
 		nothingLeft(t, s)
 	}
 	idle(t)
+}
+
+// published counts what a script of [recordScripts] has published: messages with a text, and empty ones.
+func published(commands []string) (messages, empty int) {
+	for _, line := range commands {
+		switch {
+		case !strings.Contains(line, `lua] "PUBLISH"`) && !strings.Contains(line, `lua] "SPUBLISH"`):
+		case strings.HasSuffix(line, ` ""`):
+			empty++
+		default:
+			messages++
+		}
+	}
+	return messages, empty
 }
 
 // startWithoutShardedChannels starts a cluster of one server that has no sharded channels, as none has before
