@@ -15,7 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -138,5 +140,70 @@ func TestWriterThatIsHandedItsOwnLock(t *testing.T) {
 		require.NoError(t, err)
 		m.HSet("{k}:waiters", writer.Owner(), fmt.Sprintf("1 %d 2000 0  ", time.Now().Add(time.Second).UnixMilli()))
 		passThrough(t, writer, slack, waiting...)
+	})
+}
+
+// Calls that have run late have left the holders' entries at the head of the queue.
+func TestHoldersThatAreHandedTheirOwnPlaces(t *testing.T) {
+	onOneProcessor(t)
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const n = 4
+		holders, waiting := fullLimit(t, memLocker(t, m), n)
+		for _, k := range holders {
+			_, err := m.ZAdd("{k}:queue", 1, k.Owner())
+			require.NoError(t, err)
+			m.HSet("{k}:waiters", k.Owner(), fmt.Sprintf("1 %d 2000 0+%d+1  ", time.Now().Add(time.Second).UnixMilli(), n))
+		}
+		together(n, func(i int) { assert.NoError(t, holders[i].Release()) })
+		for _, got := range waiting {
+			k := granted(t, got, slack)
+			defer releaseHeld(t, k)
+		}
+	})
+}
+
+// The server is too slow for a holder with a short lease. Another still gets its own reply, which reports a loss.
+func TestShortDeadlineOfOneReleaseSparesTheOthers(t *testing.T) {
+	onOneProcessor(t)
+	for hurried := range 2 { // either may open the batch
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+				err := next(ctx, cmd)
+				if runs(cmd, lua.Leave) && !script.Missing(err) && !bound.Sleep(ctx, 400*time.Millisecond) {
+					return ctx.Err()
+				}
+				return err
+			})
+			short, lost := hold(t, l, "k", Shared(), WithTTL(600*time.Millisecond)), hold(t, l, "k", Shared())
+			_, err := m.ZAdd("{k}:holders", 1, lost.Owner())
+			require.NoError(t, err)
+			redisStoreOf(l).Queue.Contend("k")
+			together(2, func(i int) {
+				if i == hurried {
+					_ = short.Release()
+				} else {
+					assert.ErrorIs(t, lost.Release(), ErrLost)
+				}
+			})
+		})
+	}
+}
+
+// The writer has been told of its loss, and then gets no reply when it asks who has the lock.
+func TestWriterBeforeReadersReportsItsLossDespiteALostReply(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var loseReply atomic.Bool
+		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			err := next(ctx, cmd)
+			if err == nil && runs(cmd, lua.Release) && loseReply.Swap(false) {
+				return io.ErrUnexpectedEOF
+			}
+			return err
+		})
+		writer, waiting := writerBeforeReaders(t, l, 1)
+		m.Del("k")
+		loseReply.Store(true)
+		require.ErrorIs(t, writer.Release(), ErrLost)
+		require.NoError(t, granted(t, waiting[0], slack).Release())
 	})
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -24,9 +26,16 @@ var errBatchAborted = errors.New("the goroutine that sent the release has panick
 
 // leaveBatch is the releases that one script makes. The goroutine of the first sends it.
 type leaveBatch struct {
-	others []any         // the owners after the first; guarded by leaveBatches.mu while the batch is open
-	done   chan struct{} // closed when reply is set
-	reply  wire.Reply
+	others   []any         // the owners after the first; guarded by leaveBatches.mu while the batch is open
+	deadline time.Time     // of the first, and so of the script; zero: none
+	done     chan struct{} // closed when reply is set
+	reply    wire.Reply
+}
+
+// hasTimeFor reports whether the batch waits for its reply at least half as long as a release with this deadline would.
+// Without the reply, a holder cannot tell whether it had lost its lock.
+func (b *leaveBatch) hasTimeFor(deadline time.Time) bool {
+	return b.deadline.IsZero() || time.Until(b.deadline) >= time.Until(deadline)/2
 }
 
 // leaveBatches are the batches that are still open, by key. It is safe for concurrent use.
@@ -37,17 +46,17 @@ type leaveBatches struct {
 
 // join adds a release to the open batch of its key, and returns its position there. At position 0 the
 // caller has opened the batch, and must seal and send it.
-func (bs *leaveBatches) join(l store.Lease) (b *leaveBatch, position int) {
+func (bs *leaveBatches) join(l store.Lease, deadline time.Time) (b *leaveBatch, position int) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	if b = bs.open[l.Key]; b != nil && len(b.others)+1 < maxLeaveBatch {
+	if b = bs.open[l.Key]; b != nil && len(b.others)+1 < maxLeaveBatch && b.hasTimeFor(deadline) {
 		b.others = append(b.others, l.Owner)
 		return b, len(b.others)
 	}
 	if bs.open == nil {
 		bs.open = make(map[string]*leaveBatch)
 	}
-	b = &leaveBatch{done: make(chan struct{}), reply: wire.Reply{Err: errBatchAborted}}
+	b = &leaveBatch{deadline: deadline, done: make(chan struct{}), reply: wire.Reply{Err: errBatchAborted}}
 	bs.open[l.Key] = b
 	return b, 0
 }
@@ -67,7 +76,8 @@ func (s *Store) leave(ctx context.Context, l store.Lease) error {
 		return s.leaveAlone(ctx, l)
 	}
 	sent := clock.Early()
-	b, position := s.leaveBatches.join(l)
+	deadline, _ := ctx.Deadline()
+	b, position := s.leaveBatches.join(l, deadline)
 	if position == 0 {
 		s.sendLeaveBatch(ctx, l, b)
 		return s.finishLeave(ctx, l, b.reply, sent)
@@ -101,8 +111,10 @@ func (s *Store) runLeave(ctx context.Context, l store.Lease, others ...any) wire
 	reply := s.runGroup(ctx, s.urgent, leaveScript, once, l, append([]any{ownerArg, s.channelOf(l.Key), keepArg(l)}, others...)...)
 	for _, message := range script.Field[[]any](reply.Value, 1) {
 		text, _ := message.(string)
-		if strings.HasSuffix(text, " "+l.Owner) { // its entry had stayed in the queue
-			s.formerWaiters.add(l)
+		_, rest, _ := strings.Cut(text, " ")
+		_, owner, _ := strings.Cut(rest, " ")
+		if owner == l.Owner || slices.Contains(others, any(owner)) { // its entry had stayed in the queue
+			s.formerWaiters.add(store.Lease{Key: l.Key, Owner: owner, Kind: l.Kind})
 		}
 	}
 	s.deliver(reply.Value)
@@ -129,8 +141,13 @@ func (s *Store) groupIsNext(l store.Lease) bool {
 // first waiter would need a round trip to convert the lock.
 func (s *Store) releaseToGroup(ctx context.Context, l store.Lease) error {
 	err := s.leaveAlone(ctx, l)
-	if lost, ok := errors.AsType[*store.LostError](err); ok && lost.Err == nil {
-		return s.releaseExclusive(ctx, l) // leave.lua reports a lock that a group has taken as absent
+	if lost, ok := errors.AsType[*store.LostError](err); !ok || lost.Err != nil {
+		return err
+	}
+	// leave.lua reports a lock that a group has taken as absent. The loss is certain, even if this gets no reply.
+	second := s.releaseExclusive(ctx, l)
+	if lost, ok := errors.AsType[*store.LostError](second); ok && lost.Err == nil {
+		return second
 	}
 	return err
 }
