@@ -7,7 +7,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -24,7 +23,7 @@ import (
 	"github.com/holdfast-go/holdfast/holdfasttest"
 )
 
-// The manual shows these functions, or describes them; the tests below run them.
+// The manual shows these functions, or describes them; the tests below and docs_day_test.go run them.
 
 // sell sells one shoe, under the lock and in one transaction.
 func sell(ctx context.Context, locker *holdfast.Locker, db *sql.DB, fence *sqlfence.Fence) error {
@@ -107,46 +106,43 @@ func post(ctx context.Context, client *http.Client, url string) error {
 	return nil
 }
 
-// shop is a database in a file, and a Locker.
-func shop(t *testing.T) (*sql.DB, *sqlfence.Fence, *holdfast.Locker) {
-	ctx, file := t.Context(), filepath.Join(t.TempDir(), "shop.db")
+const pairsInStock = 100
+
+// openShop opens a database as the manual says.
+func openShop(t *testing.T, file string) *sql.DB {
 	db, err := sql.Open("sqlite", "file:"+file+"?_txlock=immediate&_pragma=busy_timeout(5000)")
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = db.Close() })
+	return db
+}
+
+// createShop opens a new database, and creates its tables.
+func createShop(t *testing.T, file string) (*sql.DB, *sqlfence.Fence) {
+	ctx, db := t.Context(), openShop(t, file)
 	fence, err := sqlfence.New(sqlfence.SQLite)
 	require.NoError(t, err)
 	require.NoError(t, fence.Create(ctx, db))
 	for _, text := range []string{
-		"CREATE TABLE stock (item TEXT, pairs INTEGER)", "INSERT INTO stock VALUES ('shoe', 1)",
+		"CREATE TABLE stock (item TEXT, pairs INTEGER)", fmt.Sprintf("INSERT INTO stock VALUES ('shoe', %d)", pairsInStock),
 		"CREATE TABLE prices (item INTEGER PRIMARY KEY, cents INTEGER, fence BIGINT)", "INSERT INTO prices (item) VALUES (7)",
 	} {
 		_, err := db.ExecContext(ctx, text)
 		require.NoError(t, err)
 	}
-	locker, _ := holdfasttest.New(holdfast.WithFencing(), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
-	t.Cleanup(func() { _ = locker.Close() })
-	return db, fence, locker
-}
-
-func TestDocsTransaction(t *testing.T) {
-	db, fence, locker := shop(t)
-	require.NoError(t, sell(t.Context(), locker, db, fence))
-	require.NoError(t, fence.Enter(t.Context(), db, "stock:shoe", 100))
-	require.ErrorIs(t, sell(t.Context(), locker, db, fence), fencing.ErrStale)
-	var pairs int
-	require.NoError(t, db.QueryRowContext(t.Context(), "SELECT pairs FROM stock").Scan(&pairs))
-	require.Zero(t, pairs, "one sale")
+	return db, fence
 }
 
 func TestDocsRow(t *testing.T) {
-	db, _, _ := shop(t)
+	db, _ := createShop(t, filepath.Join(t.TempDir(), "shop.db"))
 	require.NoError(t, setPrice(fencing.NewContext(t.Context(), 2), db, 7, 999))
 	require.ErrorIs(t, setPrice(fencing.NewContext(t.Context(), 1), db, 7, 1), fencing.ErrStale)
 	require.ErrorIs(t, setPrice(t.Context(), db, 7, 1), fencing.ErrNoToken)
 }
 
 func TestDocsService(t *testing.T) {
-	db, fence, locker := shop(t)
+	db, fence := createShop(t, filepath.Join(t.TempDir(), "shop.db"))
+	locker, _ := holdfasttest.New(holdfast.WithFencing())
+	defer locker.Close()
 	done := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
 	service, err := stockService(db, fence, done, done)
 	require.NoError(t, err)
@@ -157,7 +153,7 @@ func TestDocsService(t *testing.T) {
 	require.NoError(t, locker.Do(t.Context(), "stock:shoe", func(ctx context.Context) error {
 		return errors.Join(post(ctx, client, server.URL+"/stock/shoe/enter"), post(ctx, client, server.URL+"/stock/shoe/order"))
 	}))
-	require.NoError(t, fence.Enter(t.Context(), db, "sock", 7))
+	require.NoError(t, post(fencing.NewContext(t.Context(), 7), client, server.URL+"/stock/sock/enter"))
 	require.ErrorIs(t, post(fencing.NewContext(t.Context(), 6), client, server.URL+"/stock/sock/order"), fencing.ErrStale)
 	require.ErrorIs(t, post(t.Context(), client, server.URL+"/stock/shoe/order"), fencing.ErrNoToken)
 	require.ErrorContains(t, post(t.Context(), client, server.URL+"/else"), "404")

@@ -14,7 +14,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/fencing/sqlfence"
-	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -102,6 +102,8 @@ func TestUpdatePgx(t *testing.T) {
 	})
 }
 
+// A sale is refused if its lock is lost while it waits for a connection. PostgreSQL needs real time, so this is one
+// round of TestDocsForADay.
 func TestDocsPgx(t *testing.T) {
 	eachPool(t, func(e *env, _ *pgxpool.Pool) {
 		ctx, schema := e.Context(), "shop"+e.suffix
@@ -111,12 +113,16 @@ func TestDocsPgx(t *testing.T) {
 		db := stdlib.OpenDBFromPool(pool)
 		defer db.Close()
 		require.NoError(e, e.fence.Create(ctx, db))
-		locker, _ := holdfasttest.New()
-		defer locker.Close()
 
-		require.NoError(e, sellPgx(ctx, locker, pool, e.fence))
-		require.NoError(e, e.fence.Enter(ctx, db, "stock:shoe", 1<<62))
-		require.ErrorIs(e, sellPgx(ctx, locker, pool, e.fence), fencing.ErrStale)
+		locks, slowPool := memredis.NewMiniredis(e.T), e.pool(" pool_max_conns=1 search_path="+schema)
+		fast, slow := lockerOn(e.T, locks), lockerOn(e.T, locks)
+		conn, err := slowPool.Acquire(ctx)
+		require.NoError(e, err)
+		defer conn.Release()
+		overtake(e.T, locks,
+			func() error { return sellPgx(ctx, slow, slowPool, e.fence) },
+			func() error { return sellPgx(ctx, fast, pool, e.fence) },
+			conn.Release)
 		require.EqualValues(e, 4, e.int("SELECT pairs FROM "+schema+".stock"))
 	})
 }
