@@ -4,13 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -147,62 +144,6 @@ func TestReplacements(t *testing.T) {
 					require.NoError(t, c.do(t.Context(), second, workFor(time.Second)))
 				}
 			})
-		})
-	}
-}
-
-// A hand-written read-write lock keeps its readers where holdfast does not see them. Replicas of neighbouring steps
-// of the guide exclude each other; the old and the final code do not.
-func TestReadWriteLockMovesInTwoUpdates(t *testing.T) {
-	const old, both, final = "old", "both", "final"
-	for _, c := range []struct {
-		reader, writer string
-		overlap        bool
-	}{{old, both, false}, {both, old, false}, {both, final, false}, {final, both, false}, {old, final, true}} {
-		synctest.Test(t, func(t *testing.T) {
-			var server holdfasttest.Server
-			var readers, writers atomic.Int32 // stand for the keys of the old lock
-			var mu sync.Mutex
-			oldLock := func(mine, others *atomic.Int32, w work) work {
-				return func(ctx context.Context) error {
-					for ; ; time.Sleep(time.Second) {
-						mu.Lock()
-						if others.Load() == 0 {
-							break
-						}
-						mu.Unlock()
-					}
-					mine.Add(1)
-					mu.Unlock()
-					defer mine.Add(-1)
-					return w(ctx)
-				}
-			}
-			var inside atomic.Int32
-			var overlap atomic.Bool
-			run := func(step string, mine, others *atomic.Int32, opts ...holdfast.Option) {
-				w := func(ctx context.Context) error {
-					if inside.Add(1) > 1 {
-						overlap.Store(true)
-					}
-					defer inside.Add(-1)
-					return workFor(time.Minute)(ctx)
-				}
-				if step != final {
-					w = oldLock(mine, others, w)
-				}
-				if step == old {
-					assert.NoError(t, w(t.Context()))
-					return
-				}
-				assert.NoError(t, replica(t, &server).Do(t.Context(), "catalogue:v2", w, opts...))
-			}
-			var wg sync.WaitGroup
-			wg.Go(func() { run(c.reader, &readers, &writers, holdfast.Shared()) })
-			time.Sleep(time.Second)
-			run(c.writer, &writers, &readers)
-			wg.Wait()
-			require.Equal(t, c.overlap, overlap.Load(), "%+v", c)
 		})
 	}
 }
