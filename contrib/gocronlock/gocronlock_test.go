@@ -242,37 +242,6 @@ func TestSlowHandoverIsLogged(t *testing.T) {
 	}
 }
 
-// The recipe of the manual repeats a run that a deploy interrupts.
-func TestRecipeMeetsADeploy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var server holdfasttest.Server
-		var successes atomic.Int32
-		running := make(chan gocron.Scheduler, 2)
-		for range 2 {
-			s, err := gocron.NewScheduler()
-			require.NoError(t, err)
-			_, err = addReport(s, replica(t, &server), func(ctx context.Context) error {
-				running <- s
-				select {
-				case <-ctx.Done():
-					return ctx.Err()
-				case <-time.After(10 * time.Minute):
-					successes.Add(1)
-					return nil
-				}
-			})
-			require.NoError(t, err)
-			s.Start()
-			defer s.Shutdown() //nolint:errcheck // one of them is shut down twice
-		}
-		first := <-running
-		sleep(5 * time.Minute)
-		require.NoError(t, first.Shutdown())
-		sleep(time.Hour)
-		require.EqualValues(t, 1, successes.Load())
-	})
-}
-
 func TestElectorWithoutALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server

@@ -150,7 +150,7 @@ func TestRateForADay(t *testing.T) {
 	})
 }
 
-// Only the outage ends a term, and a follower knows the leader's address before and after it.
+// Only the outage ends a term, and a follower knows the leader's address before, during and after it.
 func TestLeaderForADay(t *testing.T) {
 	skipIfShort(t)
 	aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
@@ -171,9 +171,12 @@ func TestLeaderForADay(t *testing.T) {
 				}), context.DeadlineExceeded)
 			})
 		}
-		for _, want := range []int32{1, 2} {
-			time.Sleep(11 * time.Hour)
-			require.Equal(t, want, terms.Load())
+		for _, c := range []struct {
+			at    time.Duration
+			terms int32
+		}{{11 * time.Hour, 1}, {12*time.Hour + 5*time.Minute, 1}, {22 * time.Hour, 2}} {
+			time.Sleep(c.at - sinceMidnight())
+			require.Equal(t, c.terms, terms.Load())
 			require.Equal(t, "10.0.0.7:8080", *address.Load())
 		}
 		wg.Wait()

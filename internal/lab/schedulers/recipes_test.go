@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log"
+	"log/slog"
 	"net"
 	"sync"
 	"testing"
@@ -92,7 +93,8 @@ func (m inMemory) MakeRedisClient() any {
 	})
 }
 
-// Two replicas enqueue each task once, also when the lead is lost and comes back.
+// For a day, two replicas enqueue each task once, also when the lead is lost and comes back. In an outage of the
+// locks nobody leads, and nothing is enqueued.
 func TestAsynq(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server
@@ -103,18 +105,30 @@ func TestAsynq(t *testing.T) {
 		defer cancel()
 		for range 2 {
 			replicas.Go(func() { // ends with ctx
-				locker := server.Locker()
+				locker := server.Locker(holdfast.WithLogger(slog.New(slog.DiscardHandler)))
 				defer locker.Close()
 				assert.ErrorIs(t, runScheduler(ctx, locker, queue), context.Canceled)
 			})
 		}
-		time.Sleep(time.Minute)
-		for n := 1; n <= 3; n++ {
-			time.Sleep(5 * time.Minute)
+		time.Sleep(time.Minute) // so that nothing below coincides with a task
+		want := 0
+		for hour := range 24 {
+			switch hour {
+			case 3:
+				server.Hang()
+			case 9:
+				server.Refuse(errors.New("down"))
+			case 15, 16, 17:
+				require.True(t, server.Lose("asynq-scheduler"))
+				want += 12
+			default:
+				want += 12
+			}
+			time.Sleep(time.Hour)
 			pending, err := queue.List("asynq:{default}:pending")
 			require.NoError(t, err)
-			require.Len(t, pending, n)
-			require.True(t, server.Lose("asynq-scheduler"))
+			require.Equal(t, want, len(pending), "hour %d", hour)
+			server.Answer()
 		}
 	})
 }
