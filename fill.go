@@ -3,13 +3,9 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"fmt"
-	"runtime"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/turns"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -66,10 +62,6 @@ func Fill[T any](
 
 // errFilledByOther tells Fill to load again, because another goroutine has got the value.
 var errFilledByOther = errors.New("filled by another caller")
-
-// minOvertime is how long a computation may keep running after its caller has left. It is limited so that a
-// computation that hangs does not block all others.
-const minOvertime = 5 * time.Second
 
 // fill is a call of Fill that has not found the value in the cache.
 type fill[T any] struct {
@@ -320,76 +312,4 @@ func (f *fill[T]) computeUnder(ctx context.Context, k *Lock) (value T, err error
 		return err
 	})
 	return value, err
-}
-
-// computation is how a computation on a goroutine of its own has ended.
-type computation[T any] struct {
-	value    T
-	err      error
-	returned bool
-	panicked any // nil if it has returned, or called runtime.Goexit
-	stack    []byte
-}
-
-// computeInBackground is computeUnder on another goroutine, which keeps running if the caller leaves. Otherwise a
-// computation that takes longer than its caller has left would never finish.
-func (f *fill[T]) computeInBackground(caller context.Context, k *Lock) (value T, err error) {
-	ctx, cancel := context.WithCancelCause(k.Context())
-	done := make(chan computation[T], 1)
-	go func() { // ends with compute, whose context Close cancels
-		var c computation[T]
-		defer func() {
-			if !c.returned {
-				c.panicked, c.stack = recover(), debug.Stack()
-			}
-			cancel(nil)
-			done <- c
-		}()
-		c.value, c.err = f.computeUnder(ctx, k)
-		c.returned = true
-	}()
-	select {
-	case c := <-done:
-		if !c.returned {
-			f.logFailure(k, c) // the caller's stack does not show where it happened
-			if c.panicked == nil {
-				runtime.Goexit()
-			}
-			panic(c.panicked)
-		}
-		return c.value, c.err
-	case <-caller.Done():
-		f.retain()
-		f.l.group.Start(func() { f.awaitAbandoned(k, done, cancel) }) // ends with compute
-		return value, fmt.Errorf("holdfast: fill %q: %w", f.key, bound.Err(caller))
-	}
-}
-
-// awaitAbandoned waits for a computation whose caller has left, and cancels it after its overtime.
-func (f *fill[T]) awaitAbandoned(k *Lock, done <-chan computation[T], cancel context.CancelCauseFunc) {
-	defer f.leave()
-	overtime := minOvertime << min(f.local.doublings.Load(), 10)
-	select {
-	case c := <-done:
-		f.logFailure(k, c)
-		return
-	case <-time.After(overtime):
-	}
-	f.local.doublings.Add(1)
-	f.retain()
-	time.AfterFunc(time.Minute, f.leave) // nobody may be waiting now, and the next caller needs the count
-	cancel(fmt.Errorf("holdfast: fill %q: not finished %v after its caller has left: %w", f.key, overtime, context.DeadlineExceeded))
-	f.logFailure(k, <-done)
-}
-
-// logFailure logs how a computation has ended, unless it has succeeded or was ended by Close.
-func (f *fill[T]) logFailure(k *Lock, c computation[T]) {
-	switch {
-	case c.panicked != nil:
-		f.cfg.guard(f.key, func() {
-			f.cfg.log().Warn("holdfast: the computation of Fill panicked", "key", f.key, "panic", c.panicked, "stack", string(c.stack))
-		})
-	case c.err != nil && !errors.Is(c.err, ErrClosed):
-		f.l.warnings.warn(k, "the computation of Fill failed after its caller had left", c.err)
-	}
 }
