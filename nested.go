@@ -135,6 +135,8 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 
 // outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
 // background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
+// Package context cannot name a parent, so the walk follows exported fields of that type, such as an embedded Context.
+// Where a type has none, the context counts as part of the flow.
 func outlives(ctx context.Context, k *Lock) bool {
 	for ctx != nil && ctx.Done() != k.ctx.Done() {
 		if link, ok := ctx.(*linkContext); ok && link.among == k.among {

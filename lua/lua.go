@@ -1,6 +1,18 @@
 // Package lua holds the Redis scripts of holdfast, one a file, each with its
 // contract in a comment at its head. It is for the library's own packages;
 // the scripts and their arguments may change in any release.
+//
+// The scripts allow for these facts, observed mostly on Redis 7.0:
+//
+//   - EVALSHA on a replica replies NOSCRIPT before it replies READONLY.
+//   - At maxmemory taking a lock fails, while releasing and PEXPIRE still work.
+//   - WAIT never blocks inside a script, and counts the writes of its own connection only. So WithReplicas takes the
+//     lock and waits on one pinned connection.
+//   - PUBLISH on a Cluster goes to every node. SPUBLISH must be in the hash slot of the script.
+//   - Numbers in Lua are exact to 53 bits, but tostring loses digits: use string.format('%.0f', n). Tokens are read
+//     back by GET, as text.
+//   - TIME is live inside a script.
+//   - While a hash slot is moving, a script with several keys is refused and one with a single key is not.
 package lua
 
 import "embed"

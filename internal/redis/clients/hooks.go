@@ -12,7 +12,9 @@ import (
 // only private field that holdfast reads. The load is atomic, as in go-redis.
 //
 // The command hooks of a [redis.Client] are run through public API instead. That API cannot run dial
-// hooks or the hooks of a Cluster or Ring client, and does not tell when a hook has been added.
+// hooks or the hooks of a Cluster or Ring client, and does not tell when a hook has been added. If a later version
+// stores the list differently, New and Diagnose warn: dial hooks are then skipped, and Cluster and Ring clients are
+// treated as wrappers.
 type Hooks struct {
 	list *atomic.Pointer[[]redis.Hook] // points to a struct that begins with the list
 }

@@ -8,6 +8,16 @@
 //
 // A [wire.Guard] is told which server each connection leads to (guard.go). wire.go and command.go
 // put all this behind the interfaces of package wire.
+//
+// # Why go-redis is used in this way
+//
+//   - The caller's goroutine talks to the server, because handing a command to another one costs two wake-ups.
+//   - All connections to one primary belong to one private client, because each client adds a pool name to the metrics.
+//   - AutoPipeline is not used. All users of the client share it, and it splits batches between retryable and other
+//     commands. It also encodes arguments without sending them, so ownerArg would miscount copies.
+//   - go-redis silently retries commands after network errors, unless their method NoRetry returns true.
+//   - A Sentinel client is recognized by its address, "FailoverClient". It keeps a silent Sentinel for minutes, unless
+//     a dial ends with an error that is not one of package context.
 package link
 
 import (

@@ -21,7 +21,7 @@ import (
 //
 // So a Link makes sure that those pools have a connection, and replaces its own whenever that count
 // changes. The count also changes for other reasons, which costs a needless dial. A Guard notices most
-// generation sooner, but not for a user who may not ask the server who it is.
+// switches sooner, but not for a user who may not ask the server who it is.
 
 var errSwitched = errors.New("no reply, and another server may be the primary by now")
 
