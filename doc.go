@@ -40,9 +40,8 @@
 //
 // # Do something once among many replicas
 //
-// [Fill] computes a missing cache entry once.
-// [OnSchedule] runs a job once for each planned time and logs those that are missed; [Locker.Jobs] shows when each
-// last succeeded. [Locker.Lead] elects a leader for work that never ends.
+// [Fill] computes a missing cache entry once. [OnSchedule] logs the planned times that a job has missed, and
+// [Locker.Jobs] shows when each job last succeeded.
 //
 // # Keep late writers out
 //
@@ -72,8 +71,8 @@
 //
 // # Choose a store
 //
-// [New] takes a go-redis client of one server, a Sentinel set, a Cluster or a Ring. The same Locker runs on a
-// majority of Redis servers (package redlock), on etcd and ZooKeeper (store/etcd, store/zookeeper), within one
-// process (store/memory), in tests (holdfasttest), and on a [Store] of your own. [Locker.Guarantees] returns what a store
-// promises, and [RequireGuarantees] refuses less.
+// [New] takes a go-redis client of one server, a Sentinel set, a Cluster or a Ring; package store/redisconn
+// adapts other Redis clients. The same Locker runs on a majority of Redis servers (package redlock), on etcd and
+// ZooKeeper (store/etcd, store/zookeeper), within one process (store/memory), in tests (holdfasttest), and on a [Store]
+// of your own. [Locker.Guarantees] returns what a store promises, and [RequireGuarantees] refuses less.
 package holdfast

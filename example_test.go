@@ -56,7 +56,7 @@ func writeReport(context.Context) error {
 }
 
 func Example() {
-	locker, err := holdfast.New(client) // any go-redis client; one Locker per process
+	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:")) // any go-redis client; one Locker per process
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -66,7 +66,7 @@ type Observer struct {
 
 	// Older callbacks follow; new code should use those above. They have no context. Their key is the lock's, without
 	// the prefix; with [ForTick] and [EachTick] it contains the time of the tick.
-
+	//
 	// Acquired is called when a call has got the lock. attempts counts its requests to the store.
 	Acquired func(key string, wait time.Duration, attempts int)
 

@@ -49,7 +49,8 @@ func (s *Survey) Scan(ctx context.Context) (done float64, err error) {
 }
 
 // Locks returns the current state of the locks that it finds, at most 50,000, as [Locker.List] does. It also sets
-// [HolderInfo.Leads], and includes another library's lock if it has waiters. What it returns with an error is true, but not all.
+// [HolderInfo.Leads], and includes another library's lock if it has waiters. After an error the
+// locks that it returns are valid, but some are missing.
 func (s *Survey) Locks(ctx context.Context) (locks []LockInfo, err error) {
 	if err := s.l.check(ctx); err != nil {
 		return nil, err

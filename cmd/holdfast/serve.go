@@ -65,7 +65,7 @@ func serveFlags() []flagSpec {
 		set: func(i *invocation, text string) error { return i.serve.setLongHold(text) },
 	}, {
 		name: "leader", value: "KEY", summary: "show this key as a leader's (repeatable)",
-		details: "The page finds leaders by itself, except on a majority and those of an older holdfast.",
+		details: "Needed only on a majority, and for leaders that run an older holdfast.",
 		set: func(i *invocation, text string) error {
 			i.serve.page = append(i.serve.page, dashboard.WithLeaders(text))
 			return nil

@@ -1,6 +1,6 @@
 // Package otelholdfast reports the locks of a [holdfast.Locker] to OpenTelemetry, as metrics and spans.
 //
-//	locker, err := holdfast.New(client, otelholdfast.Instrument())
+//	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:"), otelholdfast.Instrument())
 //
 // Each acquisition has a span for its wait and a span for its hold, both children of the caller's span. With
 // [holdfast.WithInspect], the span of a wait links to the spans of the holders that it has waited for.

@@ -169,7 +169,8 @@ func (s *service) report() {
 	}
 }
 
-// ready reports whether this replica can take locks. Each probe takes one that nobody else wants.
+// ready reports whether this replica can take locks. Each probe takes one that nobody else wants. In an outage or a
+// failover of Redis all replicas fail it together, so remove it if the service is of any use without locks.
 func (s *service) ready(w http.ResponseWriter, r *http.Request) {
 	nothing := func(context.Context) error { return nil }
 	err := s.locker.Do(r.Context(), "health:"+rand.Text(), nothing, holdfast.WithWait(time.Second))

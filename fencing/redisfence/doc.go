@@ -3,10 +3,10 @@
 //
 //	f, err := redisfence.New(client)
 //	...
-//	err = f.Enter(ctx, "total:1", lock.Token(), fencing.By(lock.Owner()))
+//	err = f.Enter(ctx, "total:1", lock.Token(), fencing.By(lock.Claim().Owner))
 //	total := client.Get(ctx, "total:1") // after Enter: nobody older writes any more
 //	...
-//	err = f.Set(ctx, "total:1", newTotal, 0, lock.Token(), fencing.By(lock.Owner()))
+//	err = f.Set(ctx, "total:1", newTotal, 0, lock.Token(), fencing.By(lock.Claim().Owner))
 //
 // A lock is a key, too: a value on the same server must not have its name, or it overwrites
 // the lock. Take locks with a prefix of their own, by holdfast.WithPrefix("lock:").

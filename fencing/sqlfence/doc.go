@@ -8,7 +8,7 @@
 //	...
 //	tx, err := db.BeginTx(ctx, nil)
 //	...
-//	err = f.Raise(ctx, tx, "order:1", lock.Token(), fencing.By(lock.Owner()))
+//	err = f.Raise(ctx, tx, "order:1", lock.Token(), fencing.By(lock.Claim().Owner))
 //	// read and write in tx as you like, then:
 //	err = tx.Commit()
 //

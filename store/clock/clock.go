@@ -1,6 +1,5 @@
-// Package clock measures elapsed time as leases need it: the time that the
-// machine was suspended included. It is what a holdfast.Store counts its
-// leases by.
+// Package clock is for authors of stores. It measures elapsed time as leases need it, including the time that the
+// machine was suspended.
 //
 // Go's monotonic clock is CLOCK_MONOTONIC on Linux, which stands still while
 // the machine is suspended; a lease on a server does not. So the greater of it

@@ -1,4 +1,4 @@
-// Package group counts goroutines, and timers that will start some, so that the Close of a
+// Package group is for authors of stores. It counts goroutines, and timers that will start some, so that the Close of a
 // holdfast.Store can wait for them with a limit.
 package group
 

@@ -1,5 +1,5 @@
-// Package queue has the rules of limits and shared locks for a holdfast.Store that keeps one entry for each
-// holder and waiter, in the order of their creation, as those on etcd and ZooKeeper do. It talks to no server.
+// Package queue is for authors of stores. It has the rules of limits and shared locks for a store that keeps one entry for
+// each holder and waiter, in the order of their creation, as those on etcd and ZooKeeper do. It talks to no server.
 //
 // An exclusive entry holds the lock when it is the first. Any other holds it when its grant, with slots and token,
 // has been written into it. Whoever finds grants due writes them, also those of others.
