@@ -170,7 +170,7 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 			require.InDelta(t, 2, values(figSent), 0.1)
 		}
 	case "many", "distant":
-		checkCycles(t, d, values)
+		checkCycles(t, d, values, twoCommands)
 		if d.name == "bare go-redis" { // the end of the run may cut a cycle of each worker
 			require.InDelta(t, 2, values(figScripted), 64*2.5/(values(figRate)*smokeScale.cycles.Seconds()))
 		}
@@ -180,7 +180,7 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 	case "waiters":
 		require.Positive(t, values(figServerCPUShare))
 	case "rivals", "processes":
-		checkCycles(t, d, values)
+		checkCycles(t, d, values, twoCommands)
 		require.GreaterOrEqual(t, values(figMoved), 0.0)
 		require.LessOrEqual(t, values(figMoved), 100.0)
 		require.LessOrEqual(t, values(figWaitP50), values(figWaitP99))
@@ -220,16 +220,20 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 }
 
 func checkKind(t *testing.T, kind string, d description, values func(figure) float64) {
+	least := twoCommands
+	if d.name == "holdfast" {
+		least = 1 // holders of a group can share the command of their release
+	}
 	switch {
 	case kind == "leader":
 		require.Positive(t, values(figNextLeader))
 	case !d.bare && d.name != "holdfast":
 	case kind == "limit":
-		checkCycles(t, d, values)
+		checkCycles(t, d, values, least)
 		require.Greater(t, values(figAtOnce), 1.0)
 		require.LessOrEqual(t, values(figAtOnce), 16.0)
 	default:
-		checkCycles(t, d, values)
+		checkCycles(t, d, values, least)
 		require.Zero(t, values(figOverlaps), "a writer was not alone")
 	}
 }
@@ -243,17 +247,18 @@ func TestReadersOverlapOnlyWithWriters(t *testing.T) {
 	require.Equal(t, 2, h.mostAtOnce())
 }
 
-func checkCycles(t *testing.T, d description, values func(figure) float64) {
+// twoCommands is what an acquisition and a release need, less the cycles that the end of a run cuts off.
+const twoCommands = 1.9
+
+func checkCycles(t *testing.T, d description, values func(figure) float64, leastCommands float64) {
 	t.Helper()
 	require.Positive(t, values(figRate))
 	require.LessOrEqual(t, values(figLeast), values(figMost))
 	require.Positive(t, values(figMost))
-	least := 1.9
 	if d.name == "holdfast" {
-		least = 1 // holders of a group can share the command of their release
 		require.Zero(t, values(figFailures)+values(figStuck))
 	}
-	require.GreaterOrEqual(t, values(figSent), least, "%s cannot do with fewer commands", d.name)
+	require.GreaterOrEqual(t, values(figSent), leastCommands, "%s cannot do with fewer commands", d.name)
 }
 
 // A run that is broken off leaves nothing behind either.
