@@ -17,7 +17,7 @@ const settleLimit = 2 * time.Second
 // settleUnknown gives back the key of an acquisition that has failed, one of whose attempts may have
 // taken it or may yet. deleted says that it has just been released.
 func (l *Locker) settleUnknown(k *Lock, deleted bool) {
-	l.settler.Add(settle.Entry{Lease: k.longestLease(), Deleted: deleted, Answered: k.cleaned})
+	l.settler.Add(settle.Entry{Lease: k.longestLease(), MayAcquire: true, Deleted: deleted, Answered: k.cleaned})
 }
 
 // settleLost gives back the key of a lock whose validity has ended, and which a late answer says has been

@@ -190,7 +190,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 
 func (l *Locker) settleTaken(taken []takenLock) {
 	for _, t := range taken {
-		l.settler.Add(settle.Entry{Lease: t.Lease})
+		l.settler.Add(settle.Entry{Lease: t.Lease, MayAcquire: true})
 	}
 }
 

@@ -1,11 +1,15 @@
 // Package settle gives back what a call without an answer may have taken: a lock whose reply was lost,
 // a place in a queue, or a lock whose release did not get through. It releases in the background, by
 // owner value, until the server answers or every lease that can have started has ended.
+//
+// A frozen server runs the commands in its buffers when it resumes, so their leases start only then. An abandoned
+// acquisition therefore waits longer for a server that is silent.
 package settle
 
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,6 +23,11 @@ import (
 const (
 	// FirstCalls is how many releases go to a server that has not answered yet.
 	FirstCalls = 4
+
+	// MaxFreeze is how long beyond its TTL an entry with MayAcquire waits for a silent server. At most MaxPatient
+	// entries do so, the earliest: later commands have mostly found no connection.
+	MaxFreeze  = 10 * time.Minute
+	MaxPatient = 10_000
 
 	firstPause = 20 * time.Millisecond
 	maxPause   = time.Second
@@ -38,6 +47,8 @@ type Entry struct {
 	Delay time.Duration
 	// KeepUntil is the moment until which the key is to stay, see Lease.Keep.
 	KeepUntil clock.Instant
+	// MayAcquire says that an abandoned command may still take the lock.
+	MayAcquire bool
 	// Once says that no abandoned command can still run, so that one answer is enough.
 	Once bool
 	// Deleted says that the key has just been deleted, so that only the further looks are left.
@@ -50,6 +61,17 @@ type Entry struct {
 	index        schedule.Index
 	tries, looks int
 	unsure       bool
+	timedOut     bool // a try has ended with a timeout
+	patient      bool // it waits for a frozen server, and has had no answer yet
+}
+
+// expired reports whether every lease that e can have started has ended by t.
+func (e *Entry) expired(t clock.Instant) bool {
+	silent := e.timedOut || e.tries == 0 // without a try it has waited behind others that hang
+	if e.patient && silent {
+		return e.end.Add(MaxFreeze) <= t
+	}
+	return e.end <= t
 }
 
 // Config is what a Settler needs.
@@ -72,6 +94,7 @@ type Settler struct {
 	open    schedule.Heap[*Entry]
 	rounds  map[any]*round // by server
 	running bool
+	patient int           // how many entries are patient
 	last    clock.Instant // the end of the last tries; 0: Finish has not been called
 }
 
@@ -82,6 +105,7 @@ type round struct {
 	due    []*Entry // first come first served
 	flying int
 	room   int
+	swept  clock.Instant // when the expired entries were last removed from due
 }
 
 // New returns a Settler.
@@ -101,6 +125,10 @@ func (s *Settler) Add(e Entry) {
 	e.due, e.end = now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if e.MayAcquire && !e.Deleted && s.patient < MaxPatient {
+		e.patient = true
+		s.patient++
+	}
 	s.open.Add(&e)
 	if s.rouse(); !s.running {
 		s.running = true
@@ -184,12 +212,17 @@ func (s *Settler) send(due []*Entry) {
 // start starts as many tries of a round as may be under way, and ends it when none is; mu is held.
 func (s *Settler) start(r *round) {
 	now := clock.Now()
+	if now.Sub(r.swept) >= maxPause {
+		s.sweep(r, now)
+	}
 	for len(r.due) > 0 && r.flying < r.room {
 		e := r.due[0]
 		r.due[0] = nil
 		r.due = r.due[1:]
-		if e.end <= now || s.last != 0 && s.last <= now {
-			continue // every lease that it can have started has ended, or nobody waits
+		nobodyWaits := s.last != 0 && s.last <= now
+		if nobodyWaits || e.expired(now) {
+			s.endPatience(e)
+			continue
 		}
 		r.flying++
 		s.config.Group.Start(func() { s.try(r, e) }) // ends within the limit of Release
@@ -197,6 +230,26 @@ func (s *Settler) start(r *round) {
 	if r.flying == 0 {
 		delete(s.rounds, r.server)
 		s.rouse()
+	}
+}
+
+// sweep removes the expired entries of a round, which would pile up behind the patient ones; mu is held.
+func (s *Settler) sweep(r *round, now clock.Instant) {
+	r.swept = now
+	r.due = slices.DeleteFunc(r.due, func(e *Entry) bool {
+		if !e.expired(now) {
+			return false
+		}
+		s.endPatience(e)
+		return true
+	})
+}
+
+// endPatience lets another entry be patient in place of e; mu is held.
+func (s *Settler) endPatience(e *Entry) {
+	if e.patient {
+		e.patient = false
+		s.patient--
 	}
 }
 
@@ -217,6 +270,8 @@ func (s *Settler) try(r *round, e *Entry) {
 	if s.goesOn(e, answered, err) {
 		s.open.Add(e)
 		s.rouse()
+	} else {
+		s.endPatience(e)
 	}
 	s.start(r)
 }
@@ -228,14 +283,27 @@ func (s *Settler) goesOn(e *Entry, answered bool, err error) bool {
 	case answered && e.Once, answered && e.Deleted && (finished || e.looks == maxLooks):
 		return false
 	case answered:
+		if e.patient { // its lease may start only now
+			e.end = now.Add(e.Lease.TTL + 2*lookAgain)
+			s.endPatience(e)
+		}
 		e.due = now.Add(lookAgain << e.looks)
 		e.Deleted, e.looks = true, e.looks+1
 	case errors.Is(err, refusal.ErrClosed) || finished:
 		return false // it is left to its TTL
 	default:
 		e.unsure = e.unsure || refusal.MayHaveRun(err)
+		e.timedOut = e.timedOut || isTimeout(err)
 		e.tries++
 		e.due = now.Add(schedule.Backoff(e.tries, firstPause, maxPause))
 	}
-	return e.due <= e.end
+	return !e.expired(e.due)
+}
+
+func isTimeout(err error) bool {
+	timeout, ok := errors.AsType[interface {
+		error
+		Timeout() bool
+	}](err)
+	return ok && timeout.Timeout()
 }

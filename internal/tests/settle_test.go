@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -173,5 +174,103 @@ func TestSettledDespiteRefusal(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Equal(t, 1, refusal.Fired())
 		require.False(t, m.Exists("k"))
+	})
+}
+
+// A frozen server runs an abandoned acquisition when it resumes, and the lease starts only then.
+func TestAcquireRunsAfterALongFreeze(t *testing.T) {
+	calls := map[string]func(ctx context.Context, l *Locker) error{
+		"one attempt": func(ctx context.Context, l *Locker) error { return l.Do(ctx, "k", noWork, WithWait(0)) },
+		"a wait":      func(ctx context.Context, l *Locker) error { return l.Do(ctx, "k", noWork, WithWait(5*time.Second)) },
+		"a place":     func(ctx context.Context, l *Locker) error { return l.Do(ctx, "k", noWork, WithWait(0), WithLimit(2)) },
+		"several": func(ctx context.Context, l *Locker) error {
+			return l.DoAll(ctx, []string{"k", "{k}2"}, noWork, WithWait(0))
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+				l := n.warmLocker(t, -1)
+				require.NoError(t, call(t.Context(), l))
+				resume := freezeAt(n, faultproxy.AnyOf("SET", "EVALSHA"))
+				require.ErrorIs(t, call(t.Context(), l), ErrUnavailable)
+				time.Sleep(5 * time.Minute)
+				resume()
+				require.True(t, m.Exists("k"), "the acquisition has run")
+				time.Sleep(8 * time.Second)
+				require.Empty(t, m.Keys())
+			})
+		})
+	}
+}
+
+// The call of a waiter takes a lock that has expired during the freeze.
+func TestWaiterRunsAfterALongFreeze(t *testing.T) {
+	topologyBubbles(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := n.warmLocker(t, -1)
+		wait := func() error { return l.Do(t.Context(), "k", noWork, WithWait(5*time.Second)) }
+		require.NoError(t, memClient(t, m).Set(t.Context(), "k", "another library", defaultTTL).Err())
+		require.ErrorIs(t, wait(), ErrNotAcquired) // the server knows the scripts now
+		time.Sleep(10 * time.Second)
+		resume := freezeAt(n, isScript)
+		require.Error(t, wait())
+		time.Sleep(5 * time.Minute)
+		resume()
+		require.True(t, m.Exists("k"), "the call has run")
+		time.Sleep(8 * time.Second)
+		require.Empty(t, m.Keys())
+	})
+}
+
+// freezeAt lets the server stop just before it runs the next command that matches.
+func freezeAt(n *network, match func(cmd []string) bool) (resume func()) {
+	held := n.onNext(match, faultproxy.HoldRequest())
+	others := n.Inject(faultproxy.Rule{Match: func([]string) bool { return held.Fired() > 0 }, Do: faultproxy.Hang()})
+	return func() {
+		held.Release()
+		synctest.Wait()
+		others.Remove()
+	}
+}
+
+// Beyond their TTL, only the earliest acquisitions wait for a silent server. Each freeze has the whole number.
+func TestSettleKeepsFewForASilentServer(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", loseReply)
+		l := fakeLocker(t, s, WithTTL(time.Second))
+		for range 2 {
+			hangs(s)
+			keys := orphans(t, l, "hung", settle.MaxPatient+100)
+			time.Sleep(time.Minute)
+			released := map[string]bool{}
+			s.inject("release", func(c *fakeCall) error {
+				s.locked(func() { released[c.Key] = true })
+				return c.run()
+			})
+			idleSoon(t)
+			s.locked(func() {
+				require.Len(t, released, settle.MaxPatient)
+				for _, key := range keys[:settle.MaxPatient] {
+					require.True(t, released[key], key)
+				}
+			})
+		}
+	})
+}
+
+func TestSettleGivesUp(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", loseReply)
+		l := fakeLocker(t, s)
+
+		s.inject("release", func(*fakeCall) error { return errors.New("connection refused") })
+		orphans(t, l, "down", 1)
+		time.Sleep(defaultTTL)
+		idleSoon(t)
+
+		hangs(s)
+		orphans(t, l, "hung", 1)
+		time.Sleep(defaultTTL + settle.MaxFreeze)
+		idleSoon(t)
 	})
 }
