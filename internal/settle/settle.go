@@ -24,9 +24,10 @@ const (
 	// FirstCalls is how many releases go to a server that has not answered yet.
 	FirstCalls = 4
 
-	// MaxFreeze is how long beyond its TTL an entry with MayAcquire waits for a silent server. At most MaxPatient
-	// entries do so, the earliest: later commands have mostly found no connection.
-	MaxFreeze  = 10 * time.Minute
+	// MaxFreeze is how long beyond its TTL an entry with MayAcquire waits for a silent server.
+	MaxFreeze = 10 * time.Minute
+
+	// MaxPatient is how many entries do so. They are the earliest: later commands have mostly found no connection.
 	MaxPatient = 10_000
 
 	firstPause = 20 * time.Millisecond
