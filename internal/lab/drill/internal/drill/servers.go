@@ -129,7 +129,7 @@ func (s *servers) addrs() []string {
 // leftFor is how long keys may stay after the end of a trial: the details of waiters have a TTL of 5 s.
 const leftFor = 7 * time.Second
 
-// left waits until there are no keys of a batch, but for fencing counters, which it deletes. It
+// left waits until there are no keys of a batch, but for counters and records of jobs, which it deletes. It
 // returns those that stay.
 func (s *servers) left(k Kind, batch string) (keys []string, err error) {
 	if x := k.foundation(); x != nil {
@@ -160,6 +160,11 @@ func (s *servers) left(k Kind, batch string) (keys []string, err error) {
 	return keys, err
 }
 
+// staysByDesign reports whether a key outlives its lock: a counter of tokens, or the record of a job's failure.
+func staysByDesign(key string) bool {
+	return strings.HasSuffix(key, ":fence") || strings.HasSuffix(key, ":readers") || strings.Contains(key, ":tick:failed:")
+}
+
 func appendKeys(keys []string, c *redis.Client, batch string) ([]string, error) {
 	ctx := context.Background()
 	found, err := c.Keys(ctx, "*"+batch+"*").Result()
@@ -167,10 +172,10 @@ func appendKeys(keys []string, c *redis.Client, batch string) ([]string, error) 
 		return keys, fmt.Errorf("looking for keys that are left: %w", err)
 	}
 	for _, key := range found {
-		if !strings.HasSuffix(key, ":fence") && !strings.HasSuffix(key, ":readers") {
+		if !staysByDesign(key) {
 			keys = append(keys, key)
 		} else if err := c.Unlink(ctx, key).Err(); err != nil && !strings.HasPrefix(err.Error(), "READONLY") {
-			return keys, fmt.Errorf("deleting fencing counters: %w", err)
+			return keys, fmt.Errorf("deleting counters and records: %w", err)
 		}
 	}
 	return keys, nil
