@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -16,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // listeners are the connections on which somebody has subscribed. They can die without an error, as behind
@@ -131,4 +133,40 @@ func TestManyWaitersKeepTheirSubscription(t *testing.T) {
 		})
 		require.EqualValues(t, 2, subscribed.Load())
 	})
+}
+
+// miniredis.Dial returns a connection without buffers, on which the server stops reading until its replies are read.
+func TestManyChannelsAtOnceOnAPipe(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const keys = 200
+		l := memLocker(t, m)
+		go followLeaders(t.Context(), l, "stays") // so that the others must unsubscribe
+		brief := cancelledAfter(t, time.Second)
+		for i := range keys {
+			go followLeaders(brief, l, fmt.Sprint("k", i))
+		}
+		synctest.Wait()
+		require.Len(t, m.PubSubChannels(""), keys+1)
+		time.Sleep(2 * time.Second)
+		require.Len(t, m.PubSubChannels(""), 1)
+	})
+}
+
+func TestManyChannelsNeedNoRoundTripEach(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		const keys = 200
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Do: faultproxy.DropReply()})
+		l := newTestLocker(t, n.client(t))
+		for i := range keys {
+			go followLeaders(t.Context(), l, fmt.Sprint("k", i))
+		}
+		time.Sleep(100 * time.Millisecond)
+		require.Len(t, m.PubSubChannels(""), keys)
+	})
+}
+
+// followLeaders keeps the channel of a key subscribed until ctx is canceled.
+func followLeaders(ctx context.Context, l *Locker, key string) {
+	for range l.Leaders(ctx, key) {
+	}
 }

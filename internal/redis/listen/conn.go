@@ -18,6 +18,12 @@ const (
 	probeLimit = 5 * time.Second
 )
 
+// go-redis receives nothing while it writes, and a server on a net.Pipe, such as miniredis in a test, stops reading
+// while its replies are unread. Commands that are sent ahead of their replies would deadlock the two, so each waits for
+// the confirmation of the previous one. A batch of changes waits for maxPacing in all: on a network, a round trip for each
+// channel would be too slow. A pipe that takes longer can still block until the client's write timeout.
+const maxPacing = 10 * time.Millisecond
+
 // conn is the connection to one server. It is guarded by Listener.mu.
 type conn struct {
 	server  wire.Subscriber
@@ -25,6 +31,7 @@ type conn struct {
 	ctx     context.Context // ends when it is closed
 	cancel  context.CancelFunc
 	wake    chan struct{} // one element: there are changes
+	replied chan struct{} // one element: a confirmation has been received
 
 	changes  []change
 	channels int
@@ -48,7 +55,10 @@ type change struct {
 func (l *Listener) connect(server wire.Subscriber, sharded bool) *conn {
 	c := l.conns[server]
 	if c == nil {
-		c = &conn{server: server, sharded: sharded, wake: make(chan struct{}, 1), leaving: map[string]int{}, heardAt: clock.Now()}
+		c = &conn{
+			server: server, sharded: sharded, leaving: map[string]int{}, heardAt: clock.Now(),
+			wake: make(chan struct{}, 1), replied: make(chan struct{}, 1),
+		}
 		c.ctx, c.cancel = context.WithCancel(l.ctx)
 		l.conns[server] = c
 		l.start(c, func() error { return l.write(c) })
@@ -88,10 +98,26 @@ func (l *Listener) start(c *conn, run func() error) {
 // send queues a change; Listener.mu is held.
 func (c *conn) send(ch change) {
 	c.changes = append(c.changes, ch)
+	notify(c.wake)
+}
+
+func notify(ch chan<- struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case ch <- struct{}{}:
 	default:
 	}
+}
+
+// awaitReply waits for a confirmation, at most for limit, and returns how long it has waited.
+func (c *conn) awaitReply(limit time.Duration) time.Duration {
+	start, timeout := clock.Now(), time.NewTimer(limit)
+	defer timeout.Stop()
+	select {
+	case <-c.replied:
+	case <-timeout.C:
+	case <-c.ctx.Done():
+	}
+	return clock.Now().Sub(start)
 }
 
 // write sends the changes, one by one because their channels may be in different slots.
@@ -118,7 +144,11 @@ func (l *Listener) write(c *conn) error {
 		if c.ctx.Err() != nil { // its last channels have ended together, and need no command
 			return c.ctx.Err()
 		}
+		pacing := maxPacing
 		for _, ch := range changes {
+			if reading && pacing > 0 {
+				pacing -= c.awaitReply(pacing)
+			}
 			command := off
 			if ch.on {
 				command = on
@@ -147,6 +177,7 @@ func (l *Listener) read(c *conn, ps wire.PubSub) error {
 			c.heardAt, c.misses = clock.Early(), 0
 			l.mu.Unlock()
 		case strings.HasSuffix(m.Kind, "subscribe"):
+			notify(c.replied)
 			if l.confirmed(c, m) {
 				l.config.Subscribed(m.Channel)
 			}
