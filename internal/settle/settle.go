@@ -58,21 +58,12 @@ type Entry struct {
 	// look, and unsure that an earlier try may have run.
 	Answered func(err error, first, unsure bool)
 
+	added        clock.Instant
 	due, end     clock.Instant
 	index        schedule.Index
 	tries, looks int
 	unsure       bool
-	timedOut     bool // a try has ended with a timeout
 	patient      bool // it waits for a frozen server, and has had no answer yet
-}
-
-// expired reports whether every lease that e can have started has ended by t.
-func (e *Entry) expired(t clock.Instant) bool {
-	silent := e.timedOut || e.tries == 0 // without a try it has waited behind others that hang
-	if e.patient && silent {
-		return e.end.Add(MaxFreeze) <= t
-	}
-	return e.end <= t
 }
 
 // Config is what a Settler needs.
@@ -91,22 +82,46 @@ type Settler struct {
 	config Config
 	wake   chan struct{} // one element
 
-	mu      sync.Mutex
-	open    schedule.Heap[*Entry]
-	rounds  map[any]*round // by server
-	running bool
-	patient int           // how many entries are patient
-	last    clock.Instant // the end of the last tries; 0: Finish has not been called
+	mu       sync.Mutex
+	open     schedule.Heap[*Entry]
+	rounds   map[any]*round // by server
+	running  bool
+	patient  int           // how many entries are patient
+	timedOut clock.Instant // when a try last ended with a timeout
+	last     clock.Instant // the end of the last tries; 0: Finish has not been called
 }
 
 // round is what one server is to be asked now, so that one that hangs delays no other. Each answer
 // lets one try more be under way: a server that is far away gets many, one that hangs few.
 type round struct {
-	server any
-	due    []*Entry // first come first served
-	flying int
-	room   int
-	swept  clock.Instant // when the expired entries were last removed from due
+	server       any
+	releases     []*Entry // first come first served
+	acquisitions []*Entry // those with MayAcquire come after all releases: most have taken nothing
+	flying       int
+	room         int
+	swept        clock.Instant // when the expired entries were last removed
+}
+
+func (r *round) add(e *Entry) {
+	if e.MayAcquire {
+		r.acquisitions = append(r.acquisitions, e)
+	} else {
+		r.releases = append(r.releases, e)
+	}
+}
+
+func (r *round) waiting() int { return len(r.releases) + len(r.acquisitions) }
+
+// next removes and returns the entry whose turn it is. One must be waiting.
+func (r *round) next() *Entry {
+	queue := &r.releases
+	if len(r.releases) == 0 {
+		queue = &r.acquisitions
+	}
+	e := (*queue)[0]
+	(*queue)[0] = nil
+	*queue = (*queue)[1:]
+	return e
 }
 
 // New returns a Settler.
@@ -123,7 +138,7 @@ func (s *Settler) Add(e Entry) {
 	if e.Deleted {
 		e.Delay = lookAgain
 	}
-	e.due, e.end = now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
+	e.added, e.due, e.end = now, now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e.MayAcquire && !e.Deleted && s.patient < MaxPatient {
@@ -204,7 +219,7 @@ func (s *Settler) send(due []*Entry) {
 			r = &round{server: server, room: FirstCalls}
 			s.rounds[server] = r
 		}
-		r.due = append(r.due, e)
+		r.add(e)
 		s.start(r)
 		s.mu.Unlock()
 	}
@@ -216,12 +231,10 @@ func (s *Settler) start(r *round) {
 	if now.Sub(r.swept) >= maxPause {
 		s.sweep(r, now)
 	}
-	for len(r.due) > 0 && r.flying < r.room {
-		e := r.due[0]
-		r.due[0] = nil
-		r.due = r.due[1:]
+	for r.waiting() > 0 && r.flying < r.room {
+		e := r.next()
 		nobodyWaits := s.last != 0 && s.last <= now
-		if nobodyWaits || e.expired(now) {
+		if nobodyWaits || s.expired(e, now) {
 			s.endPatience(e)
 			continue
 		}
@@ -234,16 +247,26 @@ func (s *Settler) start(r *round) {
 	}
 }
 
+// expired reports whether every lease that e can have started has ended by t; mu is held.
+func (s *Settler) expired(e *Entry, t clock.Instant) bool {
+	silent := s.timedOut > e.added || e.tries == 0 // without a try it has waited behind others that hang
+	if e.patient && silent {
+		return e.end.Add(MaxFreeze) <= t
+	}
+	return e.end <= t
+}
+
 // sweep removes the expired entries of a round, which would pile up behind the patient ones; mu is held.
 func (s *Settler) sweep(r *round, now clock.Instant) {
 	r.swept = now
-	r.due = slices.DeleteFunc(r.due, func(e *Entry) bool {
-		if !e.expired(now) {
+	drop := func(e *Entry) bool {
+		if !s.expired(e, now) {
 			return false
 		}
 		s.endPatience(e)
 		return true
-	})
+	}
+	r.releases, r.acquisitions = slices.DeleteFunc(r.releases, drop), slices.DeleteFunc(r.acquisitions, drop)
 }
 
 // endPatience lets another entry be patient in place of e; mu is held.
@@ -294,11 +317,13 @@ func (s *Settler) goesOn(e *Entry, answered bool, err error) bool {
 		return false // it is left to its TTL
 	default:
 		e.unsure = e.unsure || refusal.MayHaveRun(err)
-		e.timedOut = e.timedOut || isTimeout(err)
+		if isTimeout(err) {
+			s.timedOut = now
+		}
 		e.tries++
 		e.due = now.Add(schedule.Backoff(e.tries, firstPause, maxPause))
 	}
-	return !e.expired(e.due)
+	return !s.expired(e, e.due)
 }
 
 func isTimeout(err error) bool {

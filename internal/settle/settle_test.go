@@ -2,6 +2,9 @@ package settle
 
 import (
 	"context"
+	"errors"
+	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,17 +19,7 @@ import (
 // Acquisitions go on failing while a server is silent. The memory for them must not grow all that time.
 func TestEntriesDoNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var goroutines group.Group
-		s := New(Config{
-			Release: func(store.Lease) error {
-				time.Sleep(2 * time.Second)
-				return context.DeadlineExceeded
-			},
-			ServerOf: func(context.Context, string) any { return nil }, MaxCalls: FirstCalls, Group: &goroutines,
-		})
-		defer goroutines.Wait(time.Minute)
-		defer func() { s.Finish(clock.Now()) }()
-
+		s := newFrozenServer(t).Settler
 		const perSecond = 500
 		for range 60 {
 			for range perSecond {
@@ -37,6 +30,102 @@ func TestEntriesDoNotPileUp(t *testing.T) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		require.Equal(t, MaxPatient, s.patient)
-		require.Less(t, len(s.rounds[nil].due), MaxPatient+10*perSecond)
+		require.Less(t, s.rounds[nil].waiting(), MaxPatient+10*perSecond)
+	})
+}
+
+// frozenServer is a server that times out until it is given another way to reply.
+type frozenServer struct {
+	*Settler
+
+	mu       sync.Mutex
+	delay    time.Duration
+	err      error
+	released map[string]int // how often, by key
+}
+
+func newFrozenServer(t *testing.T) *frozenServer {
+	var goroutines group.Group
+	f := &frozenServer{delay: 2 * time.Second, err: context.DeadlineExceeded, released: map[string]int{}}
+	f.Settler = New(Config{
+		Release: f.release, ServerOf: func(context.Context, string) any { return nil }, MaxCalls: FirstCalls, Group: &goroutines,
+	})
+	t.Cleanup(func() {
+		f.Finish(clock.Now())
+		goroutines.Wait(time.Minute)
+	})
+	return f
+}
+
+func (f *frozenServer) release(lease store.Lease) error {
+	f.mu.Lock()
+	delay, err := f.delay, f.err
+	if err == nil {
+		f.released[lease.Key]++
+	}
+	f.mu.Unlock()
+	time.Sleep(delay)
+	return err
+}
+
+func (f *frozenServer) replyWith(delay time.Duration, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.delay, f.err = delay, err
+}
+
+func (f *frozenServer) releases(key string) int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.released[key]
+}
+
+// abandon adds n abandoned acquisitions, and returns their keys.
+func (f *frozenServer) abandon(n int) (keys []string) {
+	for i := range n {
+		key := strconv.Itoa(i)
+		f.Add(Entry{Lease: store.Lease{Key: key, TTL: 30 * time.Second}, MayAcquire: true})
+		keys = append(keys, key)
+	}
+	return keys
+}
+
+// The key of a failed release surely keeps others out, while most abandoned acquisitions never reached the server.
+func TestReleaseGoesBeforeAbandonedAcquisitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFrozenServer(t)
+		f.abandon(MaxPatient)
+		time.Sleep(2 * time.Minute)
+		f.Add(Entry{Lease: store.Lease{Key: "held", TTL: 30 * time.Second}})
+		f.replyWith(50*time.Millisecond, nil)
+		time.Sleep(3 * time.Second)
+		require.Positive(t, f.releases("held"))
+	})
+}
+
+func TestOtherErrorsDoNotEndTheWaitForAFrozenServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFrozenServer(t)
+		keys := f.abandon(500)
+		time.Sleep(time.Minute)
+		f.replyWith(time.Millisecond, errors.New("connection reset by peer"))
+		time.Sleep(3 * time.Second)
+		f.replyWith(time.Millisecond, nil)
+		time.Sleep(3 * time.Second)
+		for _, key := range keys {
+			require.Positive(t, f.releases(key), key)
+		}
+	})
+}
+
+// A server that resumes may run the acquisition after the first release.
+func TestReleaseIsRepeatedAfterALongFreeze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFrozenServer(t)
+		keys := f.abandon(1)
+		time.Sleep(5 * time.Minute)
+		f.replyWith(time.Millisecond, nil)
+		time.Sleep(time.Minute)
+		require.Equal(t, 1+maxLooks, f.releases(keys[0]))
 	})
 }
