@@ -170,3 +170,26 @@ func followLeaders(ctx context.Context, l *Locker, key string) {
 	for range l.Leaders(ctx, key) {
 	}
 }
+
+func TestCloseAmidManySubscriptionsOnAPipe(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const keys = 200
+		l := memLocker(t, m)
+		_, err := l.Leader(t.Context(), "k") // which starts the server
+		require.ErrorIs(t, err, ErrNotHeld)
+		var subscribed atomic.Int32
+		m.Server().SetPreHook(func(_ *server.Peer, cmd string, _ ...string) bool {
+			if cmd == "SUBSCRIBE" && subscribed.Add(1) <= 3 {
+				time.Sleep(2 * time.Millisecond) // the others queue up meanwhile
+			}
+			return false
+		})
+		for i := range keys {
+			go followLeaders(t.Context(), l, fmt.Sprint("k", i))
+		}
+		time.Sleep(5 * time.Millisecond)
+		require.NoError(t, l.Close())
+		time.Sleep(time.Second)
+		require.EqualValues(t, 3, subscribed.Load())
+	})
+}

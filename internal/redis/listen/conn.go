@@ -141,13 +141,13 @@ func (l *Listener) write(c *conn) error {
 		changes := c.changes
 		c.changes = nil
 		l.mu.Unlock()
-		if c.ctx.Err() != nil { // its last channels have ended together, and need no command
-			return c.ctx.Err()
-		}
 		pacing := maxPacing
 		for _, ch := range changes {
 			if reading && pacing > 0 {
 				pacing -= c.awaitReply(pacing)
+			}
+			if c.ctx.Err() != nil { // the channels of a closed connection need no command
+				return c.ctx.Err()
 			}
 			command := off
 			if ch.on {
