@@ -58,11 +58,11 @@ type Entry struct {
 	// look, and unsure that an earlier try may have run.
 	Answered func(err error, first, unsure bool)
 
-	added        clock.Instant
 	due, end     clock.Instant
 	index        schedule.Index
 	tries, looks int
 	unsure       bool
+	timedOut     bool // its server has timed out in a round in which it was tried
 	patient      bool // it waits for a frozen server, and has had no answer yet
 }
 
@@ -82,46 +82,12 @@ type Settler struct {
 	config Config
 	wake   chan struct{} // one element
 
-	mu       sync.Mutex
-	open     schedule.Heap[*Entry]
-	rounds   map[any]*round // by server
-	running  bool
-	patient  int           // how many entries are patient
-	timedOut clock.Instant // when a try last ended with a timeout
-	last     clock.Instant // the end of the last tries; 0: Finish has not been called
-}
-
-// round is what one server is to be asked now, so that one that hangs delays no other. Each answer
-// lets one try more be under way: a server that is far away gets many, one that hangs few.
-type round struct {
-	server       any
-	releases     []*Entry // first come first served
-	acquisitions []*Entry // those with MayAcquire come after all releases: most have taken nothing
-	flying       int
-	room         int
-	swept        clock.Instant // when the expired entries were last removed
-}
-
-func (r *round) add(e *Entry) {
-	if e.MayAcquire {
-		r.acquisitions = append(r.acquisitions, e)
-	} else {
-		r.releases = append(r.releases, e)
-	}
-}
-
-func (r *round) waiting() int { return len(r.releases) + len(r.acquisitions) }
-
-// next removes and returns the entry whose turn it is. One must be waiting.
-func (r *round) next() *Entry {
-	queue := &r.releases
-	if len(r.releases) == 0 {
-		queue = &r.acquisitions
-	}
-	e := (*queue)[0]
-	(*queue)[0] = nil
-	*queue = (*queue)[1:]
-	return e
+	mu      sync.Mutex
+	open    schedule.Heap[*Entry]
+	rounds  map[any]*round // by server
+	running bool
+	patient int           // how many entries are patient
+	last    clock.Instant // the end of the last tries; 0: Finish has not been called
 }
 
 // New returns a Settler.
@@ -138,7 +104,7 @@ func (s *Settler) Add(e Entry) {
 	if e.Deleted {
 		e.Delay = lookAgain
 	}
-	e.added, e.due, e.end = now, now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
+	e.due, e.end = now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e.MayAcquire && !e.Deleted && s.patient < MaxPatient {
@@ -234,7 +200,7 @@ func (s *Settler) start(r *round) {
 	for r.waiting() > 0 && r.flying < r.room {
 		e := r.next()
 		nobodyWaits := s.last != 0 && s.last <= now
-		if nobodyWaits || s.expired(e, now) {
+		if nobodyWaits || r.expired(e, now) {
 			s.endPatience(e)
 			continue
 		}
@@ -247,20 +213,11 @@ func (s *Settler) start(r *round) {
 	}
 }
 
-// expired reports whether every lease that e can have started has ended by t; mu is held.
-func (s *Settler) expired(e *Entry, t clock.Instant) bool {
-	silent := s.timedOut > e.added || e.tries == 0 // without a try it has waited behind others that hang
-	if e.patient && silent {
-		return e.end.Add(MaxFreeze) <= t
-	}
-	return e.end <= t
-}
-
 // sweep removes the expired entries of a round, which would pile up behind the patient ones; mu is held.
 func (s *Settler) sweep(r *round, now clock.Instant) {
 	r.swept = now
 	drop := func(e *Entry) bool {
-		if !s.expired(e, now) {
+		if !r.expired(e, now) {
 			return false
 		}
 		s.endPatience(e)
@@ -291,7 +248,7 @@ func (s *Settler) try(r *round, e *Entry) {
 	if r.room = min(r.room+1, s.config.MaxCalls); !answered {
 		r.room = FirstCalls
 	}
-	if s.goesOn(e, answered, err) {
+	if s.goesOn(r, e, answered, err) {
 		s.open.Add(e)
 		s.rouse()
 	} else {
@@ -301,7 +258,7 @@ func (s *Settler) try(r *round, e *Entry) {
 }
 
 // goesOn takes in the result of a try, and reports whether there is to be another one; mu is held.
-func (s *Settler) goesOn(e *Entry, answered bool, err error) bool {
+func (s *Settler) goesOn(r *round, e *Entry, answered bool, err error) bool {
 	now, finished := clock.Now(), s.last != 0
 	switch {
 	case answered && e.Once, answered && e.Deleted && (finished || e.looks == maxLooks):
@@ -317,13 +274,12 @@ func (s *Settler) goesOn(e *Entry, answered bool, err error) bool {
 		return false // it is left to its TTL
 	default:
 		e.unsure = e.unsure || refusal.MayHaveRun(err)
-		if isTimeout(err) {
-			s.timedOut = now
-		}
+		r.timedOut = r.timedOut || isTimeout(err)
+		e.timedOut = e.timedOut || r.timedOut
 		e.tries++
 		e.due = now.Add(schedule.Backoff(e.tries, firstPause, maxPause))
 	}
-	return !s.expired(e, e.due)
+	return !r.expired(e, e.due)
 }
 
 func isTimeout(err error) bool {

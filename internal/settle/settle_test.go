@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -91,7 +93,7 @@ func (f *frozenServer) abandon(n int) (keys []string) {
 }
 
 // The key of a failed release surely keeps others out, while most abandoned acquisitions never reached the server.
-func TestReleaseGoesBeforeAbandonedAcquisitions(t *testing.T) {
+func TestReleaseDoesNotWaitBehindAbandonedAcquisitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFrozenServer(t)
 		f.abandon(MaxPatient)
@@ -127,5 +129,54 @@ func TestReleaseIsRepeatedAfterALongFreeze(t *testing.T) {
 		f.replyWith(time.Millisecond, nil)
 		time.Sleep(time.Minute)
 		require.Equal(t, 1+maxLooks, f.releases(keys[0]))
+	})
+}
+
+// twoServers returns a Settler on which keys that begin with "hung" time out, and all others are refused.
+// It counts the tries of the latter.
+func twoServers(t *testing.T, serverOf func(key string) string) (*Settler, *atomic.Int32) {
+	var goroutines group.Group
+	refused := new(atomic.Int32)
+	s := New(Config{
+		Release: func(lease store.Lease) error {
+			if strings.HasPrefix(lease.Key, "hung") {
+				time.Sleep(2 * time.Second)
+				return context.DeadlineExceeded
+			}
+			refused.Add(1)
+			return errors.New("connection refused")
+		},
+		ServerOf: func(_ context.Context, key string) any { return serverOf(key) }, MaxCalls: FirstCalls, Group: &goroutines,
+	})
+	t.Cleanup(func() {
+		s.Finish(clock.Now())
+		goroutines.Wait(time.Minute)
+	})
+	return s, refused
+}
+
+func TestFrozenServerProlongsNoWaitForAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, refused := twoServers(t, func(key string) string { return key })
+		for _, key := range []string{"down", "hung"} {
+			s.Add(Entry{Lease: store.Lease{Key: key, TTL: 30 * time.Second}, MayAcquire: true})
+		}
+		time.Sleep(time.Minute)
+		require.Positive(t, refused.Swap(0))
+		time.Sleep(time.Minute)
+		require.Zero(t, refused.Load())
+	})
+}
+
+func TestReleasesDoNotStarveAnAbandonedAcquisition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, refused := twoServers(t, func(string) string { return "proxy" })
+		for range 100 {
+			s.Add(Entry{Lease: store.Lease{Key: "hung", TTL: 30 * time.Second}})
+		}
+		time.Sleep(time.Second)
+		s.Add(Entry{Lease: store.Lease{Key: "other", TTL: 30 * time.Second}, MayAcquire: true})
+		time.Sleep(2 * time.Second)
+		require.Positive(t, refused.Load())
 	})
 }
