@@ -106,7 +106,9 @@ func checkSubscriptions(t *testing.T, client redisconn.Client, subscriber redisc
 	}
 	expect(conn.Send(ctx, "subscribe", channel), redisconn.Message{Kind: "subscribe", Channel: channel})
 	expect(client.Do(ctx, keyed("publish", channel, "text")).Err, redisconn.Message{Kind: "message", Channel: channel, Payload: "text"})
-	expect(conn.Send(ctx, "unsubscribe", channel), redisconn.Message{Kind: "unsubscribe", Channel: channel})
+	if describer, ok := client.(redisconn.Describer); !ok || !describer.Describe().KeepConns {
+		expect(conn.Send(ctx, "unsubscribe", channel), redisconn.Message{Kind: "unsubscribe", Channel: channel})
+	}
 	stop()
 	_ = conn.Close() // what matters is that Receive notices
 	if _, err := conn.Receive(ctx); err == nil || ctx.Err() != nil {

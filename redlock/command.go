@@ -1,17 +1,14 @@
 package redlock
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strconv"
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -21,13 +18,13 @@ import (
 // been up, and in which database. A server knows scripts by digest, in all of its databases; so one that
 // was vetted for a shorter time, or has its floor in another database, does not know these.
 type scripts struct {
-	take, accept, keep, renew, extend, giveUp *clients.Script
+	take, accept, keep, renew, extend, giveUp *script.Script
 
-	floor    *clients.Script
+	floor    *script.Script
 	variants [variants]func() *scripts // made on first use
 }
 
-var renewSlotsScript = clients.NewScript(lua.RenewSlots)
+var renewSlotsScript = script.New(lua.RenewSlots)
 
 // variant says in which script those of a lock are wrapped.
 type variant uint8
@@ -45,12 +42,12 @@ func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 	}
 	wrapped := func(wrap func(string) string) *scripts {
 		return &scripts{
-			take: clients.NewScript(wrap(lua.Take) + mark), accept: clients.NewScript(wrap(lua.Accept) + mark), keep: clients.NewScript(wrap(lua.Keep) + mark),
-			renew: clients.NewScript(wrap(lua.Renew)), extend: clients.NewScript(wrap(lua.Extend)), giveUp: clients.NewScript(wrap(lua.GiveUp)),
+			take: script.New(wrap(lua.Take) + mark), accept: script.New(wrap(lua.Accept) + mark), keep: script.New(wrap(lua.Keep) + mark),
+			renew: script.New(wrap(lua.Renew)), extend: script.New(wrap(lua.Extend)), giveUp: script.New(wrap(lua.GiveUp)),
 		}
 	}
 	s := wrapped(func(text string) string { return text })
-	s.floor = clients.NewScript(lua.Floor)
+	s.floor = script.New(lua.Floor)
 	s.variants[announced] = sync.OnceValue(func() *scripts { return wrapped(lua.Announced) })
 	s.variants[slotted] = sync.OnceValue(func() *scripts { return wrapped(lua.Slotted) })
 	return s
@@ -64,7 +61,7 @@ func (s *scripts) forLock(c *lockArgs) *scripts {
 	return s.variants[c.wrapping.variant]()
 }
 
-func (s *scripts) of(r *request) *clients.Script {
+func (s *scripts) of(r *request) *script.Script {
 	if r.op == opQuery {
 		return r.query.script
 	}
@@ -87,7 +84,7 @@ func (s *scripts) of(r *request) *clients.Script {
 
 // digest returns what the server knows a script by. Where SHA-1 may not be computed that is, until the
 // script has been loaded, a digest that no server knows.
-func (t *redisTransport) digest(sc *clients.Script) any {
+func (t *redisTransport) digest(sc *script.Script) any {
 	if digest := sc.Digest(); digest != nil {
 		return digest
 	}
@@ -95,24 +92,12 @@ func (t *redisTransport) digest(sc *clients.Script) any {
 	return digest
 }
 
-// sentArg is a lock's value as an argument. go-redis asks for its bytes when it writes the command.
-type sentArg struct{ r *request }
-
-// MarshalBinary notes that the request is sent.
-func (a sentArg) MarshalBinary() ([]byte, error) {
-	a.r.sent = true
-	return a.r.valueArg, nil
-}
-
-// String is for hooks that print commands.
-func (a sentArg) String() string { return a.r.value }
-
 // command returns the command of a request.
-func (t *redisTransport) command(ctx context.Context, r *request) *redis.Cmd {
+func (t *redisTransport) command(r *request) wire.Command {
 	if r.bare {
-		return redis.NewCmd(ctx, "set", r.keyArg, sentArg{r}, "nx", "px", clock.Millis(r.ttl))
+		return wire.Command{Args: []any{"set", r.keyArg, wire.OwnerArg{}, "nx", "px", clock.Millis(r.ttl)}, Owner: r.value, Once: true}
 	}
-	digest, value, ttl := t.digest(t.scripts.of(r)), sentArg{r}, clock.Millis(r.ttl)
+	digest, value, ttl := t.digest(t.scripts.Load().of(r)), wire.OwnerArg{}, clock.Millis(r.ttl)
 	maxLead := (t.s.maturity / 2).Microseconds() // of a token over the server's clock
 	channel := any("")                           // where nobody listens
 	if r.publish {
@@ -150,8 +135,10 @@ func (t *redisTransport) command(ctx context.Context, r *request) *redis.Cmd {
 			args = append(args, slotVerbs[r.op])
 		}
 	}
-	cmd := redis.NewCmd(ctx, args...)
-	cmd.SetFirstKeyPos(3)
+	cmd := wire.Command{Args: args, Once: true}
+	if r.lockArgs != nil {
+		cmd.Owner = r.value
+	}
 	return cmd
 }
 
@@ -163,12 +150,12 @@ func appendTo(command, keys, args []any) []any {
 }
 
 // read puts the reply to a command into its request.
-func (t *redisTransport) read(r *request, cmd *redis.Cmd) {
-	list, _ := cmd.Val().([]any)
-	code, isCode := cmd.Val().(int64)
-	switch r.err = t.grade(cmd.Err()); {
+func (t *redisTransport) read(r *request, reply wire.Reply) {
+	list, _ := reply.Value.([]any)
+	code, isCode := reply.Value.(int64)
+	switch r.err = t.grade(reply.Err); {
 	case r.err != nil:
-	case r.bare && cmd.Val() == "OK":
+	case r.bare && reply.Value == "OK":
 		r.code = codeYes
 	case r.op == opQuery && len(list) >= 2:
 		r.list = list

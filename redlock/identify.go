@@ -6,9 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
-
-	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
@@ -83,9 +82,7 @@ func (t *redisTransport) identify(ctx context.Context) error {
 	if !t.identified.Load() {
 		return t.identifyOnce(ctx)
 	}
-	ping := redis.NewStatusCmd(ctx, "ping")
-	t.process(ctx, []redis.Cmder{ping})
-	return t.grade(ping.Err())
+	return t.grade(t.sender.Send(ctx, wire.New("ping")).Err)
 }
 
 // identifyOnce asks the server who it is. A durable one may keep that to itself.
@@ -93,17 +90,39 @@ func (t *redisTransport) identifyOnce(ctx context.Context) error {
 	if t.identified.Load() {
 		return nil
 	}
-	info := redis.NewStringCmd(ctx, "info", "server")
-	t.process(ctx, []redis.Cmder{info})
-	err := t.grade(info.Err())
-	switch {
-	case err == nil:
-		err = t.checkIdentity(info.Val())
-	case t.s.durable && refusesInfo(err):
-		err = nil
+	info := t.sender.Send(ctx, wire.New("info", "server"))
+	err := t.grade(info.Err)
+	if err != nil && (!t.s.durable || !refusesInfo(err)) {
+		return explainInfo(err)
+	}
+	err = t.prepareScripts(ctx)
+	if err == nil && info.Err == nil {
+		err = t.checkIdentity(info.Text())
 	}
 	t.identified.Store(err == nil)
-	return explainInfo(err)
+	return err
+}
+
+// prepareScripts makes the scripts, which depend on the database. If the client does not tell that or the address, the
+// server is asked.
+func (t *redisTransport) prepareScripts(ctx context.Context) error {
+	if t.scripts.Load() != nil {
+		return nil
+	}
+	database := t.server.DB()
+	if (database < 0 && !t.s.durable) || t.addr.Load() == nil {
+		reply := t.sender.Send(ctx, wire.New("client", "info"))
+		if addr := wire.ClientField(reply.Text(), "laddr"); addr != "" {
+			t.addr.CompareAndSwap(nil, &addr)
+		}
+		var err error
+		database, err = strconv.Atoi(wire.ClientField(reply.Text(), "db"))
+		if err != nil && !t.s.durable {
+			return fmt.Errorf("CLIENT INFO is needed to learn the number of the database: %w", cmp.Or(t.grade(reply.Err), errMalformed))
+		}
+	}
+	t.scripts.CompareAndSwap(nil, newScripts(t.s.maturity, t.s.durable, database))
+	return nil
 }
 
 // refusesInfo reports whether err may be a refusal of INFO in particular.
@@ -133,12 +152,12 @@ func (t *redisTransport) checkIdentity(info string) error {
 }
 
 // isSecond reports whether the INFO of a renewal shows the server of an earlier client, which has the vote.
-func (t *redisTransport) isSecond(info *redis.StringCmd) bool {
-	if err := t.grade(info.Err()); err != nil {
+func (t *redisTransport) isSecond(info wire.Reply) bool {
+	if err := t.grade(info.Err); err != nil {
 		t.noInfo.Store(refusesInfo(err) && isFinal(err))
 		return false
 	}
-	i := t.twin(info.Val())
+	i := t.twin(info.Text())
 	return i >= 0 && i < t.index
 }
 

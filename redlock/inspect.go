@@ -12,9 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -32,7 +30,7 @@ const (
 	maxSlotList = 1 << 24
 )
 
-var peekScript = clients.NewScript(lua.Peek)
+var peekScript = script.New(lua.Peek)
 
 // Inspect implements [store.Inspector]. A majority has no queue, and so there are no waiters.
 func (s *quorumStore) Inspect(ctx context.Context, key string) (store.LockState, error) {
@@ -47,13 +45,12 @@ func (s *quorumStore) Inspect(ctx context.Context, key string) (store.LockState,
 func (s *quorumStore) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var failure error
 	listed := make(map[string]bool)
-	missing := len(s.clients) - quorum.Needed(len(s.clients)) + 1
-	for _, client := range s.clients {
-		limited := client.WithTimeout(s.timeout)
+	missing := len(s.servers) - quorum.Needed(len(s.servers)) + 1
+	for _, server := range s.servers {
 		for cursor := uint64(0); ; {
-			keys, next, err := clients.Scan(ctx, limited, cursor, keyspace.QuoteGlob(prefix)+pattern, scanPage)
+			keys, next, err := server.scan(ctx, cursor, keyspace.QuoteGlob(prefix)+pattern)
 			if err != nil {
-				failure = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(err, client.Options().Password))
+				failure = err
 				break
 			}
 			held, err := s.heldAmong(ctx, slices.DeleteFunc(keys, func(key string) bool { return listed[key] }))

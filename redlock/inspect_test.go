@@ -126,9 +126,9 @@ func TestScansEndWithTheirContext(t *testing.T) {
 		x.proxies.hang()
 		ctx, cancel := context.WithCancel(t.Context())
 		start := time.Now()
-		time.AfterFunc(time.Millisecond, cancel)
+		time.AfterFunc(10*time.Millisecond, cancel)
 		_, err := l.Jobs(ctx)
 		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, time.Millisecond, time.Since(start))
+		require.Equal(t, 10*time.Millisecond, time.Since(start))
 	})
 }

@@ -6,13 +6,12 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
-var leaderScript = clients.NewScript(lua.Leader)
+var leaderScript = script.New(lua.Leader)
 
 // announcementKeys returns the key of the announcement beside a lock, or none if the lock can have none.
 func announcementKeys(key string) []any {

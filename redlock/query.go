@@ -4,14 +4,13 @@ import (
 	"context"
 
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 )
 
 // query is a script for all instances that belongs to no hold, may run twice, and returns a list which
 // begins with a string.
 type query struct {
-	script     *clients.Script
+	script     *script.Script
 	keys, args []any
 	ballot     *ballot
 }

@@ -1,14 +1,14 @@
 package redlock
 
 import (
-	"fmt"
 	"reflect"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/goredis"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 )
 
 // New returns a Locker on a majority of the instances that the clients lead to. Their
@@ -29,17 +29,14 @@ import (
 //
 // The Locker has connections of its own, made with the options of each client, and commands pass the
 // client's hooks. The exception is a type around a client with ContextTimeoutEnabled: its own methods
-// are called, which use the client's pool.
+// are called, which use the client's pool. For other client libraries see NewMajority in package store/redisconn.
 //
 // The options are those of package holdfast, but for WithReplicas, WithPlaces and Shared, and
 // those of this package. They are the defaults for all calls.
 func New(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Locker, error) {
-	if len(clients) == 0 {
-		return nil, invalid("no clients")
-	}
-	singles := make([]single, len(clients))
+	instances := make([]adaptFunc, len(clients))
 	for i, c := range clients {
-		one, err := singleOf(c)
+		adapt, err := goredis.AdaptInstance(c)
 		if err != nil {
 			return nil, invalid("client %d: %v", i, err)
 		}
@@ -48,52 +45,13 @@ func New(clients []redis.UniversalClient, opts ...holdfast.Option) (*holdfast.Lo
 				return nil, invalid("clients %d and %d are the same", j, i)
 			}
 		}
-		singles[i] = one
+		instances[i] = adapt
 	}
-	s := &quorumStore{clients: singles, connect: func(s *quorumStore) []transport {
-		all := make([]transport, len(singles))
-		for i, c := range singles {
-			all[i] = newRedisTransport(c, s, i)
-		}
-		return all
-	}}
-	return holdfast.NewWithStore(s, opts...)
+	return holdfast.NewWithStore(&quorumStore{instances: instances, connect: connectToRedis}, opts...)
 }
 
-// single is what is needed of a client, which leads to one server.
-type single interface {
-	redis.UniversalClient
-	Options() *redis.Options
-	Conn() *redis.Conn
-	WithTimeout(timeout time.Duration) *redis.Client
-}
-
-// singleOf returns c as a client of one server. A type around a client may have none in it,
-// which shows as a panic when it is asked anything.
-func singleOf(c redis.UniversalClient) (one single, err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			one, err = nil, fmt.Errorf("nil: %v", p)
-		}
-	}()
-	if clients.IsNil(c) {
-		return nil, fmt.Errorf("nil")
-	}
-	switch clients.Of(c).Kind {
-	case clients.Cluster:
-		return nil, fmt.Errorf("a Cluster is not one instance: its slots move between servers")
-	case clients.Ring:
-		return nil, fmt.Errorf("a Ring is not one instance: its keys move between servers")
-	}
-	one, ok := c.(single)
-	if !ok {
-		return nil, fmt.Errorf("a %T is not known to lead to one server", c)
-	}
-	if one.Options().Addr == clients.SentinelAddr { // also inside a wrapper
-		return nil, fmt.Errorf("a Sentinel set is not one instance: a failover may lose the lock, and then votes twice")
-	}
-	return one, nil
-}
+// adaptFunc returns the client of one server. timeout is how long its own commands may take.
+type adaptFunc func(timeout time.Duration) *route.Adapter
 
 // Values of options, as the store gets them.
 type (

@@ -5,10 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -99,7 +98,7 @@ func (h *hold) released(i int, r *request) {
 			h.vote(i, r.fault())
 		}
 		p.maybeReleased = p.maybeReleased || r.mayHaveRun()
-		if p.failures++; !errors.Is(r.err, redis.ErrClosed) { // any other refusal may end before the lease does
+		if p.failures++; !errors.Is(r.err, refusal.ErrClosed) { // any other refusal may end before the lease does
 			h.releaseAfter(i, schedule.Backoff(p.failures, firstRetry, maxRetry))
 		}
 		return

@@ -107,8 +107,9 @@ func TestReleaseWithoutMajority(t *testing.T) {
 				time.Sleep(5 * time.Millisecond)
 			}
 			heal()
+			time.Sleep(60 * time.Millisecond) // a node timeout, after which a connection that hangs is replaced
 			err = k.Release()
-			require.True(t, err == nil || errors.Is(err, holdfast.ErrLost), err) // the lease may have ended meanwhile
+			require.True(t, err == nil || errors.Is(err, holdfast.ErrNotHeld), err) // the lease may have ended meanwhile
 			require.ErrorIs(t, k.Release(), holdfast.ErrNotHeld)
 			x.clean(patience)
 		})

@@ -62,7 +62,6 @@ type lockArgs struct {
 
 	// Arguments of commands, made once for all instances.
 	keyArg, fenceArg, channelArg any
-	valueArg                     []byte
 
 	wrapping *wrapping // nil: a plain lock
 }
@@ -78,7 +77,7 @@ func newLockArgs(key, value string, token int64) lockArgs {
 	if token != 0 {
 		fence = fenceOf(key)
 	}
-	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key), valueArg: []byte(value)}
+	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key)}
 }
 
 // lease is a lock for some time. In a release that is how long the key stays.

@@ -17,7 +17,10 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/memredis"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/goredis"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -99,10 +102,14 @@ type simTransport struct {
 	theirs string        // what somebody has put there
 }
 
-// optionsOnly is a client that sends nothing.
-type optionsOnly struct{ single }
+var neverDialed = redis.NewClient(&redis.Options{Protocol: 2})
 
-func (optionsOnly) Options() *redis.Options { return &redis.Options{} }
+// offline returns a transport that sends nothing.
+func offline(s *quorumStore) *redisTransport {
+	t := &redisTransport{s: s, router: route.New(goredis.Adapt(neverDialed), route.Owner{})}
+	t.scripts.Store(newScripts(s.maturity, s.durable, 0))
+	return t
+}
 
 func (l *simTransport) name() string                   { return l.server.addr }
 func (l *simTransport) identify(context.Context) error { return nil }
@@ -116,29 +123,27 @@ func (l *simTransport) watch(key string, wake func()) (stop func()) {
 // do lets the server answer a request.
 func (l *simTransport) do(r *request) {
 	r.bare = false // the script begins with the same SET
-	cmd, sc := l.redis.command(context.Background(), r), l.redis.scripts.of(r)
-	if r.op.grants() && !l.server.Knows(cmd.Args()[1].(string)) {
-		if r.err = l.vet(sc, l.redis.scripts.forLock(r.lockArgs)); r.err != nil {
+	cmd, sc := l.redis.command(r), l.redis.scripts.Load().of(r)
+	if r.op.grants() && !l.server.Knows(cmd.Args[1].(string)) {
+		if r.err = l.vet(sc, l.redis.scripts.Load().forLock(r.lockArgs)); r.err != nil {
 			return
 		}
 	}
-	args := make([]string, len(cmd.Args()))
-	for i, arg := range cmd.Args() {
-		args[i] = fmt.Sprint(arg)
+	args := make([]string, len(cmd.Args))
+	for i := range args {
+		args[i] = cmd.Arg(i)
 	}
 	r.sent = true
-	keys, _ := cmd.Args()[2].(int)
-	reply := l.server.Eval(sc.Text(), args[3:3+keys], args[3+keys:])
-	if err, failed := reply.(error); failed {
-		cmd.SetErr(refusal.Reply(err.Error()))
-	} else {
-		cmd.SetVal(reply)
+	keys, _ := cmd.Args[2].(int)
+	reply := wire.Reply{Value: l.server.Eval(sc.Text(), args[3:3+keys], args[3+keys:])}
+	if err, failed := reply.Value.(error); failed {
+		reply = wire.Reply{Err: refusal.Reply(err.Error())}
 	}
-	l.redis.read(r, cmd)
+	l.redis.read(r, reply)
 }
 
 // vet does what redisTransport.vet does.
-func (l *simTransport) vet(sc *clients.Script, scripts *scripts) error {
+func (l *simTransport) vet(sc *script.Script, scripts *scripts) error {
 	s := l.redis.s
 	id, start := l.server.Started()
 	if left := s.maturity - l.server.Now().Sub(start); left > 0 && !s.durable {
@@ -149,7 +154,7 @@ func (l *simTransport) vet(sc *clients.Script, scripts *scripts) error {
 		return nil
 	}
 	if !s.durable {
-		l.server.Eval(l.redis.scripts.floor.Text(), []string{floorKey}, []string{fmt.Sprint(start.Add(s.maturity).UnixMicro())})
+		l.server.Eval(l.redis.scripts.Load().floor.Text(), []string{floorKey}, []string{fmt.Sprint(start.Add(s.maturity).UnixMicro())})
 	}
 	if !l.server.Load(id, scripts.accept.Text(), scripts.keep.Text()) {
 		return errDown // it was restarted meanwhile
@@ -223,8 +228,7 @@ func (l *simTransport) transmit(ctx context.Context, requests []*request) {
 func simLocker(t *testing.T, servers []*simServer, net *simNet, opts ...holdfast.Option) *holdfast.Locker {
 	s := &quorumStore{connect: func(s *quorumStore) (links []transport) {
 		for _, server := range servers {
-			commands := &redisTransport{s: s, scripts: newScripts(s.maturity, s.durable, 0), client: optionsOnly{}}
-			links = append(links, &simTransport{server: server, net: net, redis: commands})
+			links = append(links, &simTransport{server: server, net: net, redis: offline(s)})
 		}
 		return links
 	}}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -27,8 +28,9 @@ const (
 // command.go) sends the requests, once it knows that its server is no other's (identify.go) and has
 // been up for long enough (vet.go).
 type quorumStore struct {
-	connect func(*quorumStore) []transport // called by Configure
-	clients []single                       // for SCAN
+	connect   func(*quorumStore) []transport // called by Configure
+	instances []adaptFunc
+	servers   []*redisTransport // for SCAN
 
 	nodes      []*node
 	timeout    time.Duration // of one request to one instance
@@ -86,6 +88,10 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 			s.longest = time.Duration(o)
 		case durable:
 			s.durable = true
+		case route.Instances:
+			for _, adapter := range o {
+				s.instances = append(s.instances, func(time.Duration) *route.Adapter { return adapter })
+			}
 		default:
 			return invalid("an option of another store: %v", o)
 		}
@@ -100,6 +106,9 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 	s.holds, s.sweepAt = make(map[holdKey]*hold), firstSweep
 	for i, t := range s.connect(s) {
 		s.nodes = append(s.nodes, &node{transport: t, s: s, index: i, wake: make(chan *queue)})
+	}
+	if len(s.nodes) == 0 {
+		return invalid("no clients")
 	}
 	if n := len(s.nodes); n%2 == 0 && s.log != nil {
 		s.log.Warn("redlock: an even number of instances tolerates no more failures than one instance fewer would",

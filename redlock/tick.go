@@ -2,14 +2,11 @@ package redlock
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -17,8 +14,8 @@ import (
 )
 
 var (
-	tickScript   = clients.NewScript(lua.Tick)
-	forgetScript = clients.NewScript(lua.Forget)
+	tickScript   = script.New(lua.Tick)
+	forgetScript = script.New(lua.Forget)
 )
 
 // maxRepairAhead is how far in the future a record may be and still be copied. The Locker deletes none so near.
@@ -77,12 +74,11 @@ func (s *quorumStore) ForgetTick(ctx context.Context, key string, from time.Time
 // ListTicks implements [store.TickLister]. It scans all instances, of which a quorum must reply.
 func (s *quorumStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
 	replies := 0
-	for _, client := range s.clients {
-		limited := client.WithTimeout(s.timeout)
+	for _, server := range s.servers {
 		for cursor := uint64(0); ; {
-			records, next, failed := clients.Scan(ctx, limited, cursor, keyspace.TickPattern(prefix), scanPage)
+			records, next, failed := server.scan(ctx, cursor, keyspace.TickPattern(prefix))
 			if failed != nil {
-				err = fmt.Errorf("%s: %w", client.Options().Addr, plain.Hide(failed, client.Options().Password))
+				err = failed
 				break
 			}
 			for _, record := range records {
@@ -95,7 +91,7 @@ func (s *quorumStore) ListTicks(ctx context.Context, prefix string) (keys []stri
 			}
 		}
 	}
-	if replies < quorum.Needed(len(s.clients)) {
+	if replies < quorum.Needed(len(s.servers)) {
 		return nil, err
 	}
 	return keys, nil

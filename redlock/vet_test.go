@@ -197,8 +197,9 @@ func TestRestartsWhileOthersWait(t *testing.T) {
 func claimsVersion(version string) redistest.Hook {
 	return func(cmds []redis.Cmder, send func() error) error {
 		err := send()
-		if info, ok := cmds[0].(*redis.StringCmd); ok && info.Name() == "info" {
-			info.SetVal(strings.Replace(info.Val(), "redis_version:", "redis_version:"+version+"\r\nwas:", 1))
+		if info, ok := cmds[0].(*redis.Cmd); ok && info.Name() == "info" {
+			text, _ := info.Text()
+			info.SetVal(strings.Replace(text, "redis_version:", "redis_version:"+version+"\r\nwas:", 1))
 		}
 		return err
 	}
@@ -256,7 +257,7 @@ func TestWhatServersSay(t *testing.T) {
 		"redis_version:7.0.0\r\nkvrocks_version:2.15.0\r\nredis_mode:standalone\r\n":                  false, // keeps scripts on disk
 	} {
 		s := storeOf(simLocker(t, simServers(1), &simNet{}))
-		err := cmp.Or((&redisTransport{client: optionsOnly{}, s: s}).checkIdentity(info), forgetsScripts(info))
+		err := cmp.Or(offline(s).checkIdentity(info), forgetsScripts(info))
 		require.Equal(t, ok, err == nil, "%q: %v", info, err)
 		require.Equal(t, !ok, isFinal(err), info)
 	}

@@ -45,7 +45,7 @@ type subscriptions struct {
 }
 
 // init prepares for subscriptions, which end with Close.
-func (u *subscriptions) init(s *quorumStore, server wire.Subscriber, grade func(error) error) {
+func (u *subscriptions) init(s *quorumStore, server wire.Subscriber, client wire.Traits, grade func(error) error) {
 	wake := func(channel string) {
 		if wake, ok := u.wakes.Load(channel); ok {
 			(*wake.(*func()))()
@@ -56,8 +56,12 @@ func (u *subscriptions) init(s *quorumStore, server wire.Subscriber, grade func(
 		Message:    func(channel, _ string) { wake(channel) },
 		Subscribed: wake, // a release may have been missed
 		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(grade(err)) },
+		KeepUnused: client.KeepsConns,
 		Group:      &s.group,
 	})
+	if client.NoPubSub {
+		u.listener.Disable()
+	}
 	context.AfterFunc(s.open, u.listener.Close)
 }
 

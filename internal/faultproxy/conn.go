@@ -123,7 +123,7 @@ func (c memoryConn) SyscallConn() (syscall.RawConn, error) { return socket{c.in}
 // socket says in place of a file descriptor whether a connection is as it was left: open, with nothing to read.
 type socket struct{ in *flow }
 
-func (s socket) Read(func(uintptr) bool) error {
+func (s socket) Control(func(uintptr)) error {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
 	if len(s.in.bytes) > 0 || s.in.ended || s.in.unread {
@@ -132,5 +132,5 @@ func (s socket) Read(func(uintptr) bool) error {
 	return nil
 }
 
-func (socket) Write(func(uintptr) bool) error { return nil }
-func (socket) Control(func(uintptr)) error    { return nil }
+func (socket) Write(func(uintptr) bool) error  { return nil }
+func (s socket) Read(func(uintptr) bool) error { return s.Control(nil) }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -163,27 +162,19 @@ func TestBatchOwnErrors(t *testing.T) {
 	})
 }
 
-// A connection that hangs delays the commands on it, and the others by a moment.
+// A connection that hangs delays the commands on it by a second. Later ones get another.
 func TestBatchOneHangs(t *testing.T) {
-	for hung := range direct + 2 { // also when all flights of the lane hang
-		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-			l := newTestLocker(t, n.client(t)) // whose client gives up after 3 s
-			warm(t, l)
-			var wg sync.WaitGroup
-			for i := range hung {
-				stuck := n.onNext(isSet, faultproxy.HoldReply())
-				wg.Go(func() { // ends with the client's second try
-					assert.NoError(t, l.Do(t.Context(), fmt.Sprint("stuck", i), noWork))
-				})
-				time.Sleep(10 * time.Millisecond) // it waits a moment for the others to come back
-				require.Equal(t, 1, stuck.Fired())
-			}
-			start := time.Now()
-			cycles(t, l, 30, 3)
-			require.Less(t, time.Since(start), 100*time.Millisecond, "%d hang", hung)
-			wg.Wait()
-		})
-	}
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		warm(t, l)
+		n.onNext(isSet, faultproxy.HoldReply())
+		stuck := acquiring(t.Context(), l, "stuck")
+		time.Sleep(300 * time.Millisecond)
+		start := time.Now()
+		cycles(t, l, 30, 3)
+		require.Zero(t, time.Since(start))
+		(<-stuck).after(t, time.Second).lock(t)
+	})
 }
 
 // The end of one caller ends nothing for the others in its batch.
@@ -228,7 +219,7 @@ func TestNoNewConnections(t *testing.T) {
 			}
 		}), WithTTL(time.Minute))
 		k := hold(t, l, "k")
-		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Delay(20 * time.Millisecond)})
+		n.Inject(faultproxy.Rule{Match: isSet, Do: faultproxy.Delay(300 * time.Millisecond)}) // so that another connection is tried
 		cycles(t, l, 2, 1)
 		require.Greater(t, dials.Load(), int32(1))
 		time.Sleep(2 * time.Minute)

@@ -208,14 +208,21 @@ func requireFrees(t *testing.T, want int, free func(context.Context, string) (in
 // else two would believe to have it.
 func TestBreakHolderWhileAcquiring(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l := newTestLocker(t, n.client(t), WithHolder("pod"))
+		client, late := n.client(t), make(chan struct{})
+		l := newTestLocker(t, client, WithHolder("pod"))
 		require.NoError(t, hold(t, l, "first").Release())
 		left := hold(t, memLocker(t, m, WithHolder("pod")), "left")
-		late := n.onNext(isSet, faultproxy.HoldReply())
+		client.AddHook(redistest.Hook(func(cmds []redis.Cmder, send func() error) error {
+			err := send()
+			if cmds[0].Name() == "set" {
+				<-late
+			}
+			return err
+		}))
 		got := acquiring(t.Context(), l, "k")
 		synctest.Wait()
 		requireFrees(t, 1, l.BreakHolder, "pod")
-		late.Release()
+		close(late)
 		k := granted(t, got, patience)
 		requireOwner(t, m, k)
 		require.NoError(t, k.Release())

@@ -19,8 +19,8 @@ import (
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 // network is what lies between the clients in a bubble and their miniredis: a proxy, which a test tells what
@@ -29,7 +29,7 @@ type network struct {
 	*faultproxy.Proxy
 	m      *miniredis.Miniredis
 	memory *faultproxy.Memory
-	kind   clients.Kind // of the clients that topologyClient returns
+	kind   wire.Kind // of the clients that topologyClient returns
 }
 
 // networkBubble is bubble with a network before the miniredis.
@@ -47,7 +47,7 @@ func networkOn(t *testing.T, memory *faultproxy.Memory, addr string, m *miniredi
 	t.Helper()
 	memredis.Host(memory, addr, m)
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // of virtual time: what clients that were closed have begun ends
-	return &network{Proxy: memory.NewProxy(t, addr), m: m, memory: memory, kind: clients.Single}
+	return &network{Proxy: memory.NewProxy(t, addr), m: m, memory: memory, kind: wire.Single}
 }
 
 // client is memClient through the network.
@@ -167,7 +167,7 @@ func impatient(o *redis.Options) { o.ReadTimeout = 200 * time.Millisecond }
 // reached through a Connector.
 func topologyBubbles(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis, n *network)) {
 	t.Helper()
-	for name, kind := range map[string]clients.Kind{"single": clients.Single, "sentinel": clients.Sentinel, "cluster": clients.Cluster, "connector": viaConnector} {
+	for name, kind := range map[string]wire.Kind{"single": wire.Single, "sentinel": wire.Sentinel, "cluster": wire.Cluster, "connector": viaConnector} {
 		t.Run(name, func(t *testing.T) {
 			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
 				n.kind = kind
@@ -178,7 +178,7 @@ func topologyBubbles(t *testing.T, fn func(t *testing.T, m *miniredis.Miniredis,
 }
 
 // viaConnector is the kind of a network whose clients are adapted.
-const viaConnector = clients.MultiDB + 1
+const viaConnector = wire.Ring + 1
 
 // topologyClient returns a client of the network's kind. Of the changes only retries and the read timeout
 // apply to Sentinel and Cluster clients.
@@ -192,7 +192,7 @@ func (n *network) topologyClient(t *testing.T, change ...func(*redis.Options)) r
 	switch n.kind {
 	case viaConnector:
 		return adapters["connector"](n.client(t))
-	case clients.Sentinel:
+	case wire.Sentinel:
 		m := memredis.NewMiniredis(t)
 		memredis.Host(n.memory, sentinel, m)
 		require.NoError(t, m.Server().Register("SENTINEL", func(c *server.Peer, _ string, args []string) {
@@ -212,7 +212,7 @@ func (n *network) topologyClient(t *testing.T, change ...func(*redis.Options)) r
 				return n.dial(ctx, network, addr)
 			},
 		}))
-	case clients.Cluster:
+	case wire.Cluster:
 		return closeAtEnd(t, redis.NewClusterClient(&redis.ClusterOptions{
 			MaxRedirects: o.MaxRetries, ReadTimeout: o.ReadTimeout,
 			Protocol: 2, DisableIdentity: true, PoolSize: enoughConns, Dialer: n.dial,

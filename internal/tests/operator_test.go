@@ -13,7 +13,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -86,7 +86,7 @@ func TestReplacedPrimaryIsStillListed(t *testing.T) {
 func TestReplicaOnlyIsNamed(t *testing.T) {
 	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
 		n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Refuse("READONLY You can't write against a read only replica.")})
-		for kind, named := range map[clients.Kind]bool{clients.Single: false, clients.Sentinel: true} {
+		for kind, named := range map[wire.Kind]bool{wire.Single: false, wire.Sentinel: true} {
 			n.kind = kind
 			_, err := newTestLocker(t, n.topologyClient(t)).Acquire(t.Context(), "k", WithWait(time.Second))
 			requireError(t, err, ErrUnavailable, "READONLY")

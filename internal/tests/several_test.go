@@ -141,7 +141,7 @@ func TestAcquireAllOverSpreadKeys(t *testing.T) {
 
 // The one attempt of TryAcquireAll outlasts a bad connection, as that of TryAcquire does.
 func TestTryAcquireAllOverABadConnection(t *testing.T) {
-	for _, fault := range []faultproxy.Action{faultproxy.Refuse("READONLY replica"), faultproxy.Cut(), faultproxy.DropReplyAndClose()} {
+	for i, fault := range []faultproxy.Action{faultproxy.Refuse("READONLY replica"), faultproxy.Cut(), faultproxy.DropReplyAndClose()} {
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 			n, keys := newNetwork(t, m), []string{"a", "b"}
 			l := newTestLocker(t, n.client(t), WithFencing())
@@ -153,6 +153,9 @@ func TestTryAcquireAllOverABadConnection(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, info.Token, all.Token("b"))
 			require.NoError(t, all.Release())
+			if i == 0 { // a command that was refused cannot run late
+				return
+			}
 
 			// What a late copy of the command takes is given back.
 			require.NoError(t, m.Set("b", info.Owner))

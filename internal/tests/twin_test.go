@@ -16,7 +16,7 @@ var updateTwin = flag.Bool("update-valkey", false, "write store/valkey from stor
 // toValkey turns source code for rueidis into that for valkey-go, whose API is the same but for these names.
 var toValkey = strings.NewReplacer(
 	"github.com/redis/rueidis", "github.com/valkey-io/valkey-go", "rueidis", "valkey",
-	"driver.RedisResult", "driver.ValkeyResult", "driver.RedisError", "driver.ValkeyError", "driver.IsRedisNil", "driver.IsValkeyNil",
+	"driver.RedisResult", "driver.ValkeyResult", "driver.RedisError", "driver.ValkeyError", "driver.IsRedisNil", "driver.IsValkeyNil", "NonRedisError", "NonValkeyError",
 )
 
 func TestValkeyIsGeneratedFromRueidis(t *testing.T) {

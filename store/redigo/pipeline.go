@@ -2,6 +2,7 @@ package redigo
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"slices"
 
@@ -45,6 +46,9 @@ func (p *pipeline) Do(ctx context.Context, cmd redisconn.Command) redisconn.Repl
 func (p *pipeline) DoAll(ctx context.Context, cmds []redisconn.Command) []redisconn.Reply {
 	c := &call{abandoned: ctx.Done(), cmds: cmds, replies: make(chan []redisconn.Reply, 1)}
 	failAll := func(err error) []redisconn.Reply { return slices.Repeat([]redisconn.Reply{{Err: err}}, len(cmds)) }
+	if p.ctx.Err() != nil {
+		return failAll(fmt.Errorf("%w: %w", redisconn.ErrNotSent, context.Cause(p.ctx)))
+	}
 	for unsent := p.unsent; ; {
 		select {
 		case unsent <- c:
@@ -115,19 +119,24 @@ func (p *pipeline) flush(batch []*call) error {
 	return p.conn.Flush()
 }
 
-// read gives each call its replies, in order.
+// read gives each call its replies, in order. If it can read without a timeout, it does so before there is a call, and so
+// notices when the server closes an idle connection.
 func (p *pipeline) read() error {
+	_, readsAhead := p.conn.(redis.ConnWithTimeout)
 	for {
+		var replies []redisconn.Reply
+		if readsAhead {
+			replies = append(replies, replyOf(receive(p.conn)))
+		}
+		if err := p.conn.Err(); err != nil {
+			return err
+		}
 		select {
 		case c := <-p.inFlight:
-			replies := make([]redisconn.Reply, len(c.cmds))
-			for i := range replies {
-				replies[i] = replyOf(receive(p.conn))
+			for len(replies) < len(c.cmds) {
+				replies = append(replies, replyOf(receive(p.conn)))
 			}
 			c.replies <- replies
-			if err := p.conn.Err(); err != nil {
-				return err
-			}
 		case <-p.ctx.Done():
 			return nil
 		}

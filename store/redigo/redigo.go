@@ -9,6 +9,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
+	"strings"
 
 	"github.com/gomodule/redigo/redis"
 
@@ -17,12 +19,44 @@ import (
 )
 
 // New returns a Locker on the server of pool. It sends nothing; the first acquisition does. The pool stays the caller's.
-// The options are those of [holdfast.New], and so is all that the Locker can do, except for Diagnose.
+// The options are those of [holdfast.New], and so is all that the Locker can do.
 func New(pool *redis.Pool, opts ...holdfast.Option) (*holdfast.Locker, error) {
-	if pool == nil || (pool.Dial == nil && pool.DialContext == nil) {
-		return nil, fmt.Errorf("%w: a nil pool, or one without Dial and DialContext", holdfast.ErrInvalid)
+	if !canDial(pool) {
+		return nil, errNoDial
 	}
 	return redisconn.New(adapter{pool}, opts...)
+}
+
+// NewMajority returns a Locker on a majority of independent servers, one for each pool. No pool may follow Sentinels.
+// See [redisconn.NewMajority].
+func NewMajority(pools []*redis.Pool, opts ...holdfast.Option) (*holdfast.Locker, error) {
+	adapters := make([]redisconn.Client, len(pools))
+	for i, pool := range pools {
+		if !canDial(pool) {
+			return nil, errNoDial
+		}
+		adapters[i] = adapter{pool}
+	}
+	return redisconn.NewMajority(adapters, opts...)
+}
+
+var errNoDial = fmt.Errorf("%w: a nil pool, or one without Dial and DialContext", holdfast.ErrInvalid)
+
+func canDial(pool *redis.Pool) bool {
+	return pool != nil && (pool.Dial != nil || dialContextOf(pool) != nil)
+}
+
+type dialContext = func(context.Context) (redis.Conn, error)
+
+// dialContextOf returns the pool's DialContext, or nil. Version v2.0.0+incompatible of redigo lacks the field. It is older
+// than v1.9, but the go command prefers it.
+func dialContextOf(pool *redis.Pool) dialContext {
+	field := reflect.ValueOf(pool).Elem().FieldByName("DialContext")
+	if !field.IsValid() {
+		return nil
+	}
+	dial, _ := reflect.TypeAssert[dialContext](field)
+	return dial
 }
 
 type adapter struct{ pool *redis.Pool }
@@ -30,15 +64,25 @@ type adapter struct{ pool *redis.Pool }
 var (
 	_ redisconn.Connector  = adapter{}
 	_ redisconn.Subscriber = adapter{}
+	_ redisconn.Describer  = adapter{}
 )
 
+func (a adapter) Describe() redisconn.Description {
+	return redisconn.Description{ConnLifetime: a.pool.MaxConnLifetime}
+}
+
 func (a adapter) dial(ctx context.Context) (conn redis.Conn, err error) {
-	if a.pool.DialContext != nil {
-		conn, err = a.pool.DialContext(ctx)
+	if dial := dialContextOf(a.pool); dial != nil {
+		conn, err = dial(ctx)
 	} else {
 		conn, err = a.pool.Dial()
 	}
 	return conn, translate(err)
+}
+
+// contextConn is a connection of redigo from v1.8.6 on.
+type contextConn interface {
+	DoContext(ctx context.Context, command string, args ...any) (any, error)
 }
 
 func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
@@ -47,7 +91,13 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 		return replyOf(nil, err)
 	}
 	defer func() { _ = conn.Close() }() // which only returns it to the pool
-	return replyOf(redis.DoContext(conn, ctx, cmd.Args[0], arguments(cmd)...))
+	if conn, ok := conn.(contextConn); ok {
+		value, err := conn.DoContext(ctx, cmd.Args[0], arguments(cmd)...)
+		if err == nil || !strings.Contains(err.Error(), "does not support ConnWithContext") { // as a wrapper may not
+			return replyOf(value, err)
+		}
+	}
+	return replyOf(conn.Do(cmd.Args[0], arguments(cmd)...))
 }
 
 func (a adapter) Connect(ctx context.Context, _ string) (redisconn.Conn, error) {

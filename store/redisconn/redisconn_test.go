@@ -60,9 +60,9 @@ func TestNilClient(t *testing.T) {
 func TestWhatAClientLacksIsRefusedByName(t *testing.T) {
 	l := newLocker(t, newRotating(t, &redis.Options{Addr: "127.0.0.1:1"})) // never dialed
 	require.ErrorContains(t, l.Do(t.Context(), "k", noWork, holdfast.WithReplicas(1, time.Second)), "redisconn.Connector")
-	_, err := l.Diagnose(t.Context())
+	_, err := redisconn.NewMajority([]redisconn.Client{new(rotating)})
 	require.ErrorIs(t, err, holdfast.ErrInvalid)
-	require.ErrorContains(t, err, "go-redis")
+	require.ErrorContains(t, err, "redisconn.Connector")
 }
 
 // wholeCluster is an adapter that hides the members of a Cluster.

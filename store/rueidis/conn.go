@@ -2,6 +2,8 @@ package rueidis
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -14,39 +16,41 @@ import (
 // conn is a [redisconn.Conn]. A dedicated connection pipelines concurrent commands, and neither reconnects nor expires.
 type conn struct {
 	dedicated driver.DedicatedClient
-	switched  func() bool // reports whether the client has moved on to another primary
+	follower  *follower
 
 	// The numbers of the latest call, and of the latest that was not canceled. Replies come in order, so only the
 	// calls in between can still be in the client's queue.
 	begun, finished atomic.Int64
 }
 
-// errSwitched is what a former primary replies once it has been demoted. Until then it would accept writes.
-const errSwitched = redisconn.ServerError("READONLY the Sentinels have named another primary")
-
 // safeQueueLength is half of the smallest queue that the client recommends, see its RingScaleEachConn.
 const safeQueueLength = 128
 
 // build does not mark the keys, which the client would check to be in one hash slot for the life of the connection.
 func (c *conn) build(cmd redisconn.Command) driver.Completed {
-	return c.dedicated.B().Arbitrary(cmd.Args...).Build()
+	arbitrary := c.dedicated.B().Arbitrary(cmd.Args...)
+	if cmd.Args[0] == "wait" { // else the client ends the connection after its ConnWriteTimeout
+		return arbitrary.Blocking()
+	}
+	return arbitrary.Build()
 }
 
 func (c *conn) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
 	if c.mayBlock() {
 		return c.DoAll(ctx, []redisconn.Command{cmd})[0]
 	}
-	if c.switched() {
-		return redisconn.Reply{Err: errSwitched}
+	if c.follower.moved() {
+		return redisconn.Reply{Err: errMoved}
 	}
 	defer c.finish(ctx, c.begun.Add(1))
-	return replyOf(cmd, c.dedicated.Do(cancelable{ctx}, c.build(cmd)))
+	call := &cancelable{Context: ctx}
+	return call.reply(cmd, c.dedicated.Do(call, c.build(cmd)))
 }
 
 func (c *conn) DoAll(ctx context.Context, cmds []redisconn.Command) []redisconn.Reply {
 	failAll := func(err error) []redisconn.Reply { return slices.Repeat([]redisconn.Reply{{Err: err}}, len(cmds)) }
-	if c.switched() {
-		return failAll(errSwitched)
+	if c.follower.moved() {
+		return failAll(errMoved)
 	}
 	if !c.mayBlock() {
 		return c.doAll(ctx, cmds)
@@ -68,8 +72,9 @@ func (c *conn) doAll(ctx context.Context, cmds []redisconn.Command) []redisconn.
 		built[i] = c.build(cmd)
 	}
 	replies := make([]redisconn.Reply, len(cmds))
-	for i, result := range c.dedicated.DoMulti(cancelable{ctx}, built...) {
-		replies[i] = replyOf(cmds[i], result)
+	call := &cancelable{Context: ctx}
+	for i, result := range c.dedicated.DoMulti(call, built...) {
+		replies[i] = call.reply(cmds[i], result)
 	}
 	return replies
 }
@@ -90,6 +95,29 @@ func (c *conn) Close() error {
 
 // cancelable hides the deadline of a context. Given one, the client would ignore a cancellation before it, and close
 // the connection when it passes.
-type cancelable struct{ context.Context }
+type cancelable struct {
+	context.Context
+	watched atomic.Bool
+}
 
-func (cancelable) Deadline() (time.Time, bool) { return time.Time{}, false }
+func (*cancelable) Deadline() (time.Time, bool) { return time.Time{}, false }
+
+func (c *cancelable) Done() <-chan struct{} {
+	c.watched.Store(true)
+	return c.Context.Done()
+}
+
+// reply is replyOf for a dedicated connection. The client does not say whether that had failed before the call. But it
+// must watch the context while it waits for a reply, so a call that has not done so has sent nothing.
+func (c *cancelable) reply(cmd redisconn.Command, result driver.RedisResult) redisconn.Reply {
+	r := replyOf(cmd, result)
+	if r.Err != nil && !c.watched.Load() && !isServerError(r.Err) {
+		r.Err = fmt.Errorf("%w: %w", redisconn.ErrNotSent, r.Err)
+	}
+	return r
+}
+
+func isServerError(err error) bool {
+	_, ok := errors.AsType[redisconn.ServerError](err)
+	return ok
+}

@@ -21,11 +21,12 @@ type pubSub struct {
 }
 
 func (a adapter) PubSub(_ context.Context, addr string) (redisconn.PubSub, error) {
-	dedicated, err := a.dedicate(addr)
+	a, err := a.at(addr)
 	if err != nil {
 		return nil, err
 	}
-	const buffered = 64 // Send waits for its confirmation, which must fit while nobody receives yet
+	dedicated, _ := a.client.Dedicate() // its Close gives it back
+	const buffered = 64                 // Send waits for its confirmation, which must fit while nobody receives yet
 	p := &pubSub{dedicated: dedicated, messages: make(chan redisconn.Message, buffered), closed: make(chan struct{})}
 	p.failed = dedicated.SetPubSubHooks(driver.PubSubHooks{
 		OnMessage: func(m driver.PubSubMessage) {
@@ -43,17 +44,17 @@ func (p *pubSub) deliver(m redisconn.Message) {
 	}
 }
 
+// Send does not unsubscribe, which the Locker does not ask of a client with KeepConns. The client would send a PING after
+// it, and panic if a server that cannot save refuses that.
 func (p *pubSub) Send(ctx context.Context, command, channel string) error {
 	var built driver.Completed
 	switch b := p.dedicated.B(); command {
 	case "subscribe":
 		built = b.Subscribe().Channel(channel).Build()
-	case "unsubscribe":
-		built = b.Unsubscribe().Channel(channel).Build()
 	case "ssubscribe":
 		built = b.Ssubscribe().Channel(channel).Build()
 	default:
-		built = b.Sunsubscribe().Channel(channel).Build()
+		return errors.ErrUnsupported
 	}
 	return translate(p.dedicated.Do(ctx, built).Error())
 }

@@ -1,8 +1,11 @@
 // Package rueidis makes a Locker on a client of github.com/redis/rueidis: for one server, Sentinel or a Cluster.
 //
-// The Locker borrows a few dedicated connections of the client, so that it always knows which server it talks to, and
-// nothing is resent behind its back. A BlockingPoolSize must leave room for them: four for each Locker, and one for each
-// call that waits for WithReplicas.
+// The Locker borrows dedicated connections of the client, so that it always knows which server it talks to, and
+// nothing is resent behind its back. A BlockingPoolSize must leave room for them: three for each Locker and primary, and
+// one for each call that waits for WithReplicas.
+//
+// The client calls OnInvalidations with nil for each connection that ends. So the Locker keeps its connections until it is
+// closed or they fail.
 package rueidis
 
 import (
@@ -21,12 +24,27 @@ import (
 
 // New returns a Locker on client. It sends nothing; the first acquisition does. The client stays the caller's, and must
 // outlive the Locker. It must not have ReplicaOnly. The options are those of [holdfast.New], and so is all that the
-// Locker can do, except for Diagnose.
+// Locker can do.
 func New(client driver.Client, opts ...holdfast.Option) (*holdfast.Locker, error) {
 	if client == nil {
 		return nil, fmt.Errorf("%w: nil client", holdfast.ErrInvalid)
 	}
 	return redisconn.New(adapt(client), opts...)
+}
+
+// NewMajority returns a Locker on a majority of independent servers, one for each client. See [redisconn.NewMajority].
+func NewMajority(clients []driver.Client, opts ...holdfast.Option) (*holdfast.Locker, error) {
+	adapters := make([]redisconn.Client, len(clients))
+	for i, client := range clients {
+		switch {
+		case client == nil:
+		case client.Mode() == driver.ClientModeSentinel:
+			return nil, fmt.Errorf("%w: client %d: a Sentinel set is not one instance: a failover may lose the lock, and then votes twice", holdfast.ErrInvalid, i)
+		default:
+			adapters[i] = adapt(client)
+		}
+	}
+	return redisconn.NewMajority(adapters, opts...)
 }
 
 func adapt(client driver.Client) redisconn.Client {
@@ -45,10 +63,40 @@ type cluster struct{ adapter }
 var (
 	_ redisconn.Connector  = adapter{}
 	_ redisconn.Subscriber = adapter{}
+	_ redisconn.Describer  = adapter{}
 	_ redisconn.Cluster    = cluster{}
 )
 
 func (c cluster) Nodes() []string { return slices.Collect(maps.Keys(c.client.Nodes())) }
+
+func (a adapter) Describe() redisconn.Description {
+	d := redisconn.Description{KeepConns: true}
+	if nodes := slices.Collect(maps.Keys(a.client.Nodes())); len(nodes) == 1 { // else some are replicas
+		d.Addr = nodes[0]
+	}
+	return d
+}
+
+func (c cluster) Describe() redisconn.Description {
+	return redisconn.Description{KeepConns: true, Member: func(addr string) redisconn.Client {
+		if member, err := c.at(addr); err == nil {
+			return member
+		}
+		return nil
+	}}
+}
+
+// at returns the client of a member of the Cluster, or a itself if addr is empty.
+func (a adapter) at(addr string) (adapter, error) {
+	if addr == "" {
+		return a, nil
+	}
+	member := a.client.Nodes()[addr]
+	if member == nil {
+		return adapter{}, fmt.Errorf("rueidis: the client does not know %s", addr)
+	}
+	return adapter{member}, nil
+}
 
 // Do does not promise SentOnce: with ConnLifetime the client resends commands, and does not tell.
 func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
@@ -60,60 +108,7 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 		}
 	}
 	built := a.client.B().Arbitrary(cmd.Args[:first]...).Keys(cmd.Keys...).Args(cmd.Args[first+len(cmd.Keys):]...).Build()
-	return replyOf(cmd, a.client.Do(ctx, built))
-}
-
-func (a adapter) Connect(ctx context.Context, addr string) (redisconn.Conn, error) {
-	switched := a.watchPrimary()
-	dedicated, err := a.dedicate(addr)
-	if err != nil {
-		return nil, err
-	}
-	// A connection that could not be made shows only in the error of its commands.
-	err = translate(dedicated.Do(ctx, dedicated.B().Ping().Build()).Error())
-	if refusal, ok := errors.AsType[redisconn.ServerError](err); ok && !isLoginError(refusal) {
-		err = nil // such as LOADING, or no permission for PING
-	}
-	if err != nil {
-		dedicated.Close()
-		if errors.Is(err, driver.ErrClosing) && a.client.Mode() != driver.ClientModeSentinel { // which also says so in a failover
-			err = redisconn.ErrClosed
-		}
-		return nil, err
-	}
-	return &conn{dedicated: dedicated, switched: switched}, nil
-}
-
-// watchPrimary returns a function that reports whether a Sentinel client has changed its servers since this call.
-// The client does not close dedicated connections when it does.
-func (a adapter) watchPrimary() (switched func() bool) {
-	if a.client.Mode() != driver.ClientModeSentinel {
-		return func() bool { return false }
-	}
-	before := a.client.Nodes()
-	return func() bool {
-		return !maps.EqualFunc(before, a.client.Nodes(), func(_, _ driver.Client) bool { return true })
-	}
-}
-
-// isLoginError reports whether a server has refused the connection, and not just one command.
-func isLoginError(err redisconn.ServerError) bool {
-	text := string(err)
-	code, _, _ := strings.Cut(text, " ")
-	return !strings.Contains(strings.ToLower(text), "'ping'") && !slices.Contains([]string{"LOADING", "BUSY", "MASTERDOWN", "MISCONF"}, code)
-}
-
-// dedicate takes a connection out of the client's pool. It may have to dial, which cannot be canceled.
-func (a adapter) dedicate(addr string) (driver.DedicatedClient, error) {
-	client := a.client
-	if addr != "" {
-		client = a.client.Nodes()[addr]
-	}
-	if client == nil {
-		return nil, fmt.Errorf("rueidis: the client does not know %s", addr)
-	}
-	dedicated, _ := client.Dedicate() // its Close gives it back
-	return dedicated, nil
+	return replyOf(cmd, a.client.Do(&cancelable{Context: ctx}, built))
 }
 
 func replyOf(cmd redisconn.Command, result driver.RedisResult) redisconn.Reply {

@@ -1,3 +1,4 @@
+// Package clients runs scripts through a client of go-redis, for the packages of fencing.
 package clients
 
 import (

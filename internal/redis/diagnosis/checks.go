@@ -7,7 +7,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -48,7 +49,7 @@ func (s *server) checkRole(context.Context) {
 		s.add("role", OK, "It is a primary.")
 	case role == "slave" || role == "replica":
 		advice := ""
-		if clients.Of(s.x.known.Inner).Kind == clients.Sentinel {
+		if s.x.client.Inner == wire.Sentinel {
 			advice = " If that lasts, " + refusal.ReplicaOnlyAdvice + "."
 		}
 		s.add("role", Bad, "It is a replica. Locks can be neither taken nor released here, only on its primary.%s", advice)
@@ -77,7 +78,7 @@ func (s *server) checkCluster(ctx context.Context) {
 		s.add("cluster", Bad, "It is a member of a Cluster, and the client is not one for Clusters. "+
 			"Locks whose keys live on other members are refused: use redis.NewClusterClient.")
 	}
-	text, err := s.c.ClusterInfo(ctx).Result()
+	text, err := s.text(ctx, "cluster", "info")
 	if err != nil {
 		if _, refused := refusal.Text(err); !refused {
 			s.fail(err)
@@ -192,16 +193,16 @@ func (s *server) checkClock(ctx context.Context) {
 	s.judgeClock(ahead, unsure)
 }
 
-var timeScript = clients.NewScript(`local t = redis.call('TIME') return t[1] * 1000000 + t[2]`)
+var timeScript = script.New(`local t = redis.call('TIME') return t[1] * 1000000 + t[2]`)
 
 // readClock returns the server's time. Behind a proxy without TIME it asks in a script, as locks do.
 func (s *server) readClock(ctx context.Context) (time.Time, error) {
-	now, err := s.c.Time(ctx).Result()
+	now, err := s.c.Send(ctx, wire.New("time")).Time()
 	if text, refused := refusal.Text(err); !refused || refusal.Forbidden(text) || s.key == "" {
 		return now, err
 	}
-	micros, err := timeScript.ByText(ctx, s.c, []string{s.key}).Int64()
-	return time.UnixMicro(micros), err
+	micros := s.c.Send(ctx, timeScript.Command(true, 1, s.key))
+	return time.UnixMicro(micros.Int()), micros.Err
 }
 
 // judgeClock says what it means that the server's clock is ahead by that much.

@@ -17,11 +17,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -67,12 +66,11 @@ type Finding struct {
 // LongestName returns a name as long as the longest that Run puts after the prefix.
 func LongestName() string { return (&examination{id: rand.Text()}).keyName(maxKeyTries) }
 
-// Run examines every server of the client. It fails only if it reaches none.
-func Run(ctx context.Context, client redis.UniversalClient, settings Settings) ([]Finding, error) {
+// Run examines every server of the client, which it reaches through router. It fails only if it reaches none.
+func Run(ctx context.Context, client *route.Adapter, router *route.Router, settings Settings) ([]Finding, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutError{})
 	defer cancel()
-	known := clients.Of(client)
-	x := &examination{client: known.UniversalClient, known: known, Settings: settings, id: rand.Text()}
+	x := &examination{client: client, router: router, Settings: settings, id: rand.Text()}
 	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, x.run(ctx) })
 	return x.result(cmp.Or(context.Cause(ctx), err))
 }
@@ -96,82 +94,65 @@ func (e *unreachableError) Error() string {
 // examination is one Run.
 type examination struct {
 	Settings
-	client redis.UniversalClient
-	known  clients.Client
+	client *route.Adapter
+	router *route.Router
 	id     string // random
 
-	password string // of the client, if it tells it; guarded by mu
-
-	mu      sync.Mutex
-	servers []*server // guarded by mu
-	extra   []Finding // guarded by mu: about servers that could not be looked at
+	mu        sync.Mutex
+	passwords []string  // guarded by mu: those that the client tells
+	servers   []*server // guarded by mu
+	extra     []Finding // guarded by mu: about servers that could not be looked at
 }
 
 func (x *examination) keyName(n int) string { return fmt.Sprintf("%s%s:%d", namePrefix, x.id, n) }
 
-// Of clients, also when a wrapper embeds one.
-type (
-	clusterLike interface {
-		ForEachMaster(context.Context, func(context.Context, *redis.Client) error) error
-		MasterForKey(context.Context, string) (*redis.Client, error)
-	}
-	ringLike interface {
-		ForEachShard(context.Context, func(context.Context, *redis.Client) error) error
-		Options() *redis.RingOptions
-	}
-	singleLike interface{ Options() *redis.Options }
-)
-
 // run finds the servers and looks at each.
 func (x *examination) run(ctx context.Context) error {
-	password := passwordOf(ctx, x.known.Inner)
-	x.mu.Lock()
-	x.password = password
-	x.mu.Unlock()
-	key := x.Prefix + x.keyName(0)
-	switch c := x.known.Inner.(type) {
-	case clusterLike:
-		err := c.ForEachMaster(ctx, func(ctx context.Context, node *redis.Client) error {
-			if !x.known.Retired(ctx, node) {
-				x.visit(ctx, &server{c: node, key: x.keyOn(ctx, c, node), cluster: true})
-			}
-			return nil
-		})
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		if said, refused := refusal.Text(err); refused && len(x.servers) == 0 {
-			advice := cmp.Or(setupAdvice(said), "The user needs +cluster|shards or +cluster|slots, on a server in cluster mode.")
-			if !letsIn(said) {
-				advice = "Check the user and the password."
-			}
-			x.extra = append(x.extra, Finding{"the cluster", "cluster", Bad, fmt.Sprintf(
-				"Its members cannot be learned (%s). Without them the client finds no key. %s", describe(err, x.password), advice)})
-			return nil
-		}
-		return err
-	case ringLike:
-		err := c.ForEachShard(ctx, func(ctx context.Context, shard *redis.Client) error {
-			x.visit(ctx, &server{c: shard, key: key})
-			return nil
-		})
-		x.addMissingShards(c)
-		return err
-	default:
-		x.visit(ctx, &server{c: x.client, key: key})
-		return nil
+	primaries, err := x.router.Primaries(ctx)
+	var passwords []string
+	if x.client.Passwords != nil {
+		passwords = x.client.Passwords(ctx)
 	}
+	x.mu.Lock()
+	x.passwords = passwords
+	x.mu.Unlock()
+	var wg sync.WaitGroup
+	for _, primary := range primaries {
+		wg.Go(func() { x.visit(ctx, primary, passwords) }) // ends with ctx
+	}
+	wg.Wait()
+
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.addMissingShards()
+	said, refused := refusal.Text(err)
+	if len(primaries) > 0 || (!refused && !refusal.IsFinal(err)) || x.client.Inner == wire.Ring {
+		return err
+	}
+	advice := cmp.Or(setupAdvice(said), "The user needs +cluster|shards or +cluster|slots, on a server in cluster mode.")
+	switch {
+	case x.client.Inner != wire.Cluster:
+		advice = "Diagnose needs all members."
+	case !refused:
+		return err
+	case !letsIn(said):
+		advice = "Check the user and the password."
+	}
+	x.extra = append(x.extra, Finding{"the cluster", "cluster", Bad, fmt.Sprintf(
+		"Its members cannot be learned (%s). Without them the client finds no key. %s", describe(err, passwords...), advice)})
+	return nil
 }
 
-// keyOn returns a key that lives on a master, or "" if none with the prefix does.
-func (x *examination) keyOn(ctx context.Context, c clusterLike, node *redis.Client) string {
+// keyOn returns a key that lives on a primary of a Cluster, or "" if none with the prefix does.
+func (x *examination) keyOn(ctx context.Context, primary wire.Server) string {
 	tries := maxKeyTries
 	if a, b := x.Prefix+x.keyName(0), x.Prefix+x.keyName(1); keyspace.Tag(a) == keyspace.Tag(b) {
 		tries = 1 // the prefix says where all keys live
 	}
 	for i := range tries {
 		key := x.Prefix + x.keyName(i)
-		owner, err := c.MasterForKey(ctx, key)
-		if err == nil && owner.Options().Addr == node.Options().Addr {
+		owner, err := x.router.ServerOf(ctx, key)
+		if err == nil && owner == primary {
 			return key
 		}
 		if ctx.Err() != nil {
@@ -181,11 +162,9 @@ func (x *examination) keyOn(ctx context.Context, c clusterLike, node *redis.Clie
 	return ""
 }
 
-// addMissingShards finds the shards that a Ring has taken out because they do not answer.
-func (x *examination) addMissingShards(c ringLike) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for _, addr := range c.Options().Addrs {
+// addMissingShards finds the shards that a Ring has taken out because they do not answer; mu is held.
+func (x *examination) addMissingShards() {
+	for _, addr := range x.client.Shards {
 		addr = addressOf(addr)
 		if slices.ContainsFunc(x.servers, func(s *server) bool { return s.name == addr }) {
 			continue
@@ -196,22 +175,23 @@ func (x *examination) addMissingShards(c ringLike) {
 }
 
 // visit examines one server.
-func (x *examination) visit(ctx context.Context, s *server) {
-	s.x, s.info = x, map[string]string{}
-	s.name = fmt.Sprintf("the server behind %T", s.c)
-	if c, ok := s.c.(singleLike); ok {
-		s.name, s.single = addressOf(c.Options().Addr), !s.cluster
-		s.secret = c.Options().Password // shards may have passwords of their own
+func (x *examination) visit(ctx context.Context, primary wire.Server, passwords []string) {
+	s := &server{
+		x: x, c: primary, key: x.Prefix + x.keyName(0), secrets: passwords, info: map[string]string{},
+		name: cmp.Or(addressOf(primary.Addr()), "the server"), cluster: x.client.Inner == wire.Cluster,
 	}
+	s.single = !s.cluster && x.client.Inner != wire.Wrapper
 	x.mu.Lock()
-	s.secret = cmp.Or(x.password, s.secret)
 	x.servers = append(x.servers, s)
 	x.mu.Unlock()
-	defer func() { // go-redis calls visit on goroutines of its own
+	defer func() { // hooks of the client may run
 		if v := recover(); v != nil {
 			s.fail(fmt.Errorf("panicked: %v", v))
 		}
 	}()
+	if s.cluster {
+		s.key = x.keyOn(ctx, primary)
+	}
 	s.examine(ctx)
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -245,7 +225,7 @@ func (x *examination) result(err error) ([]Finding, error) {
 		return findings, nil
 	}
 	if err != nil && len(errs) == 0 {
-		errs, texts = append(errs, err), append(texts, describe(err, x.password))
+		errs, texts = append(errs, err), append(texts, describe(err, x.passwords...))
 	}
 	if len(errs) == 0 {
 		texts = append(texts, "the client knows none that is up")

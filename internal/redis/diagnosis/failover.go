@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -34,10 +33,10 @@ const (
 )
 
 var (
-	primaryScript = clients.NewScript(lua.Primary)
+	primaryScript = script.New(lua.Primary)
 
 	// readRecordScript only reads. But EVAL demands the permission to write its keys, so it tests that too.
-	readRecordScript = clients.NewScript(`local t = redis.call('TIME')
+	readRecordScript = script.New(`local t = redis.call('TIME')
 local out = {t[1] .. string.format('%03d', math.floor(t[2] / 1000))}
 for i, field in ipairs(ARGV) do out[i + 1] = redis.call('HGET', KEYS[1], field) or '' end
 return out`)
@@ -91,7 +90,7 @@ func (s *server) recordKey(ctx context.Context) (key string, ok bool) {
 	if s.mode() != "cluster" {
 		return keyspace.Record(s.x.Prefix), true
 	}
-	nodes, err := s.c.ClusterNodes(ctx).Result()
+	nodes, err := s.text(ctx, "cluster", "nodes")
 	if err != nil {
 		s.recordFailed("CLUSTER NODES", err, s.remedy("cluster|nodes", err))
 		return "", false
@@ -120,7 +119,7 @@ func (s *server) recordFailed(what string, err error, remedy string) {
 func (s *server) tryRecord(ctx context.Context, record string) (identified bool, err error) {
 	key := record + ":" + s.x.keyName(0)
 	defer deleteKeys(ctx, s.c, key)
-	reply, err := primaryScript.ByText(ctx, s.c, []string{key}, s.info["run_id"], "", clock.Millis(s.x.Grace), 0, "", 0, trialMillis, 0, 0, "", "", "").Result()
+	reply, err := s.c.Send(ctx, primaryScript.Command(true, 1, key, s.info["run_id"], "", clock.Millis(s.x.Grace), 0, "", 0, trialMillis, 0, 0, "", "", "")).Result()
 	return script.Field[string](reply, 0) != "", err
 }
 
@@ -132,7 +131,7 @@ type record struct {
 }
 
 func (s *server) readRecord(ctx context.Context, key string) (record, error) {
-	reply, err := readRecordScript.ByText(ctx, s.c, []string{key}, "id", "previous", "began", "ends", "kept", "lost").Result()
+	reply, err := s.c.Send(ctx, readRecordScript.Command(true, 1, key, "id", "previous", "began", "ends", "kept", "lost")).Result()
 	number := func(i int) int64 {
 		n, _ := strconv.ParseInt(script.Field[string](reply, i), 10, 64) // a missing field is 0, as in the script
 		return n

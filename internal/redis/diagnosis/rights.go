@@ -8,10 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -52,8 +51,8 @@ type trial struct {
 	*server
 	owner, next   string
 	verb, channel string
-	ps            *redis.PubSub // nil: nobody listens
-	queues        bool          // the key has room for companions
+	ps            wire.PubSub // nil: nobody listens
+	queues        bool        // the key has room for companions
 }
 
 // checkRights tries what locks do. Nothing is left, whatever comes of it.
@@ -81,7 +80,7 @@ func (s *server) checkRights(ctx context.Context) {
 
 // run makes the trials. Those that others have shown to be hopeless are left out.
 func (t *trial) run(ctx context.Context) {
-	err := t.c.SetNX(ctx, t.key, t.owner, trialTTL).Err()
+	err := t.c.Send(ctx, setNX(t.key, t.owner)).Err
 	if text, refused := refusal.Text(err); refused && !refusal.Forbidden(text) {
 		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; the user's permissions were not tried.", t.why(err))
 		return
@@ -109,6 +108,10 @@ func (t *trial) run(ctx context.Context) {
 	}
 }
 
+func setNX(key, value string) wire.Command {
+	return wire.New("set", key, value, "nx", "px", trialMillis)
+}
+
 func isUnknown(text string) bool { return strings.Contains(strings.ToLower(text), "unknown command") }
 
 func (t *trial) cleanUp(ctx context.Context) {
@@ -119,19 +122,19 @@ func (t *trial) cleanUp(ctx context.Context) {
 }
 
 // deleteKeys deletes keys, even if ctx has ended.
-func deleteKeys(ctx context.Context, c redis.Cmdable, keys ...string) {
+func deleteKeys(ctx context.Context, c wire.Sender, keys ...string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
-	pipe := c.Pipeline()
+	var cmds []wire.Command
 	for _, key := range keys { // one by one: they may live on different servers
-		pipe.Del(ctx, key)
+		cmds = append(cmds, wire.New("del", key))
 	}
-	_, _ = pipe.Exec(ctx) // what stays ends by itself
+	c.SendAll(ctx, cmds) // what stays ends by itself
 }
 
 // scripts reports whether scripts run, by giving back a lock that nobody has.
 func (t *trial) scripts(ctx context.Context) bool {
-	err := t.runNoop(ctx, (*clients.Script).ByText)
+	err := t.runNoop(ctx, true)
 	if err != nil {
 		t.tried("EVAL", Bad, "Locks cannot be released or renewed, so none is taken.", err)
 		if !t.silent {
@@ -139,7 +142,7 @@ func (t *trial) scripts(ctx context.Context) bool {
 		}
 		return false
 	}
-	err = t.runNoop(ctx, (*clients.Script).ByDigest)
+	err = t.runNoop(ctx, false)
 	if t.tried("EVALSHA", Warning, "Each call sends the text of its script with it.", err) {
 		t.add("scripts", OK, "Scripts run, by their digests.")
 	} else if !t.silent {
@@ -150,27 +153,43 @@ func (t *trial) scripts(ctx context.Context) bool {
 
 // listen sends a message as deadlocks do, and subscribes as waiters do.
 func (t *trial) listen(ctx context.Context) {
+	if t.x.client.NoPubSub {
+		t.add(checkRights, Warning, "The client is no redisconn.Subscriber. %s", needsWaking)
+		return
+	}
 	t.verb, t.channel = "PUBLISH", channelPrefix+t.x.id
-	publish, subscribe := t.c.Publish, t.c.Subscribe
 	if t.cluster {
 		t.verb, t.channel = "SPUBLISH", channelPrefix+"{"+keyspace.Tag(t.key)+"}:"+t.x.id
-		publish, subscribe = t.c.SPublish, t.c.SSubscribe
 	}
-	err := publish(ctx, t.channel, "").Err()
+	publish := func() error { return t.c.Send(ctx, wire.New(strings.ToLower(t.verb), t.channel, "")).Err }
+	err := publish()
 	if text, _ := refusal.Text(err); t.cluster && isUnknown(text) { // before Redis 7
-		t.verb, publish, subscribe = "PUBLISH", t.c.Publish, t.c.Subscribe
-		err = publish(ctx, t.channel, "").Err()
+		t.verb = "PUBLISH"
+		err = publish()
 	}
 	if !t.tried(t.verb, Warning, needsWaking, err) {
 		return
 	}
-	ps := subscribe(ctx, t.channel)
-	_, err = ps.ReceiveTimeout(ctx, 2*time.Second)
-	if !t.tried(map[string]string{"PUBLISH": "SUBSCRIBE", "SPUBLISH": "SSUBSCRIBE"}[t.verb], Warning, needsWaking, err) {
+	subscribe := strings.Replace(t.verb, "PUBLISH", "SUBSCRIBE", 1)
+	t.tried(subscribe, Warning, needsWaking, t.subscribe(ctx, strings.ToLower(subscribe)))
+}
+
+// subscribe sets t.ps, unless it returns an error.
+func (t *trial) subscribe(ctx context.Context, command string) error {
+	ps, err := t.c.PubSub(ctx)
+	if err != nil {
+		return err
+	}
+	err = ps.Send(ctx, command, t.channel)
+	if err == nil {
+		_, err = receive(ctx, ps, 2*time.Second)
+	}
+	if err != nil {
 		_ = ps.Close() // nothing was heard
-		return
+		return err
 	}
 	t.ps = ps
+	return nil
 }
 
 // hold asks for the lock and renews it, as its owner does.
@@ -206,9 +225,15 @@ func (t *trial) handOver(ctx context.Context) {
 
 // notified reports whether the waiter is told.
 func (t *trial) notified(ctx context.Context) bool {
-	message, err := t.ps.ReceiveTimeout(ctx, messageTime)
-	m, ok := message.(*redis.Message)
-	return err == nil && ok && t.isGrant(m.Payload)
+	m, err := receive(ctx, t.ps, messageTime)
+	return err == nil && t.isGrant(m.Payload)
+}
+
+// receive waits for the next message, at most for limit. After an error the caller must close ps, which ends the read.
+func receive(ctx context.Context, ps wire.PubSub, limit time.Duration) (wire.Message, error) {
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return bound.Call(limited, func() (wire.Message, error) { return ps.Receive(limited) })
 }
 
 // fence draws a token.
@@ -229,9 +254,9 @@ func (t *trial) cycles(ctx context.Context) {
 		run  func() error
 	}{
 		{stepNote, func() error { return t.runNote(ctx) }},
-		{"GET", func() error { return notNil(t.c.Get(ctx, t.key).Err()) }},
-		{"HGETALL", func() error { return t.c.HGetAll(ctx, waits).Err() }},
-		{"HDEL", func() error { return t.c.HDel(ctx, waits, "1").Err() }},
+		{"GET", func() error { return t.c.Send(ctx, wire.New("get", t.key)).Err }},
+		{"HGETALL", func() error { return t.c.Send(ctx, wire.New("hgetall", waits)).Err }},
+		{"HDEL", func() error { return t.c.Send(ctx, wire.New("hdel", waits, "1")).Err }},
 	} {
 		if t.tried(f.what, Warning, needsCycles, f.run()); t.silent {
 			return
@@ -239,15 +264,8 @@ func (t *trial) cycles(ctx context.Context) {
 	}
 }
 
-func notNil(err error) error {
-	if errors.Is(err, redis.Nil) {
-		return nil
-	}
-	return err
-}
-
 // replicas waits for none, which shows whether WAIT is allowed.
 func (t *trial) replicas(ctx context.Context) {
-	err := t.c.Do(ctx, "wait", 0, 1).Err()
+	err := t.c.Send(ctx, wire.New("wait", 0, 1)).Err
 	t.tried("WAIT", Bad, "Locks with WithReplicas cannot be taken.", err)
 }

@@ -6,10 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -25,12 +24,12 @@ const (
 )
 
 var (
-	acquireScript = clients.NewScript(lua.Acquire)
-	renewScript   = clients.NewScript(lua.Renew)
-	waitScript    = clients.NewScript(lua.Wait)
-	releaseScript = clients.NewScript(lua.Release)
-	noteScript    = clients.NewScript(lua.Note)
-	fenceScript   = clients.NewScript(fenceSource)
+	acquireScript = script.New(lua.Acquire)
+	renewScript   = script.New(lua.Renew)
+	waitScript    = script.New(lua.Wait)
+	releaseScript = script.New(lua.Release)
+	noteScript    = script.New(lua.Note)
+	fenceScript   = script.New(fenceSource)
 )
 
 // keys returns the key and its companions, as scripts want them.
@@ -57,13 +56,36 @@ func (t *trial) allKeys() []string {
 }
 
 // runNoop releases the lock for an owner that does not hold it, by text or by digest.
-func (t *trial) runNoop(ctx context.Context, by func(*clients.Script, context.Context, clients.Evaler, []string, ...any) *redis.Cmd) error {
-	return by(releaseScript, ctx, t.c, t.keys(), t.owner+".probe", "").Err()
+func (t *trial) runNoop(ctx context.Context, byText bool) error {
+	return t.c.Send(ctx, command(releaseScript, byText, t.keys(), t.owner+".probe", "")).Err
+}
+
+func command(sc *script.Script, byText bool, keys []string, args ...any) wire.Command {
+	var all []any
+	for _, key := range keys {
+		all = append(all, key)
+	}
+	return sc.Command(byText, len(keys), append(all, args...)...)
+}
+
+// runScript runs a script by its digest, and by its text if the server does not know that.
+func (t *trial) runScript(ctx context.Context, sc *script.Script, keys []string, args ...any) wire.Reply {
+	reply := t.c.Send(ctx, command(sc, false, keys, args...))
+	if script.Missing(reply.Err) {
+		return t.c.Send(ctx, command(sc, true, keys, args...))
+	}
+	return reply
+}
+
+// list returns the reply of a script that returns a list.
+func list(reply wire.Reply) ([]any, error) {
+	elements, _ := reply.Value.([]any)
+	return elements, reply.Err
 }
 
 // runAcquire asks for the lock that t.owner already holds.
 func (t *trial) runAcquire(ctx context.Context) error {
-	reply, err := acquireScript.Run(ctx, t.c, []string{t.key}, t.owner, trialMillis).Slice()
+	reply, err := list(t.runScript(ctx, acquireScript, []string{t.key}, t.owner, trialMillis))
 	if err == nil && (len(reply) < 2 || reply[0] != int64(2)) {
 		return &replyError{reply}
 	}
@@ -72,7 +94,7 @@ func (t *trial) runAcquire(ctx context.Context) error {
 
 // runRenew renews the lease of t.owner.
 func (t *trial) runRenew(ctx context.Context) error {
-	reply, err := renewScript.Run(ctx, t.c, []string{t.key}, t.owner, trialMillis).Slice()
+	reply, err := list(t.runScript(ctx, renewScript, []string{t.key}, t.owner, trialMillis))
 	switch {
 	case err != nil:
 		return err
@@ -94,7 +116,7 @@ func (t *trial) runWait(ctx context.Context) error {
 		verb, channel = "", ""
 	}
 	data := fmt.Sprintf("%d 0 %s %s", trialMillis, verb, channel)
-	reply, err := waitScript.Run(ctx, t.c, t.keys(), t.next, 1, trialMillis, trialMillis, 0, data).Slice()
+	reply, err := list(t.runScript(ctx, waitScript, t.keys(), t.next, 1, trialMillis, trialMillis, 0, data))
 	if err != nil || len(reply) > 1 && reply[0] == int64(0) {
 		return err
 	}
@@ -103,11 +125,11 @@ func (t *trial) runWait(ctx context.Context) error {
 
 // runRelease releases owner's lock and reports whether it was handed to t.next.
 func (t *trial) runRelease(ctx context.Context, owner string) (handed bool, err error) {
-	reply, err := releaseScript.Run(ctx, t.c, t.keys(), owner, "").Result()
+	reply, err := t.runScript(ctx, releaseScript, t.keys(), owner, "").Result()
 	if err != nil || reply == int64(1) {
 		return false, err
 	}
-	if list, _ := reply.([]any); len(list) == 4 && list[1] == t.next {
+	if fields, _ := reply.([]any); len(fields) == 4 && fields[1] == t.next {
 		return true, nil
 	}
 	return false, &replyError{reply}
@@ -119,10 +141,10 @@ func (t *trial) isGrant(message string) bool { return strings.HasSuffix(message,
 // runFence draws a token.
 func (t *trial) runFence(ctx context.Context) error {
 	c, _ := keyspace.CompanionsOf(t.key)
-	return fenceScript.Run(ctx, t.c, []string{c.Fence}, trialMillis).Err()
+	return t.runScript(ctx, fenceScript, []string{c.Fence}, trialMillis).Err
 }
 
 // runNote records a wait under the field "1".
 func (t *trial) runNote(ctx context.Context) error {
-	return noteScript.Run(ctx, t.c, []string{t.waitsKey()}, "1", "{}", trialMillis).Err()
+	return t.runScript(ctx, noteScript, []string{t.waitsKey()}, "1", "{}", trialMillis).Err
 }

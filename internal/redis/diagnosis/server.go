@@ -9,9 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -26,11 +24,11 @@ const (
 // goroutine that examines it.
 type server struct {
 	x       *examination
-	c       redis.UniversalClient
-	key     string // of a lock to try; "": none with the prefix lives here
-	secret  string // must not be told
-	cluster bool   // the client is one for clusters
-	single  bool   // the client is surely not one for clusters
+	c       wire.Server
+	key     string   // of a lock to try; "": none with the prefix lives here
+	secrets []string // must not be told
+	cluster bool     // the client is one for clusters
+	single  bool     // the client is surely not one for clusters
 
 	info    map[string]string // of INFO, and what stands in for it
 	noInfo  string            // why INFO said nothing; "": it may just lack something
@@ -106,7 +104,7 @@ func (s *server) failure() []Finding {
 }
 
 // why returns what an error says, without secrets.
-func (s *server) why(err error) string { return describe(err, s.secret) }
+func (s *server) why(err error) string { return describe(err, s.secrets...) }
 
 // mode returns "standalone", "cluster" or "sentinel". Valkey has its own name for the field.
 func (s *server) mode() string { return cmp.Or(s.info["redis_mode"], s.info["server_mode"]) }
@@ -144,10 +142,16 @@ func (s *server) examine(ctx context.Context) {
 	}
 }
 
+// text sends a command whose reply is text.
+func (s *server) text(ctx context.Context, args ...any) (string, error) {
+	reply := s.c.Send(ctx, wire.New(args...))
+	return reply.Text(), reply.Err
+}
+
 // readInfo gets INFO, or HELLO for one who may not. It reports whether the server lets us in.
 func (s *server) readInfo(ctx context.Context) bool {
 	sent := time.Now()
-	text, err := s.c.Info(ctx).Result()
+	text, err := s.text(ctx, "info")
 	said, refused := refusal.Text(err)
 	if err != nil && (!refused || (isFromSentinels(err) && letsIn(said))) {
 		s.fail(err)
@@ -209,49 +213,30 @@ func setupAdvice(said string) string {
 
 // hello asks for what every user may know, since Redis 6.
 func (s *server) hello(ctx context.Context) {
-	reply, err := s.c.Do(ctx, "hello").Result()
-	if _, refused := refusal.Text(err); err != nil && !refused {
-		s.fail(err)
+	reply := s.c.Send(ctx, wire.New("hello"))
+	if _, refused := refusal.Text(reply.Err); reply.Err != nil && !refused {
+		s.fail(reply.Err)
 		return
 	}
 	known := map[string]string{"server": "server_name", "version": "redis_version", "role": "role", "mode": "redis_mode"}
-	note := func(name, value any) {
-		if field := known[fmt.Sprint(name)]; field != "" {
-			s.info[field] = oneLine(fmt.Sprint(value))
-		}
-	}
-	switch reply := reply.(type) {
-	case map[any]any:
-		for name, value := range reply {
-			note(name, value)
-		}
-	case []any:
-		for i := 0; i+1 < len(reply); i += 2 {
-			note(reply[i], reply[i+1])
+	fields, _ := reply.Value.([]any)
+	for i := 0; i+1 < len(fields); i += 2 {
+		if field := known[fmt.Sprint(fields[i])]; field != "" {
+			s.info[field] = oneLine(fmt.Sprint(fields[i+1]))
 		}
 	}
 }
 
-// findAddress finds the address where the client does not tell it, as of a Sentinel set.
+// findAddress finds the address where the client did not tell it, as of a Sentinel set.
 func (s *server) findAddress(ctx context.Context) {
-	s.x.mu.Lock()
-	name := s.name
-	s.x.mu.Unlock()
-	if _, _, ok := strings.Cut(name, ":"); ok || strings.HasPrefix(name, "/") {
-		return
-	}
-	if name == clients.SentinelAddr {
-		name = "the primary of the Sentinels"
-	}
-	text, _ := s.c.Do(ctx, "client", "info").Text() // since 6.2, for those who may
-	for _, field := range strings.Fields(text) {
-		if addr, ok := strings.CutPrefix(field, "laddr="); ok && addr != "" {
-			name = oneLine(addr)
-		}
+	name := addressOf(s.c.Addr())
+	if name == "" {
+		text, _ := s.text(ctx, "client", "info") // since 6.2, for those who may
+		name = oneLine(wire.ClientField(text, "laddr"))
 	}
 	s.x.mu.Lock()
 	defer s.x.mu.Unlock()
-	s.name = name
+	s.name = cmp.Or(name, s.name)
 }
 
 // setting returns a value of INFO, or else of CONFIG GET; "" with the reason if neither
@@ -260,8 +245,9 @@ func (s *server) setting(ctx context.Context, field, name string) (value, why st
 	if value, ok := s.info[field]; ok && field != "" {
 		return value, ""
 	}
-	all, err := s.c.ConfigGet(ctx, name).Result()
-	if value, ok := all[name]; ok {
+	reply := s.c.Send(ctx, wire.New("config", "get", name))
+	err := reply.Err
+	if value, ok := reply.Hash()[name]; ok {
 		return cmp.Or(oneLine(value), "none"), "" // save may be empty
 	}
 	if err == nil {

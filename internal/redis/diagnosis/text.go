@@ -1,12 +1,9 @@
 package diagnosis
 
 import (
-	"context"
 	"errors"
 	"io"
 	"strings"
-
-	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/plain"
 )
@@ -14,45 +11,18 @@ import (
 // maxText is how many bytes of a server's text a finding shows.
 const maxText = 200
 
-// passwordOf returns the password that a client logs in with, or "" if it does not tell.
-func passwordOf(ctx context.Context, client redis.UniversalClient) string {
-	var (
-		password        string
-		provider        func() (string, string)
-		providerContext func(context.Context) (string, string, error)
-	)
-	switch c := client.(type) {
-	case singleLike:
-		o := c.Options()
-		password, provider, providerContext = o.Password, o.CredentialsProvider, o.CredentialsProviderContext
-	case ringLike:
-		o := c.Options()
-		password, provider, providerContext = o.Password, o.CredentialsProvider, o.CredentialsProviderContext
-	case interface{ Options() *redis.ClusterOptions }:
-		o := c.Options()
-		password, provider, providerContext = o.Password, o.CredentialsProvider, o.CredentialsProviderContext
-	}
-	if providerContext != nil {
-		_, password, _ = providerContext(ctx) // the first connection reports the error
-	} else if provider != nil {
-		_, password = provider()
-	}
-	return password
-}
-
 // describe returns the text of an error as a short line without secrets.
-func describe(err error, password string) string {
+func describe(err error, passwords ...string) string {
 	if errors.Is(err, io.EOF) {
 		return "EOF: it closed the connection, as a server does that expects TLS, or a proxy that lacks a command (twemproxy: HELLO)"
-	}
-	if errors.Is(err, redis.Nil) && isFromSentinels(err) {
-		return "the Sentinels know no primary with this name"
 	}
 	// Redis repeats the arguments of a command that it does not know, AUTH included, and
 	// truncates them: no search for the password would find that.
 	text, _, _ := strings.Cut(err.Error(), ", with args beginning with")
-	if password != "" {
-		text = strings.ReplaceAll(text, password, "***")
+	for _, password := range passwords {
+		if password != "" {
+			text = strings.ReplaceAll(text, password, "***")
+		}
 	}
 	if at := strings.LastIndexByte(text, '@'); at >= 0 && strings.Contains(text[:at], "://") {
 		return "the address is a URL with a user, not host:port"

@@ -9,10 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast/internal/redis/clients"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -23,28 +22,25 @@ const (
 	// A balancer that picks one of two servers at random goes unnoticed once in 2^(probeConns-1).
 	probeConns = 12
 
-	// pooledProbeConns takes its place if they must be borrowed from the client's pool.
-	pooledProbeConns = 4
-
 	probeKeys    = 20
 	probeTimeout = 2 * time.Second // well within trialTTL: no probe key expires meanwhile
 )
 
 // countScript returns how many of its keys exist on the server that runs it.
-var countScript = clients.NewScript(`local n = 0 for _, k in ipairs(KEYS) do if redis.call('GET', k) then n = n + 1 end end return n`)
+var countScript = script.New(`local n = 0 for _, k in ipairs(KEYS) do if redis.call('GET', k) then n = n + 1 end end return n`)
 
 // checkClient reports clients that choose among independent servers on their own, and those with
 // which a Locker cannot have its own connections.
 func (s *server) checkClient(context.Context) {
-	if limitation := s.x.known.Limitation(); limitation != "" {
+	if limitation := s.x.client.Limitation; limitation != "" {
 		s.add("connections", Warning, "The %s.", limitation)
 	}
-	switch c := s.x.known.Inner.(type) {
-	case redis.MultiDBCtrl:
+	switch c := s.x.client; {
+	case c.MultiDB:
 		s.add("client", Bad, "The client is a MultiDBClient. Each process fails over on its own, so two can hold the same lock "+
 			"in different databases: use a client of one database, or package redlock.")
-	case ringLike:
-		if len(c.Options().Addrs) > 1 {
+	case c.Inner == wire.Ring:
+		if len(c.Shards) > 1 {
 			s.add("client", Warning, "The client is a Ring. A process that cannot reach this shard takes its locks on another, "+
 				"where they are free.")
 		}
@@ -59,7 +55,7 @@ func (s *server) checkWriters(ctx context.Context) {
 	switch {
 	case s.info["role"] != "active-replica" && s.noInfo != "":
 		s.unknown("writers", s.noInfo)
-	case s.info["role"] == "active-replica" || strings.Contains(s.c.Info(ctx, "crdt").Val(), "crdt_"):
+	case s.info["role"] == "active-replica" || strings.Contains(s.c.Send(ctx, wire.New("info", "crdt")).Text(), "crdt_"):
 		s.add("writers", Bad, "It is one of several servers that accept writes and merge them later (Active-Active). "+
 			"Each can grant the same lock: use a database with one primary, or package redlock.")
 	}
@@ -85,12 +81,8 @@ func (s *server) checkAddress(ctx context.Context) (split bool) {
 	const check = "address"
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	p := &addressProbe{client: s.c, key: s.probeKey()}
-	conns := pooledProbeConns
-	if c, ok := s.c.(singleLike); ok {
-		conns, p.options = probeConns, probeOptions(*c.Options())
-	}
-	err := p.run(ctx, conns)
+	p := &addressProbe{server: s.c, key: s.probeKey()}
+	err := p.run(ctx, probeConns)
 	switch text, _ := refusal.Text(err); {
 	case p.granted > 1:
 		s.add(check, Bad, "The address leads to several independent servers: %d of %d connections got the same lock. "+
@@ -101,29 +93,22 @@ func (s *server) checkAddress(ctx context.Context) (split bool) {
 			"Use an address of the primary alone.")
 		return true
 	case err != nil:
-		s.unknown(check, fmt.Sprintf("only %d of %d connections could be compared (%s)", p.answered, conns, s.why(err)))
+		s.unknown(check, fmt.Sprintf("only %d of %d connections could be compared (%s)", p.answered, probeConns, s.why(err)))
+	case p.pooled:
+		s.add(check, OK, "%d commands reached the same server. The client has chosen their connections.", probeConns)
 	default:
-		s.add(check, OK, "%d connections reached the same server.", conns)
+		s.add(check, OK, "%d connections reached the same server.", probeConns)
 	}
 	return false
 }
 
-// probeOptions returns the options of a client that makes one connection the way o does.
-func probeOptions(o redis.Options) *redis.Options {
-	o.PoolSize, o.MinIdleConns, o.PipelinePoolSize = 1, 0, -1
-	o.MaxRetries, o.DialerRetries, o.ContextTimeoutEnabled = -1, 1, true
-	// With RESP2 it shares neither push handlers nor a cache with the caller's client.
-	o.Protocol, o.PushNotificationProcessor, o.MaintNotificationsConfig = 2, nil, nil
-	return &o
-}
-
 // addressProbe counts the connections on which SET NX of one key succeeds.
 type addressProbe struct {
-	client  redis.UniversalClient
-	options *redis.Options // of new connections; nil: borrow them from client
-	key     string
+	server wire.Server
+	key    string
 
 	answered, granted int
+	pooled            bool // there were no new connections
 }
 
 // run probes n more connections. Each stays open until the last has answered, or a balancer
@@ -133,25 +118,19 @@ func (p *addressProbe) run(ctx context.Context, n int) error {
 	if n == 0 {
 		return nil
 	}
-	probe := func(conn redis.Cmdable) error {
-		granted, err := conn.SetNX(ctx, p.key, "probe", trialTTL).Result()
+	return p.server.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error {
+		reply := conn.Send(ctx, setNX(p.key, "probe"))
+		granted := reply.Value == "OK"
 		if granted {
 			defer deleteKeys(ctx, conn, p.key)
-		}
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return err
-		}
-		if p.answered++; granted {
 			p.granted++
 		}
+		if err := cmp.Or(reply.Err, ctx.Err()); err != nil {
+			return err
+		}
+		p.answered, p.pooled = p.answered+1, !isNew
 		return p.run(ctx, n-1)
-	}
-	if p.options == nil { // Watch without keys only pins a connection
-		return p.client.Watch(ctx, func(tx *redis.Tx) error { return probe(tx) })
-	}
-	conn := redis.NewClient(p.options)
-	defer func() { _ = conn.Close() }()
-	return probe(conn)
+	})
 }
 
 // checkRouting finds proxies that spread keys over servers and run a script where its first key
@@ -170,11 +149,11 @@ func (s *server) checkRouting(ctx context.Context) {
 	defer deleteKeys(ctx, s.c, keys...)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	pipe := s.c.Pipeline()
+	var sets []wire.Command
 	for _, key := range keys {
-		pipe.Set(ctx, key, "probe", trialTTL)
+		sets = append(sets, setNX(key, "probe"))
 	}
-	if _, err := pipe.Exec(ctx); err != nil {
+	if err := wire.FirstError(s.c.SendAll(ctx, sets)); err != nil {
 		s.unknown(check, s.why(err))
 		return
 	}
@@ -199,16 +178,16 @@ var errKeysMissing = errors.New("a script does not find all its keys")
 
 // findKeys runs a script for each group of existing keys. It returns errKeysMissing if one misses any.
 func (s *server) findKeys(ctx context.Context, groups ...[]string) error {
-	pipe := s.c.Pipeline()
-	counts := make([]*redis.Cmd, len(groups))
+	cmds := make([]wire.Command, len(groups))
 	for i, keys := range groups {
-		counts[i] = countScript.ByText(ctx, pipe, keys)
+		cmds[i] = command(countScript, true, keys)
 	}
-	if _, err := pipe.Exec(ctx); err != nil || ctx.Err() != nil {
+	counts := s.c.SendAll(ctx, cmds)
+	if err := wire.FirstError(counts); err != nil || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err()) // a late answer may miss keys that have expired
 	}
 	for i, keys := range groups {
-		if counts[i].Val() != int64(len(keys)) {
+		if counts[i].Int() != int64(len(keys)) {
 			return errKeysMissing
 		}
 	}

@@ -73,8 +73,11 @@ func (l *Listener) close(c *conn) {
 	}
 	now := clock.Now()
 	for _, ch := range l.channels {
-		if ch.conn == c {
-			ch.conn = nil
+		if ch.conn != c {
+			continue
+		}
+		ch.conn = nil
+		if !ch.hasExpired(now) {
 			l.subscribe(ch, now)
 		}
 	}

@@ -20,6 +20,7 @@ const (
 	linger     = 500 * time.Millisecond // how long a channel stays without users: the next may come soon
 	refusedFor = time.Minute            // how long nothing is tried after a final refusal
 	sweepEvery = 100 * time.Millisecond
+	maxUnused  = 1000
 
 	// After maxMisses messages in a row were missed, at most missesLast apart, their connection is
 	// replaced if nothing comes on it for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
@@ -42,6 +43,8 @@ type Config struct {
 	// Passenger is a channel that stays, even without users, while its connection has others. So it never needs UNSUBSCRIBE,
 	// which not all users may send.
 	Passenger string
+	// KeepUnused makes all channels stay without users, and so their connections. One with maxUnused of them is replaced.
+	KeepUnused bool
 	// Group counts the goroutines.
 	Group *group.Group
 }
@@ -203,10 +206,17 @@ func (l *Listener) sweep() {
 			l.close(c)
 		}
 	}
+	unused := 0
 	for _, ch := range l.channels {
+		stays := ch.name == l.config.Passenger || l.config.KeepUnused
+		if ch.hasExpired(now) {
+			unused++
+		}
 		switch c := ch.conn; {
-		case ch.hasExpired(now) && (ch.name != l.config.Passenger || c == nil):
+		case ch.hasExpired(now) && (!stays || c == nil):
 			l.unsubscribe(ch)
+		case ch.hasExpired(now) && unused > maxUnused:
+			l.close(c)
 		case c == nil:
 			l.subscribe(ch, now)
 		case c.probe == "" && now >= c.heardAt.Add(quietLimit):
@@ -214,7 +224,7 @@ func (l *Listener) sweep() {
 			c.send(change{ch.name, true})
 		}
 	}
-	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.conn != nil && ch.conn.channels == 1 {
+	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.conn != nil && ch.conn.channels == 1 && !l.config.KeepUnused {
 		l.unsubscribe(ch)
 	}
 	if l.sweeping = len(l.channels) > 0 && l.ctx.Err() == nil; l.sweeping {

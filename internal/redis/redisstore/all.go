@@ -149,7 +149,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 		}
 	}
 	changes, sent := s.primaryChanges.Load(), clock.Early()
-	s.runEach(ctx, s.urgent, freeAllScript, once, runs)
+	s.runEach(ctx, s.ordinary, freeAllScript, once, runs)
 	for g, run := range runs {
 		for j, i := range groups[g] {
 			switch {

@@ -224,7 +224,7 @@ func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 func (s *Store) PublishChange(ctx context.Context, key, owner string) {
 	channel := leadChannel(key)
 	cmd := wire.New(s.publishCommand(), channel, fmt.Sprintf("0/%d %s", s.followers.receivers(channel), owner))
-	_ = refusal.Contain(func() error { return s.urgent.Send(ctx, cmd).Err })
+	_ = refusal.Contain(func() error { return s.ordinary.Send(ctx, cmd).Err })
 }
 
 func (s *Store) publishCommand() string {

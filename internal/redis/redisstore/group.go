@@ -67,7 +67,7 @@ func (s *Store) enter(ctx context.Context, to wire.Sender, r store.Request, mode
 func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error) {
 	r.TTL = time.Millisecond
 	sent := clock.Early()
-	g, err := s.enter(ctx, s.urgent, r, onlyConvert)
+	g, err := s.enter(ctx, s.ordinary, r, onlyConvert)
 	if held, ok := errors.AsType[*store.HeldError](err); ok {
 		if err = (&store.LostError{Reason: store.LostTaken}); held.Holder == "" {
 			err = &store.LostError{Reason: store.LostGone}
@@ -87,7 +87,7 @@ func (s *Store) deliver(reply any) {
 // name of an owner that holds nothing. After an error the heartbeats of the live waiters take over.
 func (s *Store) finishAdmission(ctx context.Context, l store.Lease, reply any) {
 	for isUnfinished(reply) && ctx.Err() == nil {
-		reply = s.runGroup(ctx, s.urgent, leaveScript, once, l, l.Owner+".nobody", s.channelOf(l.Key), "").Value
+		reply = s.runGroup(ctx, s.ordinary, leaveScript, once, l, l.Owner+".nobody", s.channelOf(l.Key), "").Value
 		s.deliver(reply)
 	}
 }

@@ -182,5 +182,5 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary) error {
 
 // isObsolete reports whether a guard's server has left its Cluster or Ring, and no successor can need what it knows.
 func (g *guard) isObsolete() bool {
-	return g.link.ClientClosed() && clock.Now().Sub(g.primary.Load().readAt) > recordTTL
+	return g.link.Gone() && clock.Now().Sub(g.primary.Load().readAt) > recordTTL
 }

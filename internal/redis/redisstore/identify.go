@@ -1,6 +1,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -112,10 +113,14 @@ func (s *Store) readPrimary(ctx context.Context, conn wire.Conn, r replication) 
 	if p.runID == "" {
 		return nil, errUnidentified
 	}
+	if p.addr == "" {
+		laddr := wire.ClientField(conn.Query(ctx, wire.New("client", "info")).Text(), "laddr")
+		p.addr = cmp.Or(laddr, "the server on port "+wire.InfoField(info, "tcp_port"))
+	}
 	if r.former != "" {
 		p.promotion = r.id
 	}
-	if wire.InfoField(info, "redis_mode") != "cluster" && wire.InfoField(info, "server_mode") != "cluster" {
+	if !wire.InCluster(info) {
 		return p, nil
 	}
 	nodes, err := query(ctx, conn, "cluster", "nodes")

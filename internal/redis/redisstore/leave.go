@@ -108,7 +108,7 @@ func (s *Store) leaveAlone(ctx context.Context, l store.Lease) error {
 }
 
 func (s *Store) runLeave(ctx context.Context, l store.Lease, others ...any) wire.Reply {
-	reply := s.runGroup(ctx, s.urgent, leaveScript, once, l, append([]any{ownerArg, s.channelOf(l.Key), keepArg(l)}, others...)...)
+	reply := s.runGroup(ctx, s.ordinary, leaveScript, once, l, append([]any{ownerArg, s.channelOf(l.Key), keepArg(l)}, others...)...)
 	for _, message := range script.Field[[]any](reply.Value, 1) {
 		text, _ := message.(string)
 		_, rest, _ := strings.Cut(text, " ")

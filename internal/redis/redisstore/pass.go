@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
@@ -33,7 +34,7 @@ type pageFunc func(ctx context.Context, server wire.Server, keys []string) error
 
 // step reads one page from each primary that has more, and returns which share of the pass is done. After 1, the next
 // step begins a new pass. A primary that fails is left out for the rest of the pass, and its error is returned until then.
-func (p *pass) step(ctx context.Context, client wire.Client, match string, page pageFunc) (done float64, err error) {
+func (p *pass) step(ctx context.Context, client *route.Router, match string, page pageFunc) (done float64, err error) {
 	if p.cursors == nil {
 		err := p.begin(ctx, client)
 		if err != nil {
@@ -61,7 +62,7 @@ func (p *pass) step(ctx context.Context, client wire.Client, match string, page 
 	return 1, err
 }
 
-func (p *pass) begin(ctx context.Context, client wire.Client) error {
+func (p *pass) begin(ctx context.Context, client *route.Router) error {
 	primaries, err := bound.Run(ctx, client.Primaries)
 	if err != nil {
 		return err

@@ -60,9 +60,9 @@ func (s *Store) releaseWithoutHandOver(ctx context.Context, l store.Lease) error
 	}
 	sent := clock.Early()
 	if l.Exclusive() {
-		return s.released(s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, 1, l.Key, ownerArg, "", keepArg(l)), sent)
+		return s.released(s.runAs(ctx, l.Owner, s.ordinary, releaseScript, once, 1, l.Key, ownerArg, "", keepArg(l)), sent)
 	}
-	reply := s.runAs(ctx, l.Owner, s.urgent, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), ownerArg, "", keepArg(l))...)
+	reply := s.runAs(ctx, l.Owner, s.ordinary, leaveScript, once, holderKeys, append(s.appendHolderKeys(nil, l.Key), ownerArg, "", keepArg(l))...)
 	reply.Value = script.Field[any](reply.Value, 0)
 	return s.released(reply, sent)
 }
@@ -93,7 +93,7 @@ func (s *Store) dequeue(ctx context.Context, l store.Lease) error {
 	if !ok {
 		return nil
 	}
-	return s.grade(wire.FirstError(s.urgent.SendAll(ctx, []wire.Command{wire.New("zrem", c.Queue, l.Owner), wire.New("hdel", c.Waiters, l.Owner)})))
+	return s.grade(wire.FirstError(s.ordinary.SendAll(ctx, []wire.Command{wire.New("zrem", c.Queue, l.Owner), wire.New("hdel", c.Waiters, l.Owner)})))
 }
 
 func (s *Store) releaseExclusive(ctx context.Context, l store.Lease) error {
@@ -127,7 +127,7 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 		return s.Release(ctx, l)
 	}
 	changes, sent := s.primaryChanges.Load(), clock.Early()
-	reply := s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, 2, l.Key, c.Queue, ownerArg)
+	reply := s.runAs(ctx, l.Owner, s.ordinary, releaseScript, once, 2, l.Key, c.Queue, ownerArg)
 	if reply.Value == int64(2) || isSplit(reply.Err) {
 		return s.Release(ctx, l)
 	}
@@ -142,7 +142,7 @@ func (s *Store) handOver(ctx context.Context, l store.Lease) wire.Reply {
 	if next, ok := s.Queue.Next(l.Key); ok {
 		args = append(args, next.Owner, next.N, string(appendLease(make([]byte, 0, 32), next.Entry)))
 	}
-	return s.runAs(ctx, l.Owner, s.urgent, releaseScript, once, keys, args...)
+	return s.runAs(ctx, l.Owner, s.ordinary, releaseScript, once, keys, args...)
 }
 
 func keepArg(l store.Lease) any {
@@ -169,7 +169,7 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 		args = append(args, claimKey(l.Key))
 	}
 	changes, sent := s.primaryChanges.Load(), clock.Early()
-	err := s.ownership(s.run(ctx, s.urgent, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
+	err := s.ownership(s.run(ctx, s.ordinary, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
 	if err == nil {
 		s.remember(write{kind: detached, key: l.Key, owner: l.Owner, value: int64(sent.Add(l.TTL))}, changes)
 	}

@@ -178,7 +178,7 @@ func (s *Store) replayBatch(writes []write, runID string) (failed []write) {
 		for j, i := range indexes {
 			runs[j] = s.invocationFor(writes[i])
 		}
-		s.runEach(ctx, s.urgent, sc, repeatable, runs)
+		s.runEach(ctx, s.ordinary, sc, repeatable, runs)
 		for j, i := range indexes {
 			errs[i] = cmp.Or(errs[i], runs[j].Err)
 			if runs[j].Value == again {
@@ -220,7 +220,7 @@ func (s *Store) withdraw(ctx context.Context, writes []write, all []withdrawal, 
 	}
 	run := func(indexes []int, groups [][]int, queues bool) {
 		s.runBatch(ctx, batch{
-			to: s.urgent,
+			to: s.ordinary,
 			args: func(items []int) (_ *script.Script, keys int, args []any) {
 				var rest []any
 				for _, item := range items {

@@ -6,13 +6,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
 
 func TestReplyErrorsInLists(t *testing.T) {
-	s := &Store{client: noAdvice{}}
+	s := &Store{client: new(route.Router)}
 	require.NoError(t, s.ownership(int64(1), nil))
 	var lost *store.LostError
 	require.ErrorAs(t, s.ownership(int64(0), nil), &lost)
@@ -37,8 +37,3 @@ func TestSplit(t *testing.T) {
 	require.True(t, isSplit(errors.New("TRYAGAIN Multiple keys request during rehashing of slot")))
 	require.True(t, isSplit(errors.New("CROSSSLOT Keys in request don't hash to the same slot")))
 }
-
-// noAdvice is a client that is only asked to explain errors.
-type noAdvice struct{ wire.Client }
-
-func (noAdvice) Explain(err error) error { return err }

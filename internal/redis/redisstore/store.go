@@ -1,6 +1,6 @@
 // Package redisstore keeps locks on one Redis: a server, a Sentinel set, a Cluster or a Ring. It runs
 // the scripts of package lua and reads their answers. Its methods return when their contexts end; those for
-// operators use the lane [wire.Reading]. It knows its client only as a [wire.Client].
+// operators use the lane [wire.Reading]. It knows its client only by a [route.Router].
 package redisstore
 
 import (
@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
@@ -26,6 +27,7 @@ type Events struct {
 	Broken     func(owner string)                               // a message says that this lock was broken
 	Subscribed func(channel string)                             // messages of a channel come from now on
 	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
+	Warn       func(text string)                                // something about the client is worth a line in the log
 
 	// Held returns the keys that have been held for a while: by leaders, and by others.
 	Held func() (leads, holds []string)
@@ -38,24 +40,24 @@ type Events struct {
 
 // Store is the foundation on one Redis. It never closes the client, which is the caller's.
 type Store struct {
-	Source wire.Source
-	Queue  *queue.Queue
+	Adapter *route.Adapter
+	Queue   *queue.Queue
 
-	ctx                                          context.Context // ends with the Locker
-	client                                       wire.Client
-	traits                                       wire.Traits
-	ordinary, joining, urgent, renewals, reading wire.Sender
-	group                                        *group.Group
-	events                                       Events
-	listener                                     *listen.Listener
-	channel                                      string // of this Locker, where one serves all keys
-	probe                                        probe
-	followers                                    followers
-	formerWaiters                                formerWaiters
-	leaveBatches                                 leaveBatches
-	attendance                                   attendance
-	rolls                                        rolls
-	indexedJobs                                  indexedJobs
+	ctx                         context.Context // ends with the Locker
+	client                      *route.Router
+	traits                      wire.Traits
+	ordinary, renewals, reading wire.Sender
+	group                       *group.Group
+	events                      Events
+	listener                    *listen.Listener
+	channel                     string // of this Locker, where one serves all keys
+	probe                       probe
+	followers                   followers
+	formerWaiters               formerWaiters
+	leaveBatches                leaveBatches
+	attendance                  attendance
+	rolls                       rolls
+	indexedJobs                 indexedJobs
 	failover
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
@@ -95,17 +97,17 @@ var (
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
 // goroutines are counted in g.
-func New(ctx context.Context, source wire.Source, g *group.Group, events Events) *Store {
-	s := &Store{Source: source, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
+func New(ctx context.Context, adapter *route.Adapter, g *group.Group, events Events) *Store {
+	s := &Store{Adapter: adapter, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
 	s.attendance.inFlight = make(chan struct{}, maxAnswersInFlight)
-	s.client = source.Open(ctx, g, s.newGuard)
-	s.traits = s.client.Traits()
-	s.ordinary, s.joining, s.urgent = s.client.Sender(wire.Ordinary), s.client.Sender(wire.Joining), s.client.Sender(wire.Urgent)
-	s.renewals, s.reading = s.client.Sender(wire.Renewals), s.client.Sender(wire.Reading)
+	s.client = route.New(adapter, route.Owner{Context: ctx, Group: g, NewGuard: s.newGuard, Warn: events.Warn})
+	s.traits = adapter.Traits
+	s.ordinary, s.renewals, s.reading = s.client.Sender(wire.Ordinary), s.client.Sender(wire.Renewals), s.client.Sender(wire.Reading)
 	s.followers.all = make(map[string][]*Follower)
 	s.Queue = queue.New(ctx, s, g, events.Failing)
 	s.listener = listen.New(listen.Config{
-		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel, Group: g,
+		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel,
+		KeepUnused: s.traits.KeepsConns, Group: g,
 	})
 	if s.traits.NoPubSub {
 		s.listener.Disable()
@@ -113,6 +115,9 @@ func New(ctx context.Context, source wire.Source, g *group.Group, events Events)
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
 }
+
+// Router returns the Store's way to Redis.
+func (s *Store) Router() *route.Router { return s.client }
 
 // CheckCall refuses WithReplicas for a client whose servers are not known.
 func (s *Store) CheckCall(c store.CallSettings) error {

@@ -26,7 +26,7 @@ func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 // RecordTick remembers for keep that a tick has succeeded, unless a later one has.
 func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	changes := s.primaryChanges.Load()
-	_, err := s.run(ctx, s.urgent, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
+	_, err := s.run(ctx, s.ordinary, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
 	if err == nil {
 		s.remember(write{kind: recordedTick, key: key, value: tick.UnixMilli(), keep: keep}, changes)
 	}

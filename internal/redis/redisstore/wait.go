@@ -96,7 +96,7 @@ func (s *Store) wait(ctx context.Context, c queue.Call) wire.Reply {
 	keys := len(args)
 	args = append(args, ownerArg, c.N, clock.Millis(c.TTL), clock.Millis(c.Window()), c.MaxWaiters, s.entry(c.Key, c.Entry))
 	if c.Follows {
-		return s.runAs(ctx, c.Owner, s.joining, sc, once, keys, append(args, 1)...)
+		return s.runAs(ctx, c.Owner, s.ordinary, sc, once, keys, append(args, 1)...)
 	}
 	if c.Ticket != 0 {
 		args = append(args, 0, c.Ticket)
@@ -143,7 +143,7 @@ func (s *Store) Keep(ctx context.Context, batches []queue.Batch) []queue.Kept {
 	})
 	kept := make([]queue.Kept, len(batches))
 	s.runBatch(ctx, batch{
-		to: s.urgent,
+		to: s.ordinary,
 		args: func(items []int) (_ *script.Script, keys int, args []any) {
 			for _, i := range items {
 				c, _ := s.companions(batches[i].Key)

@@ -168,10 +168,10 @@ func (g *guard) nextStep() step {
 	return next
 }
 
-// stopChecks also closes the connections: without checks, their server might change unnoticed.
+// stopChecks also resets the connections: without checks, their server might change unnoticed.
 func (g *guard) stopChecks() {
 	if clock.Now() >= clock.Instant(g.unidentifiedUntil.Load()) {
-		g.link.Disconnect()
+		g.link.Reset()
 	}
 	if g.s.watching.Add(-1) == 0 {
 		g.s.journal.forgetBefore(clock.Now().Add(-g.s.checkEvery()))

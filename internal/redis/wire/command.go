@@ -1,9 +1,12 @@
-// Package wire is the seam between the protocols on one Redis and the client that talks to it. The protocols use only
-// these types. Package link implements them for go-redis, and package redisconn for any other client.
+// Package wire has the commands and replies of Redis, and the interfaces by which the protocols of locks send them.
+// Package route implements those for all clients.
 package wire
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -33,13 +36,39 @@ func (c Command) Name() string {
 	return name
 }
 
+// Arg returns an argument as the server gets it.
+func (c Command) Arg(i int) string {
+	switch arg := c.Args[i].(type) {
+	case string:
+		return arg
+	case OwnerArg:
+		return c.Owner
+	case int:
+		return strconv.Itoa(arg)
+	case int64:
+		return strconv.FormatInt(arg, 10)
+	case []byte:
+		return string(arg)
+	case bool:
+		if arg {
+			return "1"
+		}
+		return "0"
+	default:
+		return fmt.Sprint(arg)
+	}
+}
+
+// keyless are the commands whose first argument is no key.
+var keyless = []string{"auth", "client", "cluster", "config", "hello", "info", "pubsub", "scan", "script", "wait"}
+
 // KeyRange returns the indexes of the arguments that decide which server gets the command: its keys, or its channel.
 func (c Command) KeyRange() (from, to int) {
 	switch name := c.Name(); {
 	case strings.HasPrefix(name, "eval"):
 		keys, _ := c.Args[2].(int)
 		return 3, 3 + keys
-	case len(c.Args) == 1, name == "cluster", name == "hello", name == "info", name == "pubsub", name == "scan", name == "wait":
+	case len(c.Args) == 1, slices.Contains(keyless, name):
 		return 0, 0
 	}
 	return 1, 2
@@ -54,6 +83,16 @@ func (c Command) FirstKey() string {
 	key, _ := c.Args[from].(string)
 	return key
 }
+
+type repetitionKey struct{}
+
+// AsRepetition returns a context for commands that repeat one which was answered. Nobody relies on their replies.
+func AsRepetition(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repetitionKey{}, true)
+}
+
+// IsRepetition reports whether ctx comes from [AsRepetition].
+func IsRepetition(ctx context.Context) bool { return ctx.Value(repetitionKey{}) != nil }
 
 // Sender sends commands. Unless its source says otherwise, its methods return when ctx is canceled; a command may
 // then have run, or may yet.

@@ -12,11 +12,11 @@ type Link interface {
 	// Check has the Guard identify the server again, on a new connection if fresh is set. It returns the Guard's error.
 	Check(ctx context.Context, fresh bool) error
 
-	// Disconnect makes the Link replace all its connections before they are used again.
-	Disconnect()
+	// Reset makes the Link show each connection to the Guard before it is used again. Mostly it replaces them.
+	Reset()
 
-	// ClientClosed reports whether the user's client has been closed, or has dropped this address.
-	ClientClosed() bool
+	// Gone reports whether the address has left its Cluster or Ring.
+	Gone() bool
 
 	// SendHere sends a command to this server, whichever server its key belongs to.
 	SendHere(ctx context.Context, cmd Command) Reply
@@ -43,7 +43,7 @@ type Conn interface {
 	Send(ctx context.Context, cmd Command) Reply
 	// Query sends a command that has no keys, and that hooks need not see.
 	Query(ctx context.Context, cmd Command) Reply
-	// Addr returns the server's address, for people.
+	// Addr returns the server's address for people, or "" if the client does not tell.
 	Addr() string
 	// Dialed returns when the connection was asked for.
 	Dialed() clock.Instant

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,6 +22,9 @@ type Reply struct {
 
 // Result returns Value and Err.
 func (r Reply) Result() (any, error) { return r.Value, r.Err }
+
+// FailAll returns n replies with err.
+func FailAll(n int, err error) []Reply { return slices.Repeat([]Reply{{Err: err}}, n) }
 
 // FirstError returns the first error among the replies, or nil.
 func FirstError(replies []Reply) error {
@@ -58,6 +62,16 @@ func (r Reply) TTL() time.Duration {
 	return time.Duration(r.Int()) * time.Millisecond
 }
 
+// Time returns the reply to TIME.
+func (r Reply) Time() (time.Time, error) {
+	if r.Err != nil {
+		return time.Time{}, r.Err
+	}
+	var seconds, micros int64
+	_, err := fmt.Sscan(strings.Join(r.Strings(), " "), &seconds, &micros)
+	return time.Unix(seconds, 1000*micros), err
+}
+
 // Strings returns all elements of the value as text, also those of nested lists and maps. So it returns the same for
 // RESP2 and RESP3.
 func (r Reply) Strings() []string { return appendStrings(nil, r.Value) }
@@ -76,10 +90,6 @@ func appendStrings(all []string, value any) []string {
 	case map[any]any:
 		for key, element := range value {
 			all = appendStrings(appendStrings(all, key), element)
-		}
-	case map[string]any:
-		for key, element := range value {
-			all = appendStrings(append(all, key), element)
 		}
 	default:
 		all = append(all, fmt.Sprint(value))
@@ -111,6 +121,21 @@ func (r Reply) Scored() (members []Scored) {
 		members = append(members, Scored{flat[i-1], score})
 	}
 	return members
+}
+
+// InCluster reports whether a reply to INFO server is that of a member of a Cluster. Valkey has its own name for the field.
+func InCluster(info string) bool {
+	return InfoField(info, "redis_mode") == "cluster" || InfoField(info, "server_mode") == "cluster"
+}
+
+// ClientField returns a value of a reply to CLIENT INFO.
+func ClientField(info, name string) string {
+	for field := range strings.FieldsSeq(info) {
+		if value, ok := strings.CutPrefix(field, name+"="); ok {
+			return value
+		}
+	}
+	return ""
 }
 
 // InfoField returns a value of an INFO text.

@@ -1,0 +1,166 @@
+package goredis
+
+import (
+	"context"
+	"errors"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// server is a [route.Server]. A Cluster or Ring may replace the client of an address, so that is looked up each time.
+type server struct {
+	adapter *adapter
+	addr    string
+}
+
+func (a *adapter) server(addr string) route.Server {
+	s := server{a, addr}
+	if addr != "" && s.host() == nil {
+		a.findHost(addr)
+	}
+	return s
+}
+
+// host returns nil if the server is not known, as behind a wrapper that embeds no client.
+func (s server) host() *host {
+	if s.addr == "" {
+		return s.adapter.only
+	}
+	h, _ := s.adapter.hosts.Load(s.addr)
+	known, _ := h.(*host)
+	return known
+}
+
+// currentHost is host after a look at what the client knows by now.
+func (s server) currentHost() *host {
+	h := s.host()
+	if s.addr != "" && (h == nil || h.client == nil || h.closed()) {
+		return s.adapter.findHost(s.addr)
+	}
+	return h
+}
+
+func (s server) Connect(ctx context.Context) (route.Conn, error) {
+	switch h := s.currentHost(); {
+	case h != nil:
+		return h.connect(ctx)
+	case s.addr == "":
+		return nil, route.ErrNoConn
+	}
+	return nil, route.ErrUnknownServer
+}
+
+func (s server) PubSub(ctx context.Context) (wire.PubSub, error) {
+	h := s.currentHost()
+	if h == nil || h.client == nil {
+		return nil, route.ErrUnknownServer
+	}
+	return pubSub{h.client.Subscribe(ctx)}, nil // sends nothing yet
+}
+
+func (s server) Pool() route.Pool {
+	switch h := s.host(); {
+	case h == nil && s.addr == "":
+		return &wrapper{s.adapter.inner}
+	case h == nil || h.client == nil:
+		return nil
+	default:
+		return h.pool()
+	}
+}
+
+func (s server) Hooks(next wire.Sender) wire.Sender {
+	return &hooked{next: next, list: func() []redis.Hook {
+		if h := s.host(); h != nil {
+			return h.hooks.list()
+		}
+		return nil
+	}}
+}
+
+func (s server) Limit(next wire.Sender) wire.Sender {
+	if h := s.host(); h != nil && h.options.Limiter != nil {
+		return limited{h.options.Limiter, next}
+	}
+	return next
+}
+
+func (s server) Addr() string {
+	if h := s.host(); h != nil {
+		return h.addr()
+	}
+	return s.addr
+}
+
+func (s server) DB() int {
+	if h := s.host(); h != nil {
+		return h.options.DB
+	}
+	return -1
+}
+
+func (s server) Gone() bool {
+	h := s.host()
+	return h == nil || (h.closed() && s.adapter.hosts.CompareAndDelete(s.addr, h))
+}
+
+// limited asks the client's Limiter before each attempt.
+type limited struct {
+	limiter redis.Limiter
+	next    wire.Sender
+}
+
+func (l limited) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return l.SendAll(ctx, []wire.Command{cmd})[0]
+}
+
+func (l limited) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	if err := refusal.Contain(l.limiter.Allow); err != nil {
+		return wire.FailAll(len(cmds), refusal.Unsent(err))
+	}
+	replies := l.next.SendAll(ctx, cmds)
+	err := wire.FirstError(replies)
+	if _, inGrace := contract.GraceEnd(err); inGrace {
+		err = nil
+	} else if err != nil && errors.Is(err, ctx.Err()) { // a circuit breaker may compare it
+		err = ctx.Err()
+	}
+	_ = refusal.Contain(func() error { // the commands have their replies either way
+		l.limiter.ReportResult(err)
+		return nil
+	})
+	return replies
+}
+
+// pubSub is a [wire.PubSub].
+type pubSub struct{ conn *redis.PubSub }
+
+func (p pubSub) Send(ctx context.Context, command, channel string) error {
+	switch command {
+	case "subscribe":
+		return p.conn.Subscribe(ctx, channel)
+	case "unsubscribe":
+		return p.conn.Unsubscribe(ctx, channel)
+	case "ssubscribe":
+		return p.conn.SSubscribe(ctx, channel)
+	}
+	return p.conn.SUnsubscribe(ctx, channel)
+}
+
+func (p pubSub) Receive(ctx context.Context) (wire.Message, error) {
+	received, err := p.conn.Receive(ctx)
+	switch m := received.(type) {
+	case *redis.Message:
+		return wire.Message{Kind: "message", Channel: m.Channel, Payload: m.Payload}, nil
+	case *redis.Subscription:
+		return wire.Message{Kind: m.Kind, Channel: m.Channel}, nil
+	}
+	return wire.Message{}, err
+}
+
+func (p pubSub) Close() error { return p.conn.Close() }

@@ -1,0 +1,104 @@
+package goredis
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+)
+
+// maxDepth bounds the search through wrappers of wrappers, which may form a cycle.
+const maxDepth = 8
+
+// unwrap follows the HoldfastClient methods of wrappers, and returns the last client that they lead to. The name
+// is one that no wrapper has by chance: to bypass one that changes keys would let in a second holder.
+func unwrap(client redis.UniversalClient) redis.UniversalClient {
+	for range maxDepth {
+		wrapper, ok := client.(interface{ HoldfastClient() redis.UniversalClient })
+		if !ok {
+			break
+		}
+		inner := wrapper.HoldfastClient()
+		if IsNil(inner) {
+			break
+		}
+		client = inner
+	}
+	return client
+}
+
+// embedded returns the go-redis client that a wrapper embeds, or nil. It reads exported fields only.
+func embedded(v reflect.Value, depth int) redis.UniversalClient {
+	if depth > maxDepth {
+		return nil
+	}
+	if v.CanInterface() {
+		if client, ok := reflect.TypeAssert[redis.UniversalClient](v); ok && !IsNil(client) && isKnown(client) {
+			return client
+		}
+	}
+	if v.Kind() == reflect.Interface {
+		v = v.Elem()
+	}
+	if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+		return nil
+	}
+	for i := range v.NumField() {
+		if !v.Type().Field(i).Anonymous {
+			continue
+		}
+		if client := embedded(v.Field(i), depth+1); client != nil {
+			return client
+		}
+	}
+	return nil
+}
+
+// isKnown reports whether client has one of the types of go-redis.
+func isKnown(client redis.UniversalClient) bool {
+	_, multiDB := client.(*redis.MultiDBClient)
+	return multiDB || kindOf(client) != wire.Wrapper
+}
+
+// limitation describes, for the user, what locks cannot promise with a client whose connections they cannot have.
+func limitation(client redis.UniversalClient) string {
+	const risk = "so locks use its pool, where busy or dead connections can cost a lock"
+	switch {
+	case !isKnown(client):
+		return fmt.Sprintf("client is wrapped in %T, %s: pass the underlying client, "+
+			"or give the wrapper a method HoldfastClient() redis.UniversalClient", client, risk)
+	case kindOf(client) == wire.Wrapper: // a MultiDBClient
+		return ""
+	}
+	return fmt.Sprintf("hooks of a client of go-redis %s cannot be read, %s: update holdfast", redis.Version(), risk)
+}
+
+// wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the [route.Pool] of one that
+// embeds no client.
+type wrapper struct{ client redis.UniversalClient }
+
+func (w *wrapper) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return w.SendAll(ctx, []wire.Command{cmd})[0]
+}
+
+func (w *wrapper) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	return processor{w.client.Process, w.pipeline}.SendAll(ctx, cmds)
+}
+
+func (w *wrapper) pipeline(ctx context.Context, cmds []redis.Cmder) error {
+	pipe := w.client.Pipeline()
+	_ = pipe.BatchProcess(ctx, cmds...) // it only collects them
+	_, err := pipe.Exec(ctx)
+	return err
+}
+
+func (w *wrapper) PubSub(ctx context.Context) (wire.PubSub, error) {
+	return pubSub{w.client.Subscribe(ctx)}, nil // sends nothing yet
+}
+
+func (w *wrapper) Dials() (uint32, bool)         { return 0, false }
+func (w *wrapper) HasIdle() bool                 { return true }
+func (w *wrapper) Borrow() (wire.Sender, func()) { return nil, nil }

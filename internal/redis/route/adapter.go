@@ -1,0 +1,159 @@
+// Package route is the one way from a Locker to Redis, whichever client it has. A [Router] owns the connections, knows
+// the topology, follows redirects and retries. A client is an [Adapter], which only makes connections and names servers.
+//
+// A command passes the client's hooks, and is routed to a node, which stands for one address (route.go, layout.go).
+// All commands of locks share one connection to it, and those for inspection another (node.go). A connection is made on
+// demand, and no command depends on that: while it is slow or refused, the client's pool stands in (slot.go, pool.go).
+// A connection that has gone silent is replaced (silence.go). A [wire.Guard] is shown each connection (conn.go).
+package route
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+)
+
+// Adapter is a user's client, as a Router needs it. Several Routers may share one. Only Server is required.
+type Adapter struct {
+	wire.Traits
+	Retry
+	Facts
+
+	// Identity is comparable, and the same for all Adapters of one client; nil: there is no such value.
+	Identity any
+
+	// Server returns the way to an address, without network I/O. That is "" unless Locate, Members or Primaries names it.
+	Server func(addr string) Server
+
+	// Wrapper is set if all commands and subscriptions must go through the user's client, which routes and retries them.
+	// The Router then makes no connections for them, and only identifies the servers.
+	Wrapper Wrapper
+
+	// Hooks wraps a Sender in what a Cluster or Ring client runs before it picks a server.
+	Hooks func(wire.Sender) wire.Sender
+
+	// Locate returns the server that the client would pick for key. It is asked unless the Router knows better.
+	Locate func(ctx context.Context, key string) (addr string, err error)
+
+	// Members returns members of a Cluster that the client knows. The Router reads the layout from those.
+	Members func(ctx context.Context) []string
+
+	// Primaries returns all servers that may hold keys. Without it they are those of the layout.
+	Primaries func(ctx context.Context) ([]string, error)
+
+	// Reload makes the client fetch the layout, in the background.
+	Reload func()
+
+	// Introduce makes the client learn of the primary of key. It follows [ErrUnknownServer], and Valkey's REDIRECT.
+	Introduce func(ctx context.Context, key string)
+
+	// Explain adds the client's advice to one of its errors, and hides its password.
+	Explain func(error) error
+
+	// LoggedIn reports whether the client has a connection on which the server has accepted its credentials.
+	LoggedIn func() bool
+
+	DialTimeout  time.Duration // for a connection, with its handshake; 0: a default
+	PatientDial  time.Duration // if set, only the end of the Locker cancels a dial before this
+	ReplyTimeout time.Duration // 0: a default; negative: none
+	MaxPinned    int           // connections to one server; 0: a default
+}
+
+// Facts are what a diagnosis tells of a client. A Router does not use them.
+type Facts struct {
+	Limitation string   // what locks cannot promise with it; it completes a sentence that begins with "the"
+	MultiDB    bool     // it fails over between databases by itself
+	Shards     []string // the addresses of a Ring
+
+	// Passwords returns those that must not be shown. It may be nil.
+	Passwords func(ctx context.Context) []string
+}
+
+// Retry says how often a command is tried again. The zero value means only after errors that prove it was not sent.
+type Retry struct {
+	MaxRetries             int // after network errors and passing refusals
+	MinBackoff, MaxBackoff time.Duration
+
+	DialAttempts int
+	DialBackoff  func(failures int) time.Duration
+}
+
+// Server is the way of a client to one address.
+type Server interface {
+	wire.Subscriber
+
+	// Connect returns a new connection that has logged in. It should return when ctx is canceled.
+	Connect(ctx context.Context) (Conn, error)
+
+	// Pool returns the client's own connections to the server, or nil.
+	Pool() Pool
+
+	// Hooks wraps next in what the client runs around each command for this server.
+	Hooks(next wire.Sender) wire.Sender
+
+	// Limit wraps next in what the client runs around each attempt, such as a circuit breaker.
+	Limit(next wire.Sender) wire.Sender
+
+	// Addr returns the address for people, or "" if it is not known.
+	Addr() string
+
+	// DB returns the number of the database, or -1 if it is not known.
+	DB() int
+
+	// Gone reports whether the client has dropped the address.
+	Gone() bool
+}
+
+// ErrUnknownServer is the error of [Server.Connect] for a member of a Cluster that the client has not heard of.
+var ErrUnknownServer = errors.New("the client does not know this member of the Cluster")
+
+// ErrNoConn is the error of [Server.Connect] for a client that makes no connections for others.
+var ErrNoConn = errors.New("the client makes no connections for a Locker")
+
+// Conn is one connection. It is safe for concurrent use, never reconnects and never retries. Its calls return when their
+// context is canceled or it is closed.
+type Conn interface {
+	wire.Sender
+	Close() error
+
+	// Addr returns the server's address for people, or "" if it is not known.
+	Addr() string
+
+	// State is called before the Conn is used, with the time since its last use. It must not block.
+	State(idle time.Duration) State
+}
+
+// State says what a [Conn] is good for.
+type State uint8
+
+// The states of a Conn.
+const (
+	Fit      State = iota
+	Outdated       // it is to be replaced, but may serve renewals until then
+	Dead
+)
+
+// Pool is a client's own connections to one server, below the client's hooks. Its calls may ignore their contexts.
+type Pool interface {
+	wire.Sender
+
+	// Dials returns how many connections it has ever made, if that is known.
+	Dials() (n uint32, known bool)
+
+	// HasIdle reports whether it may have an idle connection.
+	HasIdle() bool
+
+	// Borrow takes one connection out of the pool, until release is called. conn is nil if that is not possible.
+	Borrow() (conn wire.Sender, release func())
+}
+
+// Wrapper is a client whose connections a Router cannot have. Its calls may ignore their contexts.
+type Wrapper interface {
+	wire.Sender
+	wire.Subscriber
+}
+
+// Instances is the value of a store option that gives package redlock its servers.
+type Instances []*Adapter

@@ -1,0 +1,69 @@
+package route
+
+import (
+	"errors"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// ErrSilent is the error of a command on a connection that was found dead. The server, or its successor, can be reached.
+var ErrSilent = errors.New("no reply on a connection, though a new one is answered")
+
+var errMoved = &brokenError{refusal.Unsent(errors.New("no new connection, and the key has moved to another server"))}
+
+// dialError is the error of a command that was not sent, because no connection could be made.
+type dialError struct{ error }
+
+func (e *dialError) Unwrap() error    { return e.error }
+func (e *dialError) MayHaveRun() bool { return false }
+
+// brokenError is the error of a command whose connection has failed.
+type brokenError struct{ error }
+
+func (e *brokenError) Unwrap() error { return e.error }
+
+// uncertainError is the error of a command that may have run, whatever its cause says.
+type uncertainError struct{ error }
+
+func (e *uncertainError) Unwrap() error    { return e.error }
+func (e *uncertainError) MayHaveRun() bool { return true }
+
+func is[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}
+
+// isReply reports whether err is nil, or has come from the server.
+func isReply(err error) bool {
+	_, replied := refusal.Text(err)
+	return err == nil || replied
+}
+
+// isDemoted reports whether err is the reply of a replica to a command for the primary.
+func isDemoted(err error) bool {
+	return refusal.Has(err, "READONLY") || refusal.Has(err, "REDIRECT") || refusal.Has(err, "MASTERDOWN")
+}
+
+// isFull reports whether err says that the server has no room for this connection.
+func isFull(err error) bool { return refusal.Has(err, "ERR max number of clients") }
+
+// refusesConn reports whether err is the server's refusal of a connection, and not of one command.
+func refusesConn(err error) bool {
+	return isFull(err) || refusal.Has(err, "NOAUTH") || refusal.Has(err, "WRONGPASS")
+}
+
+// isBrief reports whether err is a refusal that may end within a moment.
+func isBrief(err error) bool {
+	return refusal.Passing(err) && !refusal.Has(err, "OOM") && !refusal.Has(err, "MISCONF") && !refusal.Has(err, "BUSY")
+}
+
+// worstError returns the error among replies that says most about their connection.
+func worstError(replies []wire.Reply) error {
+	for _, r := range replies {
+		if r.Err != nil && (is[*brokenError](r.Err) || isDemoted(r.Err) || refusesConn(r.Err) || refusal.Has(r.Err, "MOVED")) {
+			return r.Err
+		}
+	}
+	return replies[len(replies)-1].Err
+}

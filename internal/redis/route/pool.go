@@ -1,0 +1,214 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+	"github.com/holdfast-go/holdfast/store/group"
+)
+
+// poolTrust is how long the result of a test of the pool counts, and that of a dial that has failed.
+const poolTrust = time.Second
+
+// pool is the client's own connections to a node, as a [wire.Sender].
+//
+// A pool does not show its connections, so the Guard sees it as one: whenever it has dialed, or if that is not known,
+// after each reply that could be wrong on a new primary.
+type pool struct {
+	node       *node
+	identified atomic.Int64 // 1 + the dials of the pool when the Guard last saw it; 0: it has not
+
+	// What follows is guarded by node.mu.
+	testing   *task // nil: no test is in flight
+	repliedAt clock.Instant
+	failedAt  clock.Instant
+}
+
+var errNoPool = errors.New("the client has no idle connection")
+
+func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return p.SendAll(ctx, []wire.Command{cmd})[0]
+}
+
+func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	n := p.node
+	raw := n.server.Pool()
+	if raw == nil {
+		return wire.FailAll(len(cmds), &dialError{errNoPool})
+	}
+	replies := detached{n.router.owner.Group, raw}.SendAll(ctx, cmds)
+	failed := false
+	for i, reply := range replies {
+		if !isReply(reply.Err) && ctx.Err() == nil {
+			replies[i].Err = &brokenError{reply.Err}
+		}
+		failed = failed || !isReply(reply.Err) || refusesConn(reply.Err)
+	}
+	if failed {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		p.repliedAt = 0
+	}
+	return replies
+}
+
+// works reports whether the pool has passed a test lately; node.mu is held.
+func (p *pool) works(now clock.Instant) bool {
+	return p.repliedAt != 0 && now.Sub(p.repliedAt) < poolTrust
+}
+
+// startTest returns the test that is in flight, or nil if one has just failed; node.mu is held.
+func (p *pool) startTest(now clock.Instant) *task {
+	if p.testing != nil || (p.failedAt != 0 && now.Sub(p.failedAt) < stallTime) {
+		return p.testing
+	}
+	n, test := p.node, newTask()
+	p.testing = test
+	ctx, cancel := n.router.backgroundContext(maxPatience)
+	n.router.owner.Group.Start(func() { // ends with ctx
+		defer cancel()
+		err := p.test(ctx)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		p.testing = nil
+		if err == nil {
+			p.repliedAt = clock.Now()
+		} else {
+			p.failedAt = clock.Now()
+		}
+		test.finish(err)
+	})
+	return test
+}
+
+// test returns nil if an idle connection replies. It may lead to a machine that has vanished.
+func (p *pool) test(ctx context.Context) error {
+	if raw := p.node.server.Pool(); raw == nil || !raw.HasIdle() {
+		return errNoPool
+	}
+	err := p.Send(ctx, wire.New("ping")).Err
+	if isReply(err) && !refusesConn(err) { // such as no permission for PING
+		return nil
+	}
+	return err
+}
+
+// guarded sends the commands that the Guard admits, through a Sender that uses the pool.
+func (p *pool) guarded(ctx context.Context, through wire.Sender, cmds []wire.Command) []wire.Reply {
+	n := p.node
+	if n.guard == nil {
+		return through.SendAll(ctx, cmds)
+	}
+	_, countsDials := p.dials()
+	_ = p.identifyIfChanged(ctx) // the commands meet the same error
+	return n.sendAdmitted(cmds, func(cmds []wire.Command) []wire.Reply {
+		replies := through.SendAll(ctx, cmds)
+		if countsDials {
+			verify(replies, func(int) bool { return true }, func() error { return p.identifyIfChanged(ctx) })
+			return replies
+		}
+		doubtful := func(i int) bool {
+			confirmsOwner := cmds[i].Once && replies[i].Int() == 1 // a release or an Extend has found its lock, on whichever primary
+			return !confirmsOwner && !wire.IsRepetition(ctx)
+		}
+		verify(replies, doubtful, func() error { return p.identify(ctx) })
+		return replies
+	})
+}
+
+func (p *pool) dials() (n int64, known bool) {
+	raw := p.node.server.Pool()
+	if raw == nil {
+		return 0, false
+	}
+	dials, known := raw.Dials()
+	return int64(dials), known
+}
+
+func (p *pool) identifyIfChanged(ctx context.Context) error {
+	if dials, known := p.dials(); (known && dials == 0) || p.identified.Load() == dials+1 {
+		return nil
+	}
+	return p.identify(ctx)
+}
+
+// identify shows the pool to the Guard, and returns the Guard's error.
+func (p *pool) identify(ctx context.Context) error {
+	n := p.node
+	dials, _ := p.dials()
+	err := n.identify(ctx, &guardConn{node: n, raw: p, addr: n.server.Addr(), dialedAt: clock.Now()})
+	if err == nil {
+		p.identified.Store(dials + 1)
+	}
+	return err
+}
+
+// forget makes the Guard see the pool before it is used again.
+func (p *pool) forget() { p.identified.Store(0) }
+
+// wrapperSender sends the commands for one server through the user's [Wrapper].
+type wrapperSender struct {
+	node    *node
+	wrapper wire.Sender
+}
+
+func (w wrapperSender) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return w.SendAll(ctx, []wire.Command{cmd})[0]
+}
+
+// SendAll makes a Cluster client reload the layout when a server fails or is silent. By itself it does so only after
+// MOVED, which a dead primary never says.
+func (w wrapperSender) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	r := w.node.router
+	if r.adapter.Inner == wire.Cluster {
+		defer time.AfterFunc(stallTime, r.Reload).Stop()
+	}
+	replies := w.node.pool.guarded(ctx, w.wrapper, cmds)
+	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !isReply(reply.Err) || isDemoted(reply.Err) }) {
+		r.Reload()
+	}
+	return replies
+}
+
+// detached calls a Sender on another goroutine, because that may ignore its context.
+type detached struct {
+	group *group.Group
+	to    wire.Sender
+}
+
+func (d detached) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	return d.SendAll(ctx, []wire.Command{cmd})[0]
+}
+
+func (d detached) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	if err := ctx.Err(); err != nil {
+		return wire.FailAll(len(cmds), refusal.Unsent(err))
+	}
+	copies := slices.Clone(cmds)
+	for i := range copies {
+		copies[i].Args = slices.Clone(copies[i].Args)
+	}
+	d.group.Add()
+	replies, err := bound.Call(ctx, func() (replies []wire.Reply, err error) {
+		defer d.group.Done()
+		err = refusal.Contain(func() error {
+			replies = d.to.SendAll(ctx, copies)
+			return nil
+		})
+		return replies, err
+	})
+	if err != nil {
+		return slices.Repeat([]wire.Reply{{Err: err, Resent: true}}, len(cmds))
+	}
+	for i := range cmds {
+		copy(cmds[i].Args, copies[i].Args) // the caller sees what hooks have changed
+	}
+	return replies
+}

@@ -1,0 +1,279 @@
+package route
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Whenever the user's client can reach a server, a Locker must too. So no command depends on a new connection. If that is
+// refused, or takes stallTime, the command takes the first of these ways that works:
+//   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
+//   - the client's pool, if that replies;
+//   - another server, if the Cluster now has the key elsewhere.
+//
+// The new connection is finished all the same.
+
+const (
+	// stallTime is how long a reply or a connection may take before other ways are tried.
+	stallTime = 200 * time.Millisecond
+
+	// redialEvery is how long one dial keeps a slot from beginning another: the first may hang while new ones would work.
+	redialEvery = 750 * time.Millisecond
+
+	// A connection is asked for its state before each use, which costs a tenth of the command's processor time. So in a
+	// burst, whose commands are less than burstGap apart, it is asked every burstLength commands.
+	burstGap    = time.Millisecond
+	burstLength = 64
+)
+
+// errUsePool is returned by [slot.take] in place of a connection.
+var errUsePool = errors.New("the client's pool stands in")
+
+// slot is the place of one connection, which it makes on demand. It is guarded by node.mu.
+type slot struct {
+	node    *node
+	guarded bool // the node's Guard sees its connections and their commands
+
+	conn     *conn // nil: none is ready
+	outdated *conn // the one before, until conn is ready
+
+	dialing  *task         // ends with the first dial that does; nil: none is awaited
+	waiters  int           // of dialing
+	begunAt  clock.Instant // of dialing
+	dialedAt clock.Instant // of the latest dial
+	failedAt clock.Instant // of the latest dial that has failed, unless one has succeeded since
+
+	lateDials []context.CancelFunc // of those that began after the end of the Locker
+}
+
+func (s *slot) isEmpty() bool { return s.conn == nil && s.outdated == nil && s.dialing == nil }
+
+// take returns a connection for cmd, or errUsePool. [conn.put] must follow, unless there is an error.
+func (s *slot) take(ctx context.Context, lane wire.Lane, cmd wire.Command) (*conn, error) {
+	n := s.node
+	if n.router.adapter.Wrapper != nil {
+		return nil, errUsePool
+	}
+	deadline, _ := ctx.Deadline()
+	u := usage{deadline: deadline}
+	if n.router.only == nil {
+		u.key = cmd.FirstKey()
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	now := clock.Early()
+	if c := s.current(now); c != nil {
+		return c.use(now, u), nil
+	}
+	return s.await(ctx, lane, u)
+}
+
+// current returns the connection, if it is fit for use.
+func (s *slot) current(now clock.Instant) *conn {
+	c := s.conn
+	if c == nil || c.unverified {
+		return nil
+	}
+	idle := now.Sub(c.usedAt)
+	c.burst++
+	if idle >= burstGap {
+		c.burst = 0
+	}
+	if c.burst > burstLength && c.burst%burstLength != 0 {
+		return c
+	}
+	switch c.raw.State(idle) {
+	case Fit:
+		return c
+	case Outdated:
+		s.outdate()
+	case Dead:
+		c.retire()
+	}
+	return nil
+}
+
+// outdate makes the next command dial, and keeps the connection as a stand-in for renewals.
+func (s *slot) outdate() {
+	s.retireOutdated()
+	s.conn, s.outdated = nil, s.conn
+}
+
+func (s *slot) retireOutdated() {
+	if s.outdated != nil {
+		s.outdated.retire()
+	}
+}
+
+// await is take for a slot without a connection. It releases node.mu while it waits.
+func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error) {
+	n := s.node
+	s.waiters++
+	defer s.endWait()
+	var failure error
+	for {
+		now := clock.Now()
+		if c := s.conn; c != nil && !c.unverified { // it has just been made, so its state does not matter
+			return c.use(now, u), nil
+		}
+		if ctx.Err() != nil {
+			return nil, cmp.Or(failure, refusal.Unsent(ctx.Err()))
+		}
+		slow := s.dialing != nil && now.Sub(s.begunAt) >= stallTime
+		refused := s.failedAt != 0 && now.Sub(s.failedAt) < poolTrust
+		var poolTest *task
+		if slow || refused {
+			c, err := s.standIn(now, lane, u)
+			if c != nil || err != nil {
+				s.dialIfDue(ctx, now)
+				return c, err
+			}
+			poolTest = n.pool.startTest(now)
+		}
+		if failure != nil && (poolTest == nil || now.Sub(s.failedAt) >= stallTime) {
+			return nil, failure
+		}
+		if failure == nil && s.dialing == nil {
+			s.dial(ctx, now)
+		} else if failure == nil {
+			s.dialIfDue(ctx, now)
+		}
+		failure = cmp.Or(failure, s.wait(ctx, poolTest, u.key))
+		if errors.Is(failure, errMoved) || refusal.IsFinal(failure) {
+			return nil, failure
+		}
+	}
+}
+
+// endWait gives up what was begun after the end of the Locker, if nobody wants it any more.
+func (s *slot) endWait() {
+	s.waiters--
+	if s.waiters > 0 {
+		return
+	}
+	for _, cancel := range s.lateDials {
+		cancel()
+	}
+	s.lateDials = nil
+	if s.conn != nil && s.node.router.closed.Load() {
+		s.conn.retire()
+	}
+}
+
+// standIn returns the outdated connection, or errUsePool, or neither.
+func (s *slot) standIn(now clock.Instant, lane wire.Lane, u usage) (*conn, error) {
+	if c := s.outdated; c != nil && c.raw.State(now.Sub(c.usedAt)) == Dead {
+		c.retire()
+	}
+	switch {
+	case s.outdated != nil && lane == wire.Renewals:
+		return s.outdated.use(now, u), nil
+	case s.node.pool.works(now):
+		return nil, errUsePool
+	}
+	return nil, nil
+}
+
+// wait releases node.mu until the dial or the test of the pool has ended, but at most for stallTime. It returns the error
+// of the dial, or errMoved.
+func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
+	dial, limit := s.dialing, stallTime
+	var dialed, tested <-chan struct{}
+	if dial != nil {
+		dialed = dial.done
+		limit -= clock.Now().Sub(s.begunAt) % stallTime
+	}
+	if poolTest != nil {
+		tested = poolTest.done
+	}
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	s.node.mu.Unlock()
+	defer s.node.mu.Lock()
+	select {
+	case <-dialed:
+		return dial.err
+	case <-timer.C:
+		if s.node.hasLost(key) {
+			return errMoved
+		}
+	case <-tested:
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+func (s *slot) dialIfDue(caller context.Context, now clock.Instant) {
+	if now.Sub(s.dialedAt) >= redialEvery {
+		s.dial(caller, now)
+	}
+}
+
+// dial makes a connection in the background, with the values of caller. One that only needs to be identified is reused.
+func (s *slot) dial(caller context.Context, now clock.Instant) {
+	n := s.node
+	if s.dialing == nil {
+		s.dialing, s.begunAt = newTask(), now
+	}
+	s.dialedAt = now
+	reused := s.conn
+	if reused != nil {
+		s.conn, reused.stage = nil, connecting
+	}
+	ctx, cancel := n.router.backgroundContext(n.router.adapter.DialTimeout)
+	if n.router.owner.Context.Err() != nil {
+		s.lateDials = append(s.lateDials, cancel)
+	}
+	n.router.owner.Group.Start(func() { // ends with ctx
+		defer cancel()
+		c, err := s.connect(valuesFrom{ctx, caller}, reused)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		switch {
+		case err == nil:
+			s.offer(c)
+		case errors.Is(ctx.Err(), context.Canceled), is[*brokenError](err): // those who wait dial again
+			s.finishDial(nil)
+		case s.conn == nil:
+			s.failedAt = clock.Now()
+			s.finishDial(err)
+		}
+	})
+}
+
+func (s *slot) finishDial(err error) {
+	if s.dialing != nil {
+		s.dialing.finish(err)
+		s.dialing = nil
+	}
+}
+
+// offer makes a new connection that of the slot, unless that has one.
+func (s *slot) offer(c *conn) {
+	if s.conn != nil || c.stage != ready || (s.waiters == 0 && s.node.router.closed.Load()) {
+		c.retire()
+	} else {
+		s.retireOutdated()
+		s.conn, s.failedAt = c, 0
+	}
+	s.finishDial(nil)
+}
+
+// valuesFrom is a context with the values of another.
+type valuesFrom struct {
+	context.Context
+	values context.Context
+}
+
+func (c valuesFrom) Value(key any) any {
+	if v := c.Context.Value(key); v != nil { // by which package context finds what to derive from
+		return v
+	}
+	return c.values.Value(key)
+}

@@ -1,0 +1,297 @@
+package redisconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+)
+
+// This file makes a Client a [route.Adapter].
+
+// maxParallel is how many commands of one batch are in flight through [Client.Do].
+const maxParallel = 8
+
+// defaultRetry is what go-redis does by default.
+var defaultRetry = route.Retry{
+	MaxRetries: 3, MinBackoff: 8 * time.Millisecond, MaxBackoff: 512 * time.Millisecond,
+	DialAttempts: 5, DialBackoff: func(int) time.Duration { return 100 * time.Millisecond },
+}
+
+func adapt(client Client) *route.Adapter {
+	a := &route.Adapter{Server: func(addr string) route.Server { return server{client: client, addr: addr} }}
+	if reflect.ValueOf(client).Comparable() {
+		a.Identity = client
+	}
+	_, subscribes := client.(Subscriber)
+	a.NoPubSub, a.KeepsConns = !subscribes, describe(client).KeepConns
+	if _, ok := client.(Connector); !ok {
+		a.Kind, a.Inner, a.Wrapper = wire.Wrapper, wire.Single, plainClient{&pool{client}, &server{client: client}}
+		a.CannotPin = fmt.Sprintf("needs a client that is a redisconn.Connector, which %T is not", client)
+		a.Primaries = func(ctx context.Context) ([]string, error) { return plainPrimaries(ctx, client) }
+		return a
+	}
+	a.Retry, a.SharesWrites = defaultRetry, true
+	a.Introduce = func(ctx context.Context, key string) { client.Do(ctx, commandOf(wire.New("pttl", key))) }
+	if cluster, ok := client.(Cluster); ok {
+		a.Kind, a.Inner = wire.Cluster, wire.Cluster
+		a.Members = func(context.Context) []string { return cluster.Nodes() }
+		return a
+	}
+	a.Kind, a.Inner, a.MayHaveSentinels = wire.Single, wire.Single, !a.KeepsConns
+	return a
+}
+
+func describe(client Client) Description {
+	if describer, ok := client.(Describer); ok {
+		return describer.Describe()
+	}
+	return Description{}
+}
+
+// plainClient is the [route.Wrapper] of a Client that is no [Connector]. Its values are comparable, which a Client need not be.
+type plainClient struct {
+	wire.Sender
+	wire.Subscriber
+}
+
+// plainPrimaries refuses a Cluster, of which a scan would see one member only.
+func plainPrimaries(ctx context.Context, client Client) ([]string, error) {
+	if errors.Is((&pool{client}).Send(ctx, wire.New("info", "server")).Err, errAnyMember) {
+		return nil, refusal.Final(fmt.Errorf("on a Redis Cluster this needs a client that is a redisconn.Cluster, which %T is not", client))
+	}
+	return []string{""}, nil
+}
+
+// server is a [route.Server].
+type server struct {
+	client Client
+	addr   string
+	noPool bool
+}
+
+func (s server) Connect(ctx context.Context) (route.Conn, error) {
+	connector, ok := s.client.(Connector)
+	if !ok {
+		return nil, route.ErrNoConn
+	}
+	d := describe(s.client)
+	c := &conn{addr: s.Addr()}
+	if d.ConnLifetime > 0 {
+		c.expires = time.Now().Add(d.ConnLifetime)
+	}
+	var err error
+	c.raw, err = connector.Connect(ctx, s.addr)
+	if err != nil {
+		return nil, s.explain(err)
+	}
+	return c, nil
+}
+
+func (s server) PubSub(ctx context.Context) (wire.PubSub, error) {
+	conn, err := s.client.(Subscriber).PubSub(ctx, s.addr)
+	if err != nil {
+		return nil, s.explain(err)
+	}
+	return pubSub{conn}, nil
+}
+
+// explain adds to the error of a connection that the client does not know the member of the Cluster, if that is so.
+func (s server) explain(err error) error {
+	if cluster, ok := s.client.(Cluster); ok && !slices.Contains(cluster.Nodes(), s.addr) {
+		return fmt.Errorf("%w: %w", route.ErrUnknownServer, err)
+	}
+	return err
+}
+
+func (s server) Pool() route.Pool {
+	client := s.client
+	if s.addr != "" {
+		client = nil
+		if member := describe(s.client).Member; member != nil {
+			client = member(s.addr)
+		}
+	}
+	if client == nil || s.noPool {
+		return nil
+	}
+	return &pool{client}
+}
+
+func (s server) Addr() string {
+	if s.addr != "" {
+		return s.addr
+	}
+	return describe(s.client).Addr
+}
+
+func (server) Hooks(next wire.Sender) wire.Sender { return next }
+func (server) Limit(next wire.Sender) wire.Sender { return next }
+func (server) DB() int                            { return -1 }
+func (server) Gone() bool                         { return false }
+
+// conn is a [route.Conn].
+type conn struct {
+	raw     Conn
+	addr    string
+	expires time.Time // zero: never
+}
+
+func (c *conn) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	var reply Reply
+	err := refusal.Contain(func() error {
+		reply = c.raw.Do(ctx, commandOf(cmd))
+		return nil
+	})
+	if err != nil {
+		return wire.Reply{Err: err}
+	}
+	return replyOf(reply)
+}
+
+func (c *conn) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	translated := make([]Command, len(cmds))
+	for i, cmd := range cmds {
+		translated[i] = commandOf(cmd)
+	}
+	var results []Reply
+	err := refusal.Contain(func() error {
+		results = c.raw.DoAll(ctx, translated)
+		if len(results) != len(cmds) {
+			return fmt.Errorf("the client has returned %d replies for %d commands", len(results), len(cmds))
+		}
+		return nil
+	})
+	if err != nil {
+		return wire.FailAll(len(cmds), err)
+	}
+	replies := make([]wire.Reply, len(results))
+	for i, r := range results {
+		replies[i] = replyOf(r)
+	}
+	return replies
+}
+
+func (c *conn) Close() error { return c.raw.Close() }
+func (c *conn) Addr() string { return c.addr }
+
+func (c *conn) State(time.Duration) route.State {
+	if !c.expires.IsZero() && time.Now().After(c.expires) {
+		return route.Outdated
+	}
+	return route.Fit
+}
+
+// pool is [Client.Do] as a [route.Pool].
+type pool struct{ client Client }
+
+// errAnyMember takes the place of the reply by which a Guard would identify a Cluster, where each command may reach
+// another member.
+const errAnyMember = ServerError("ERR the members of a Cluster cannot be told apart")
+
+func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
+	if cmd.Name() == "asking" { // it would count for somebody else's command
+		return wire.Reply{}
+	}
+	var result Reply
+	err := refusal.Contain(func() error {
+		result = p.client.Do(ctx, commandOf(cmd))
+		return nil
+	})
+	if err != nil {
+		result.Err = err
+	}
+	reply := replyOf(result)
+	reply.Resent = !result.SentOnce
+	_, connects := p.client.(Connector)
+	identifies := cmd.Name() == "info" && len(cmd.Args) > 1 && cmd.Arg(1) == "server"
+	if identifies && !connects && wire.InCluster(reply.Text()) {
+		return wire.Reply{Err: errAnyMember}
+	}
+	return reply
+}
+
+func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	if len(cmds) == 1 {
+		return []wire.Reply{p.Send(ctx, cmds[0])}
+	}
+	replies := make([]wire.Reply, len(cmds))
+	var next atomic.Int64
+	var wg sync.WaitGroup
+	for range min(len(cmds), maxParallel) {
+		wg.Go(func() { // ends with the client's own timeouts at the latest
+			for i := next.Add(1) - 1; i < int64(len(cmds)); i = next.Add(1) - 1 {
+				replies[i].Err = ctx.Err()
+				if replies[i].Err == nil {
+					replies[i] = p.Send(ctx, cmds[i])
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return replies
+}
+
+func (*pool) Dials() (uint32, bool)         { return 0, false }
+func (*pool) HasIdle() bool                 { return true }
+func (*pool) Borrow() (wire.Sender, func()) { return nil, nil }
+
+// pubSub is a [wire.PubSub].
+type pubSub struct{ PubSub }
+
+func (p pubSub) Receive(ctx context.Context) (wire.Message, error) {
+	m, err := p.PubSub.Receive(ctx)
+	return wire.Message(m), err
+}
+
+func commandOf(cmd wire.Command) Command {
+	args := make([]string, len(cmd.Args))
+	for i := range args {
+		args[i] = cmd.Arg(i)
+	}
+	from, to := cmd.KeyRange()
+	return Command{Args: args, Keys: args[from:to:to], Once: cmd.Once}
+}
+
+func replyOf(r Reply) wire.Reply {
+	switch {
+	case r.Err == nil:
+		return wire.Reply{Value: normalize(r.Value)}
+	case errors.Is(r.Err, ErrNotSent):
+		return wire.Reply{Err: refusal.Unsent(r.Err)}
+	}
+	return wire.Reply{Err: r.Err}
+}
+
+// normalize replaces each []byte in a reply with a string, and each map with a list of its keys and values, as in RESP2.
+func normalize(value any) any {
+	var list []any
+	switch value := value.(type) {
+	case []byte:
+		return string(value)
+	case []any:
+		list = value
+	case map[string]any:
+		for key, element := range value {
+			list = append(list, key, element)
+		}
+	case map[any]any:
+		for key, element := range value {
+			list = append(list, key, element)
+		}
+	default:
+		return value
+	}
+	for i, element := range list {
+		list[i] = normalize(element)
+	}
+	return list
+}
