@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/sqldb"
@@ -44,10 +46,11 @@ const updateTries = 3
 // Update changes one row and raises its mark, in one statement: UPDATE table SET set, token
 // WHERE id AND the token is not stale. Placeholders in set are those of the database: ? for
 // MySQL and SQLite, $1, $2 and so on for PostgreSQL, for args in their order. It is SQL as it
-// stands, so never make it from input.
+// stands, so never make it from input. SQLite also takes [sql.Named]. Update sends nothing unless there is exactly
+// one value for each placeholder: it refuses pgx.NamedArgs, other query rewriters and modes of execution.
 //
 // It returns nil if the row was written. Otherwise nothing was, and the error is a
-// [*fencing.StaleError], or matches ErrNoRow, or is fencing.ErrNoToken, one about a field of
+// [*fencing.StaleError], or matches ErrNoRow, or is fencing.ErrNoToken, one about set or a field of
 // r, or the driver's, wrapped. With an empty set it enters: it raises the mark and changes
 // nothing else. Do that before you read the row.
 //
@@ -63,12 +66,14 @@ func (r Rows) update(ctx context.Context, q session, id any, token fencing.Token
 	if err := r.check(token); err != nil {
 		return err
 	}
+	if err := r.Dialect.checkSet(set, args); err != nil {
+		return err
+	}
 	resource := fmt.Sprintf("%s %v", r.Table, id)
 	update := r.statement(set, len(args))
-	if r.Dialect == PostgreSQL {
-		args = append(args[:len(args):len(args)], int64(token), id)
-	} else {
-		args = append(args[:len(args):len(args)], int64(token), id, int64(token))
+	args = append(slices.Clip(args), int64(token), id)
+	if r.Dialect == MySQL {
+		args = append(args, int64(token))
 	}
 	look := "SELECT COALESCE(" + r.Dialect.db().Quote(r.Token) + ", 0) FROM " + r.Dialect.db().Quote(r.Table) +
 		" WHERE " + r.Dialect.db().Quote(r.ID) + " = " + r.Dialect.db().Arg(1) + r.Dialect.current()
@@ -144,6 +149,9 @@ func (r Rows) statement(set string, n int) string {
 	switch d {
 	case PostgreSQL:
 		c = a
+	case SQLite: // by number, because set may skip some
+		a, b = "?"+strconv.Itoa(n+1), "?"+strconv.Itoa(n+2)
+		value, c = a, a
 	case MySQL: // which answers by that, see upsertMySQL: a row that stays the same may not count
 		value = "LAST_INSERT_ID(?)"
 	}
