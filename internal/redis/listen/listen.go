@@ -156,6 +156,15 @@ func (l *Listener) Missed(name string) {
 	}
 }
 
+// Reconnect replaces all connections. One to a former primary may work on, and miss the messages of the new one.
+func (l *Listener) Reconnect() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range l.conns {
+		l.close(c) // its successor is added only once mu is free
+	}
+}
+
 // Close ends all subscriptions for good.
 func (l *Listener) Close() {
 	l.mu.Lock()

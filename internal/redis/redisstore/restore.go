@@ -58,6 +58,7 @@ func (s *Store) beginRestoration(p *primary, l wire.Link) {
 	r := &restoration{s: s, primary: p, link: l, locks: make(map[string]clock.Instant), report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft}}
 	s.primaryChanges.Add(1)
 	s.indexedJobs.reset()
+	s.listener.Reconnect()
 	writes, held := s.journal.recent(), s.events.PrimaryChanged()
 	var all []candidate
 	for _, lock := range held {
