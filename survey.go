@@ -50,7 +50,11 @@ func (s *Survey) Scan(ctx context.Context) (done float64, err error) {
 
 // Locks returns the current state of the locks that it finds, at most 50,000, as [Locker.List] does. It also sets
 // [HolderInfo.Leads], and includes another library's lock if it has waiters. After an error the
-// locks that it returns are valid, but some are missing.
+// locks that it returns are valid, but some may be missing.
+//
+// It fails if a process does not answer, or if the processes cannot be counted, as after a failover without Sentinel. A call
+// right after [Survey.Scan] has returned 1 does not, nor do later calls until another process falls silent. If Scan has never
+// been called, Locks takes its first step before it fails.
 func (s *Survey) Locks(ctx context.Context) (locks []LockInfo, err error) {
 	if err := s.l.check(ctx); err != nil {
 		return nil, err

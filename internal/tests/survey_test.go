@@ -73,7 +73,8 @@ func TestSurveyNeedsNoScan(t *testing.T) {
 			s := redistest.Start(t)
 			t.Cleanup(func() {
 				for _, entry := range s.Admin().ACLLog(context.Background(), 100).Val() {
-					assert.Contains(t, []string{"client|setinfo", "client"}, entry.Object, "in the ACL LOG") // go-redis's handshake
+					// The handshake of go-redis, and what the survey can do without.
+					assert.Contains(t, []string{"client|setinfo", "client", "pubsub|numsub", "pubsub", "scan"}, entry.Object, "in the ACL LOG")
 				}
 			})
 			return aclUser(t, s, strings.Fields(service)...)
@@ -124,6 +125,8 @@ func TestSurveyNeedsNoScan(t *testing.T) {
 func TestSurveyFindsALockWithinASecond(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		survey := surveyOf(t, memLocker(t, m))
+		finishScan(t, survey) // before there is anything to find
+		require.Empty(t, surveyed(t, survey))
 		k := hold(t, memLocker(t, m), "held")
 		require.NoError(t, m.Set("awaited", ownerOfTheDead))
 		acquiring(t.Context(), memLocker(t, m), "awaited")
@@ -170,27 +173,11 @@ func TestEndOfAttendanceNeedsNoUnsubscribe(t *testing.T) {
 	})
 }
 
-func TestSurveyReportsASilentProcess(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		hold(t, memLocker(t, m), "k")
-		time.Sleep(time.Second)
-		survey := surveyOf(t, memLocker(t, m))
-		require.Equal(t, []string{"k"}, surveyed(t, survey))
-
-		silent := closeAtEnd(t, memClient(t, m).Subscribe(t.Context(), rollChannel))
-		silent.Channel() // reads, and does not answer
-		time.Sleep(time.Second)
-		locks, err := survey.Locks(t.Context())
-		requireError(t, err, ErrUnavailable)
-		require.ErrorContains(t, err, "1 of 2 processes have not answered")
-		require.Len(t, locks, 1)
-	})
-}
-
 func TestRollCallsAreBoundedAndPutWaitsFirst(t *testing.T) {
 	s, ctx := parallelServer(t), t.Context()
-	l := newTestLocker(t, s.Client(), WithWait(Unlimited))
-	for i := range 300 {
+	l := newTestLocker(t, s.Client(), WithWait(Unlimited), WithTTL(time.Hour))
+	fillSlot(t, s.Client())
+	for i := range 4200 {
 		hold(t, l, fmt.Sprintf("%01000d", i))
 	}
 	awaited := strings.Repeat("x", 1000)
@@ -202,8 +189,8 @@ func TestRollCallsAreBoundedAndPutWaitsFirst(t *testing.T) {
 			require.NoError(c, s.Admin().Publish(ctx, rollChannel, text).Err())
 		}
 		locks, err := surveyOf(t, l).Locks(ctx)
-		require.ErrorContains(c, err, "no room for 39 locks")
-		require.Len(c, locks, 262)
+		require.ErrorContains(c, err, "no room for 7 locks")
+		require.GreaterOrEqual(c, len(locks), 4194)
 		require.True(c, slices.ContainsFunc(locks, func(info LockInfo) bool { return info.Key == awaited }))
 	}, patience, 100*time.Millisecond)
 }

@@ -7,17 +7,22 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 const (
 	// rollTimeout is how long a roll call waits for its subscription, and then for the answers.
 	rollTimeout = time.Second
+
+	// uncountedWait is how long a roll call waits for subscribers on replicas, which it cannot count.
+	uncountedWait = 250 * time.Millisecond
 
 	// askerLinger is how long the channel of the answers stays subscribed, so that the next roll call need not dial.
 	askerLinger = 5 * time.Second
@@ -53,6 +58,31 @@ type rolls struct {
 	inFlight map[uint64]*roll
 }
 
+// silenceError says that processes have not answered a roll call, or may not have.
+type silenceError struct {
+	missing int
+	audience
+}
+
+func (e *silenceError) Error() string {
+	if e.missing == 0 {
+		return e.doubt + ", so only a finished scan shows that no lock is missing"
+	}
+	return fmt.Sprintf("%d of %d processes have not answered the roll call", e.missing, e.subscribers)
+}
+
+// silent returns how many processes a roll call with this error has missed. A doubt counts as one.
+func silent(err error) int {
+	e, ok := errors.AsType[*silenceError](err)
+	switch {
+	case !ok:
+		return 0
+	case e.doubt != "":
+		return e.missing + 1
+	}
+	return e.missing
+}
+
 // callRoll returns the keys with a prefix that Lockers have held or awaited for a while. With an error, some may be missing.
 func (s *Store) callRoll(ctx context.Context, prefix string) (map[string]role, error) {
 	channel := rollChannel + ":" + s.id()
@@ -62,27 +92,85 @@ func (s *Store) callRoll(ctx context.Context, prefix string) (map[string]role, e
 		return nil, err
 	}
 	call, r := s.rolls.begin(prefix)
-	text, _ := json.Marshal(question{Asker: s.id(), Call: call, Prefix: []byte(prefix)}) // text and numbers
-	receivers, err := bound.Run(ctx, func(ctx context.Context) (int64, error) {
-		reply := s.reading.Send(ctx, wire.New(s.publishCommand(), rollChannel, text))
-		return reply.Int(), reply.Err
-	})
+	asked, err := s.ask(ctx, question{Asker: s.id(), Call: call, Prefix: []byte(prefix), Via: s.publishCommand()})
 	if err == nil {
-		s.awaitAnswers(ctx, r, int(receivers))
+		s.awaitAnswers(ctx, r, asked)
 	}
 	s.rolls.end(call)
-	switch missing := int(receivers) - r.answers; {
+	missing := max(0, asked.subscribers-r.answers)
+	if missing > 0 && r.answers == 0 {
+		s.listener.ResubscribeIfSilent(channel)
+	}
+	switch {
 	case err != nil:
 		return nil, s.grade(err)
-	case missing > 0:
-		if r.answers == 0 {
-			s.listener.ResubscribeIfSilent(channel)
-		}
-		return r.keys, fmt.Errorf("%d of %d processes have not answered the roll call", missing, receivers)
 	case r.omitted > 0:
 		return r.keys, fmt.Errorf("the roll call has no room for %d locks", r.omitted)
+	case missing > 0 || asked.doubt != "":
+		return r.keys, &silenceError{missing, asked}
 	}
 	return r.keys, nil
+}
+
+// audience is who has received a question.
+type audience struct {
+	subscribers int
+	doubt       string // why there may be more; "": no reason is known
+	exact       bool   // PUBLISH has counted the same subscribers, so no further answer is worth waiting for
+}
+
+// ask publishes a question. The reply to PUBLISH cannot tell who has to answer: it includes subscribers of patterns, and
+// omits those on other servers.
+func (s *Store) ask(ctx context.Context, q question) (audience, error) {
+	countCtx, cancel := context.WithTimeout(ctx, rollTimeout)
+	defer cancel()
+	a, countErr := bound.Run(countCtx, s.countSubscribers)
+	if countErr != nil {
+		a.doubt = fmt.Sprintf("the roll call cannot count the processes (%v)", s.grade(countErr))
+	}
+	text, _ := json.Marshal(q) // text and numbers
+	cmds := []wire.Command{wire.New("publish", rollChannel, text)}
+	if s.traits.Inner == wire.Cluster && !s.plainChannels.Load() { // only wrapped clients send SUBSCRIBE there
+		cmds = append(cmds, wire.New("spublish", rollChannel, text))
+	}
+	replies, err := bound.Run(ctx, func(ctx context.Context) ([]wire.Reply, error) { return s.reading.SendAll(ctx, cmds), nil })
+	if err != nil {
+		return a, err
+	}
+	a.exact = a.doubt == "" && s.traits.Inner != wire.Cluster && a.subscribers == int(replies[0].Int())
+	if countErr != nil {
+		a.subscribers = int(replies[0].Int())
+	}
+	for _, sharded := range replies[1:] {
+		a.subscribers += int(sharded.Int())
+		if sharded.Err != nil && !strings.Contains(sharded.Err.Error(), "unknown command") { // before Redis 7
+			return a, sharded.Err
+		}
+	}
+	return a, replies[0].Err
+}
+
+// countSubscribers counts those on the primaries that have sent SUBSCRIBE for rollChannel.
+func (s *Store) countSubscribers(ctx context.Context) (a audience, err error) {
+	primaries, err := s.client.Primaries(ctx)
+	for _, c := range primaries {
+		replies := c.SendAll(ctx, []wire.Command{wire.New("pubsub", "numsub", rollChannel), wire.New("info", "replication")})
+		n, _ := strconv.Atoi(replies[0].Hash()[rollChannel])
+		if _, refused := refusal.Text(replies[0].Err); refused { // PUBLISH counts too many rather than too few
+			replies[0] = c.Send(ctx, wire.New("publish", rollChannel, ""))
+			n = int(replies[0].Int())
+		}
+		if err := wire.FirstError(replies); err != nil {
+			return a, err
+		}
+		a.subscribers += n
+		// A demoted server keeps its subscribers, unless a Sentinel disconnects them.
+		promoted := strings.Trim(wire.InfoField(replies[1].Text(), "master_replid2"), "0") != ""
+		if promoted && s.traits.Inner != wire.Sentinel {
+			a.doubt = "processes may still be subscribed to a former primary"
+		}
+	}
+	return a, err
 }
 
 func (s *Store) awaitSubscription(ctx context.Context, channel string) error {
@@ -103,13 +191,14 @@ func (s *Store) awaitSubscription(ctx context.Context, channel string) error {
 	return nil
 }
 
-// awaitAnswers returns when each receiver has answered, or after rollTimeout.
-func (s *Store) awaitAnswers(ctx context.Context, r *roll, receivers int) {
+// awaitAnswers returns when each subscriber has answered, or after rollTimeout.
+func (s *Store) awaitAnswers(ctx context.Context, r *roll, asked audience) {
 	ctx, cancel := context.WithTimeout(ctx, rollTimeout)
 	defer cancel()
-	// Through a wrapper the subscribers may be on any member of a Cluster, and PUBLISH counts those of one.
-	counted := s.traits.Kind != wire.Wrapper || s.traits.Inner != wire.Cluster
-	for !counted || s.rolls.answersOf(r) < receivers {
+	if !asked.exact {
+		bound.Sleep(ctx, uncountedWait)
+	}
+	for s.rolls.answersOf(r) < asked.subscribers {
 		select {
 		case <-r.arrived:
 		case <-ctx.Done():

@@ -22,7 +22,7 @@ const (
 	// attendAfter is how long a Locker waits for locks before it subscribes. Most waits are shorter.
 	attendAfter = 500 * time.Millisecond
 
-	maxAnswerBytes     = 256 << 10 // of the keys in one answer
+	maxAnswerBytes     = 4 << 20 // of the keys in one answer
 	maxAnswersInFlight = 8
 	answerTimeout      = 2 * time.Second
 )
@@ -32,6 +32,9 @@ type question struct {
 	Asker  string `json:"asker"`
 	Call   uint64 `json:"call"`
 	Prefix []byte `json:"prefix"`
+
+	// Via is the command that reaches the asker, "publish" or "spublish". Earlier releases omit it.
+	Via string `json:"via"`
 }
 
 // answer is the reply to a question. Its keys lack the prefix. They are hints, which the asker verifies: channels
@@ -118,7 +121,10 @@ func (s *Store) answerQuestion(text string) {
 		ctx, cancel := context.WithTimeout(s.ctx, answerTimeout)
 		defer cancel()
 		reply, _ := json.Marshal(s.answerTo(q)) // bytes and numbers
-		cmd := wire.New(s.publishCommand(), rollChannel+":"+q.Asker, reply)
+		if q.Via != "publish" && q.Via != "spublish" {
+			q.Via = s.publishCommand()
+		}
+		cmd := wire.New(q.Via, rollChannel+":"+q.Asker, reply)
 		// The client's pool may be used up, which is when an operator asks. The asker notices a missing answer.
 		_ = refusal.Contain(func() error { return s.ordinary.Send(ctx, cmd).Err })
 	})

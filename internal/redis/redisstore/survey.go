@@ -37,12 +37,13 @@ type survey struct {
 
 	scanning sync.Mutex // held during a step of the scan
 	pass     pass
-	began    clock.Instant // of that pass
 
 	mu         sync.Mutex
 	locks      map[string]role          // the keys that may be held
 	jobs       map[string]clock.Instant // when the scan has last seen their records
-	seenAt     clock.Instant            // when the latest pass began that has ended without an error
+	began      clock.Instant            // of the latest pass; 0: there has been none
+	scannedAt  clock.Instant            // when the latest pass has ended that had no error, and was not resumed after one
+	excused    int                      // how many processes have been silent since then
 	overflowed bool                     // a key was dropped, and no listing has had room since
 }
 
@@ -55,15 +56,20 @@ func (s *Store) Survey(prefix string) contract.Survey {
 func (v *survey) Scan(ctx context.Context) (float64, error) {
 	v.scanning.Lock()
 	defer v.scanning.Unlock()
-	if v.pass.cursors == nil && len(v.pass.failed) == 0 { // a pass that resumes a failed one is as old as that
+	resumed := len(v.pass.failed) > 0
+	if v.pass.cursors == nil && !resumed { // a pass that resumes a failed one is as old as that
+		v.mu.Lock()
 		v.began = clock.Now()
+		v.mu.Unlock()
 	}
 	// The prefix is also inside the name of a queue, by which alone the lock of another library can be told from data.
 	done, err := v.pass.step(ctx, v.s.client, "*"+keyspace.QuoteGlob(v.prefix)+"*", v.examine)
 	if done == 1 && err == nil {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		v.seenAt = v.began
+		if !resumed {
+			v.scannedAt = clock.Now()
+		}
 		maps.DeleteFunc(v.jobs, func(_ string, seen clock.Instant) bool { return seen < v.began })
 	}
 	return done, v.s.grade(err)
@@ -113,15 +119,10 @@ func (v *survey) remember(locks map[string]role, jobs []string) {
 
 // Locks implements [contract.Survey].
 func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map[string]bool, err error) {
-	started := clock.Now()
-	called, rollErr := v.s.callRoll(ctx, v.prefix)
-	v.remember(called, nil)
+	called, rollErr := v.callRoll(ctx)
 	v.mu.Lock()
 	known, overflowed := maps.Clone(v.locks), v.overflowed
 	v.overflowed = overflowed && len(known) >= roomFor(roleHeld)
-	if v.seenAt != 0 && started.Sub(v.seenAt) < time.Second { // the scan has just found all that a missing answer could name
-		rollErr = nil
-	}
 	v.mu.Unlock()
 
 	held, err = v.read(ctx, known)
@@ -135,6 +136,32 @@ func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 		err = fmt.Errorf("there are more than %d locks", roomFor(roleHeld))
 	}
 	return held, leaders, cmp.Or(err, rollErr)
+}
+
+// callRoll remembers the keys of a roll call. It returns no error if a scan has found what the roll call lacks.
+func (v *survey) callRoll(ctx context.Context) (map[string]role, error) {
+	started := clock.Now()
+	called, err := v.s.callRoll(ctx, v.prefix)
+	v.remember(called, nil)
+	v.mu.Lock()
+	neverScanned := v.began == 0
+	v.mu.Unlock()
+	if err != nil && neverScanned { // on a small server one step is a whole pass
+		ctx, cancel := context.WithTimeout(ctx, rollTimeout)
+		defer cancel()
+		_, _ = v.Scan(ctx) // err stays if it fails
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	n := silent(err)
+	justScanned := v.scannedAt != 0 && started.Sub(v.scannedAt) < time.Second
+	if justScanned || (n > 0 && n <= v.excused) {
+		v.excused = n
+		return called, nil
+	}
+	v.excused = min(v.excused, n)
+	return called, err
 }
 
 // forgetFree forgets the keys that were read and are not held.
