@@ -1,6 +1,11 @@
 package holdfast
 
-import "context"
+import (
+	"context"
+	"strings"
+
+	"github.com/holdfast-go/holdfast/internal/identity"
+)
 
 // Detach leaves the lock in the store for another goroutine or process, which takes it over by passing the value
 // of [Lock.Owner] to [Locker.Attach]. Until then nobody renews the lock and nobody else can acquire it; it expires
@@ -27,9 +32,9 @@ func (k *Lock) Detach() error {
 	return k.giveUp(opDetach, k.releaseBound(), false)
 }
 
-// Attach takes over a lock that was left by [Lock.Detach]. owner is the Owner of the detached Lock. If several
-// callers attach, one gets the lock. Attach makes one attempt, like [Locker.TryAcquire], and takes the same options,
-// except for a fencing.Source and WithReplicas.
+// Attach takes over a lock that was left by [Lock.Detach]. owner is the Owner of the detached Lock, or the one that
+// [Locker.Inspect] reports. If several callers attach, one gets the lock. Attach makes one attempt, like
+// [Locker.TryAcquire], and takes the same options, except for a fencing.Source and WithReplicas.
 //
 // The new Lock has a new owner value. If both calls have WithFencing, it has the Token and Claim of the old one.
 //
@@ -48,6 +53,7 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	case cfg.source != nil || cfg.replicas > 0:
 		return nil, invalid("Attach: neither a source of tokens nor WithReplicas has a meaning here")
 	}
+	owner = strings.TrimSuffix(owner, identity.DetachedSuffix)
 	if err := checkOwner("Attach", owner); err != nil {
 		return nil, err
 	}

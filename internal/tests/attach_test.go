@@ -57,6 +57,20 @@ func TestAttach(t *testing.T) {
 	})
 }
 
+func TestAttachTakesTheOwnerThatInspectReports(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, other := memLocker(t, m), memLocker(t, m)
+		for _, opts := range [][]Option{nil, {WithoutQueue()}, {WithFencing()}} {
+			k := hold(t, l, "k", opts...)
+			require.NoError(t, k.Detach())
+			next, err := other.Attach(t.Context(), "k", infoOf(t, other, "k").Owner, opts...)
+			require.NoError(t, err)
+			require.Equal(t, k.Token(), next.Token())
+			require.NoError(t, next.Release())
+		}
+	})
+}
+
 // What an observer counts as held comes back to nothing, also when a lock changes hands, or is found lost
 // by that.
 func TestDetachIsObserved(t *testing.T) {
