@@ -5,6 +5,7 @@ package refusal
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -55,6 +56,7 @@ func (c Client) Grade(err error) error {
 	text, ok := Text(err)
 	switch {
 	case !ok: // none, or network, timeout, pool
+	case IsFinal(err): // it has been graded
 	case saysAny(text, redirects) && !c.Redirects:
 		return Final(fmt.Errorf("the server is one of a Redis Cluster, which needs a client for that (redis.NewClusterClient): %w", err))
 	case Says(text, "READONLY") && c.Redirects: // which Sentinel clients and wrappers count as
@@ -63,10 +65,27 @@ func (c Client) Grade(err error) error {
 		return fmt.Errorf("the key's cluster slot is being migrated (if that has stalled, run redis-cli --cluster fix): %w", err)
 	case Forbidden(text) && !Says(text, "NOPERM"):
 		return Final(fmt.Errorf("no permission (NOPERM) inside a script: %w", err))
+	case Says(text, "WRONGTYPE"):
+		return Final(fmt.Errorf("the key, or one beside it, is data and no lock: %w", err))
+	case missingBasicCommand.MatchString(text):
+		return Final(&noKeysError{err})
 	case lasting(text), wrongPassword(text) && !c.Accepted:
 		return Final(err)
 	}
 	return err
+}
+
+// missingBasicCommand matches the refusal of a command that every server with keys has.
+var missingBasicCommand = regexp.MustCompile(`(?i)^ERR unknown command .(eval|evalsha|get|getrange|set|pttl|scan|select|zrange)\b`)
+
+// noKeysError explains a missingBasicCommand. It omits the arguments that the server repeats, such as the text of a script.
+type noKeysError struct{ error }
+
+func (e *noKeysError) Unwrap() error { return e.error }
+
+func (e *noKeysError) Error() string {
+	text, _, _ := strings.Cut(e.error.Error(), ", with args")
+	return text + ": the address is that of a Sentinel, which needs a client for that (redis.NewFailoverClient), or the server has disabled the command"
 }
 
 var (

@@ -80,7 +80,8 @@ func TestServerErrors(t *testing.T) {
 				fresh, accepted := Client{}.Grade(err), Client{Accepted: true, Redirects: true}.Grade(err)
 				require.Equal(t, want, meaning{IsFinal(fresh), IsFinal(accepted), MayHaveRun(err)}, text)
 				require.ErrorIs(t, fresh, err)
-				require.ErrorContains(t, fresh, text)
+				withoutArgs, _, _ := strings.Cut(text, ", with args")
+				require.ErrorContains(t, fresh, withoutArgs)
 			}
 		}
 	}

@@ -88,6 +88,18 @@ func TestPlainClientOfACluster(t *testing.T) {
 	requireError(t, err, ErrUnavailable, "NewClusterClient")
 }
 
+func TestPlainClientOfASentinel(t *testing.T) {
+	t.Parallel()
+	l, ctx := newTestLocker(t, redistest.StartSentinel(t).Sentinels[0].Client()), t.Context()
+	_, acquired := l.Acquire(ctx, "k")
+	_, inspected := l.Inspect(ctx, "k")
+	_, listed := l.Jobs(ctx)
+	for _, err := range []error{acquired, inspected, listed} {
+		requireError(t, err, ErrUnavailable, "a Sentinel", "NewFailoverClient")
+		require.NotContains(t, err.Error(), "with args")
+	}
+}
+
 // A failover that has the lock is not noticed by its holder. Without a grace period, one that lost
 // it is told at the next renewal, and the key is not re-created.
 func TestFailover(t *testing.T) {
