@@ -160,7 +160,7 @@ func (f *fill[T]) recordReply(ctx context.Context, err error) {
 	case err == nil:
 		err = &HeldError{Key: f.key, Holder: f.cfg.holder, Self: true}
 	case refused:
-		err = &HeldError{Key: f.key, Holder: held.Holder, Self: held.Self}
+		err = &HeldError{Key: f.key, Holder: held.Holder, Foreign: held.Foreign, Self: held.Self}
 	case ctx.Err() != nil:
 		f.local.refusal.Store(nil)
 		return

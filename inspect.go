@@ -33,7 +33,7 @@ const (
 type LockInfo struct {
 	Key    string        // without the prefix of the Locker
 	Owner  string        // the value of the key, at most 256 bytes of it; "": the lock is free
-	Holder string        // the holder's name in that
+	Holder string        // the holder's name in that; all of it, if no Locker has written it
 	TTL    time.Duration // what is left of the lease; negative: no expiry, or the lock is free
 	Token  fencing.Token // the latest that the counter beside the key has given; 0: none. Not in List
 

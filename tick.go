@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -177,7 +178,11 @@ func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error
 	}
 	k, err := j.acquire(ctx, j.key, j.lockConfig())
 	if held, ok := errors.AsType[*HeldError](err); ok {
-		j.warn("tick skipped: the previous run, or another holder of the job's key, is still running", slog.String("holder", held.Holder))
+		holder := held.Holder
+		if held.Foreign {
+			holder = plain.Beginning(holder)
+		}
+		j.warn("tick skipped: the previous run, or another holder of the job's key, is still running", slog.String("holder", holder))
 		if r.last.IsZero() {
 			j.recordFailure(ctx, r, attempted)
 		}

@@ -61,7 +61,7 @@ func (a *acquisition) waitForLock() (err error) {
 			err = a.makeAttempt(call{})
 		}
 		if held := a.lastSeen.Held; held != nil {
-			a.lastSeen.Held = &HeldError{Holder: held.Holder, TTL: held.TTL, Full: true, Taken: held.Taken, Limit: held.Limit}
+			a.lastSeen.Held = &HeldError{Holder: held.Holder, Foreign: held.Foreign, TTL: held.TTL, Full: true, Taken: held.Taken, Limit: held.Limit}
 		}
 		return err
 	}

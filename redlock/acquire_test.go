@@ -158,7 +158,18 @@ func TestSplitVotesAreNamed(t *testing.T) {
 		err := tryErr(t, x.locker(lasting(WithNodeTimeout(5*time.Second))...), "k")
 		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 		held := as[*holdfast.HeldError](t, err)
-		require.Equal(t, "x", held.Holder)
+		require.Equal(t, "x/1", held.Holder)
+	})
+}
+
+func TestForeignValueIsQuotedLittle(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const value = "q8Zr/0Xc1vN5+kLw3eTy9A=="
+		x.servers.do(t, "set", "k", value)
+		err := tryErr(t, x.locker(), "k")
+		require.Equal(t, value, as[*holdfast.HeldError](t, err).Holder)
+		require.ErrorContains(t, err, "no lock of holdfast")
+		require.NotContains(t, err.Error(), value)
 	})
 }
 

@@ -47,7 +47,7 @@ func TestLeaderNeedsAQuorum(t *testing.T) {
 		x.servers.do(t, "set", "{k}:announcement", "x/12\nof another")
 		got, err := l.Leader(t.Context(), "k")
 		require.NoError(t, err)
-		require.Equal(t, holdfast.Leader{Holder: "x", Owner: "x/1"}, got)
+		require.Equal(t, holdfast.Leader{Holder: "x/1", Owner: "x/1"}, got)
 	})
 }
 
@@ -112,7 +112,7 @@ func TestFollowerNoticesAFreeKey(t *testing.T) {
 		}()
 		var deleted time.Time
 		for leader := range watcher.Leaders(t.Context(), "k") {
-			if leader.Holder != "x" {
+			if leader.Holder != "x/1" {
 				break
 			}
 			time.Sleep(2100 * time.Millisecond)

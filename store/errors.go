@@ -36,12 +36,21 @@ type HeldError struct {
 	Full   bool          // there was no place in the queue (WithMaxWaiters)
 	Self   bool          // Holder is the name of the Locker that has asked
 
+	// Foreign reports that no Locker has written the key: it is another library's lock, or data. Holder is then its value, at
+	// most 256 bytes of it. Error quotes only the beginning, because it may be a secret.
+	Foreign bool
+
 	// Taken of Limit places were taken when a call with WithLimit was refused. Limit is the smallest among the
 	// caller and the holders. Both are 0 for other kinds of lock, and if the store does not tell.
 	Taken, Limit int
 }
 
 func (e *HeldError) Error() string {
+	if e.Foreign {
+		short := *e
+		short.Holder = plain.Beginning(e.Holder)
+		return short.text() + " (that value is no lock of holdfast: the key has data, or another library's lock)"
+	}
 	if e.Self && e.Limit == 0 {
 		return e.text() + " (another call in this process)"
 	}

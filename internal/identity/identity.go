@@ -64,14 +64,13 @@ func Random(n int) string {
 	return hex.EncodeToString(b)
 }
 
-// Holder returns the holder's name in a lock's value: what stands before the last
-// "/". A value in another form was written by another client, and stands for itself.
+// Holder returns the holder's name in a lock's value. A value that no Locker has written stands for itself, up to MaxOwner bytes.
 func Holder(value string) string {
-	if i := strings.LastIndexByte(value, '/'); i > 0 {
-		value = value[:i]
+	if !IsForeign(value) {
+		value, _, _ = strings.Cut(value, "/")
 	}
-	if len(value) > MaxHolder {
-		value = strings.ToValidUTF8(value[:MaxHolder], "")
+	if len(value) > MaxOwner {
+		value = strings.ToValidUTF8(value[:MaxOwner], "")
 	}
 	return value
 }
@@ -116,6 +115,12 @@ var ownerValue = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-
 
 // IsOwner reports whether a value was written by a Locker.
 func IsOwner(value string) bool { return len(value) <= MaxOwner && ownerValue.MatchString(value) }
+
+// ownerPrefix matches an owner value with whatever a user's store has put behind it, see store.Grant.
+var ownerPrefix = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}([^\w-]|$)`)
+
+// IsForeign reports whether a key has a value that no Locker has written.
+func IsForeign(value string) bool { return value != "" && !ownerPrefix.MatchString(value) }
 
 // What is appended to the value of a lock that stays after its release, or was left by Detach.
 const (

@@ -36,10 +36,14 @@ func TestOwnerCarriesItsTime(t *testing.T) {
 func TestValuesOfOthers(t *testing.T) {
 	for value, want := range map[string]string{
 		"": "",
-		"host-1-ab/16fd2706-8baf-433b-82eb-8c7fada847da": "host-1-ab",
-		"a/b":                     "a",
-		"/x":                      "/x",
-		"a value of another form": "a value of another form",
+		"host-1-ab/16fd2706-8baf-433b-82eb-8c7fada847da":          "host-1-ab",
+		"host-1-ab/16fd2706-8baf-433b-82eb-8c7fada847da.2:7.kept": "host-1-ab",
+		"host-1-ab/16fd2706-8baf-433b-82eb-8c7fada847da#7":        "host-1-ab",
+		"a/b":                         "a/b",
+		"q8Zr/0Xc1vN5+kLw3eTy9A==":    "q8Zr/0Xc1vN5+kLw3eTy9A==",
+		strings.Repeat("x", MaxOwner): strings.Repeat("x", MaxOwner),
+		"/x":                          "/x",
+		"a value of another form":     "a value of another form",
 	} {
 		require.Equal(t, want, Holder(value))
 	}
@@ -47,5 +51,5 @@ func TestValuesOfOthers(t *testing.T) {
 	for i := range long {
 		long[i] = "я"[i%2]
 	}
-	require.LessOrEqual(t, len(Holder(string(long[1:]))), MaxHolder)
+	require.LessOrEqual(t, len(Holder(string(long[1:]))), MaxOwner)
 }

@@ -63,6 +63,15 @@ func Short(text string) string {
 	return text[:head] + gap + text[tail:]
 }
 
+// Beginning returns enough of a stored value to recognize it, and little enough for a log if it is a secret.
+func Beginning(value string) string {
+	const maxRunes = 16
+	if runes := []rune(value); len(runes) > maxRunes {
+		return string(runes[:maxRunes]) + "..."
+	}
+	return value
+}
+
 // Error returns err with its text as [Text] has it. All that it matches it still matches.
 func Error(err error) error {
 	if err == nil {

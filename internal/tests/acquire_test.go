@@ -117,7 +117,7 @@ func TestGrantTooLate(t *testing.T) {
 func TestAcquireErrors(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {
 		l := fakeLocker(t, s)
-		s.server.set("k", "bob/1", time.Hour)
+		s.server.set("k", "bob", time.Hour)
 
 		require.Equal(t, &HeldError{Key: "k", Holder: "bob", TTL: time.Hour}, tryAcquire(t.Context(), l, "k").refusal(t))
 

@@ -220,7 +220,7 @@ func TestMistakesAreLoggedOnce(t *testing.T) {
 	}
 }
 
-func TestSharedIsAMistakeOnlyForAllLocks(t *testing.T) {
+func TestSharedAndTicksAreMistakesOnlyForAllLocks(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		var log lossReports
 		l := memLocker(t, m, log.options()...)
@@ -229,9 +229,36 @@ func TestSharedIsAMistakeOnlyForAllLocks(t *testing.T) {
 			require.NoError(t, l.Do(t.Context(), "k", noWork, o))
 		}
 		require.Empty(t, log.lines)
-		memLocker(t, m, append(log.options(), Shared())...)
-		require.Len(t, log.lines, 1)
-		require.Contains(t, log.lines[0], "Shared is probably a mistake")
+		for i, c := range []struct {
+			name   string
+			option Option
+		}{{"Shared", Shared()}, {"ForTick", planned}, {"EachTick", EachTick(time.Hour)}, {"OnSchedule", eachMultipleOf(time.Hour)}} {
+			memLocker(t, m, append(log.options(), c.option)...)
+			require.Len(t, log.lines, i+1)
+			require.Contains(t, log.lines[i], c.name+" is probably a mistake: given to the constructor")
+		}
+	})
+}
+
+// Holder has the whole value, and the text of an error only its beginning.
+func TestForeignValueIsKeptWholeAndQuotedLittle(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const value = `{"path":"team-a/pod-1","card":"4111"}`
+		l, ctx := memLocker(t, m), t.Context()
+		require.NoError(t, m.Set("k", value))
+		require.Equal(t, value, infoOf(t, l, "k").Holder)
+		_, tried := l.TryAcquire(ctx, "k")
+		_, waited := l.Acquire(ctx, "k", WithWait(time.Minute))
+		_, read := l.Acquire(ctx, "k", Shared(), WithWait(time.Minute))
+		_, limited := l.TryAcquire(ctx, "k", WithLimit(2))
+		acquiring(ctx, l, "k")
+		time.Sleep(time.Second)
+		_, full := l.Acquire(ctx, "k", WithMaxWaiters(1))
+		for _, err := range []error{tried, waited, read, limited, full} {
+			require.Equal(t, value, errorAs[*HeldError](t, err).Holder)
+			require.ErrorContains(t, err, "no lock of holdfast")
+			require.NotContains(t, err.Error(), "4111")
+		}
 	})
 }
 

@@ -163,7 +163,7 @@ func TestStoreQueueGivenUp(t *testing.T) {
 				l, other := fakeLocker(t, s), fakeLocker(t, s, WithHolder("first"))
 				k := hold(t, other, "k")
 				time.AfterFunc(wait/2, func() { // the holder changes while we wait
-					s.server.set("k", "second/1", time.Minute)
+					s.server.set("k", "second", time.Minute)
 				})
 				if held := giveUp(t, l); held != nil {
 					require.Equal(t, "second", held.Holder)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
@@ -36,13 +37,13 @@ func grant(key string, fenced bool, reply any, err error) (store.Grant, error) {
 	switch code {
 	case int64(0), int64(-1):
 		return store.Grant{}, &store.HeldError{
-			Key: key, Holder: identity.Holder(text), TTL: left, Full: code == int64(-1),
+			Key: key, Holder: identity.Holder(text), Foreign: identity.IsForeign(text), TTL: left, Full: code == int64(-1),
 			Taken: int(script.Field[int64](reply, 5)), Limit: int(script.Field[int64](reply, 6)),
 		}
 	case int64(1), int64(2):
 		token, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || fenced && token <= 0 {
-			return store.Grant{}, refusal.Final(fmt.Errorf("the fence counter is gone, or holds %q", text))
+			return store.Grant{}, refusal.Final(fmt.Errorf("the fence counter is gone, or holds %q", plain.Beginning(text)))
 		}
 		g := store.Grant{Token: fencing.Token(token)}
 		if code == int64(2) {

@@ -174,11 +174,12 @@ func readKept(n int, reply any, err error) (k queue.Kept) {
 			k.Missing = append(k.Missing, i)
 		}
 	default:
+		value := script.Field[string](reply, 0)
 		if pttl := script.Field[int64](reply, 1); pttl != -2 {
-			k.Held = &store.HeldError{Holder: identity.Holder(script.Field[string](reply, 0)), TTL: script.Left(pttl)}
+			k.Held = &store.HeldError{Holder: identity.Holder(value), Foreign: identity.IsForeign(value), TTL: script.Left(pttl)}
 		}
-		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(script.Field[string](reply, 0))
-		k.Foreign = k.First && k.Held != nil && !identity.IsOwner(script.Field[string](reply, 0))
+		k.First, k.ManyHolders = fields[2] == int64(0), identity.IsGroup(value)
+		k.Foreign = k.First && k.Held != nil && !identity.IsOwner(value)
 		for _, j := range fields[3:] {
 			if j, _ := j.(int64); j >= 1 && j <= int64(n) {
 				k.Missing = append(k.Missing, int(j-1))
