@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -39,7 +40,7 @@ func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 //
 // Invariant: nothing is left on an instance that nobody holds. The release there follows the answer
 // to the request that might take the lock; where that never came it is sent again later; and where it
-// fails it is repeated until every lease has ended.
+// fails it is repeated until every lease has ended. A frozen instance starts its lease only when it resumes.
 func (h *hold) release(keep time.Duration, decides func(*ballot) bool) *ballot {
 	b := h.s.newBallot(decides)
 	h.s.remember(h)
@@ -100,9 +101,16 @@ func (h *hold) released(i int, r *request) {
 		}
 		p.maybeReleased = p.maybeReleased || r.mayHaveRun()
 		if p.failures++; !errors.Is(r.err, redis.ErrClosed) { // any other refusal may end before the lease does
-			h.releaseAfter(i, schedule.Backoff(p.failures, firstRetry, maxRetry))
+			end := h.end
+			if p.Unsure && !p.Leaving.Definite() && !isReply(r.err) {
+				end = end.Add(settle.MaxFreeze)
+			}
+			h.releaseAfter(i, schedule.Backoff(p.failures, firstRetry, maxRetry), end)
 		}
 		return
+	}
+	if p.Unsure && !p.Leaving.Definite() {
+		h.lasts(h.longest) // the request for the lock may run only now
 	}
 	switch {
 	case p.Leaving.Definite():
@@ -119,7 +127,7 @@ func (h *hold) released(i int, r *request) {
 		if p.rechecks > 0 {
 			pause = recheckPause << (p.rechecks - 1)
 		}
-		h.releaseAfter(i, pause)
+		h.releaseAfter(i, pause, h.end)
 		p.rechecks++
 	}
 }
@@ -140,11 +148,11 @@ func releaseVote(definite quorum.Leaving) answer {
 	return answer{vote: quorum.No, err: errGone}
 }
 
-// releaseAfter repeats the release on instance i after a pause, unless every lease has ended by then.
+// releaseAfter repeats the release on instance i after a pause, unless that is after end.
 // After Close only the first recheck is made.
-func (h *hold) releaseAfter(i int, pause time.Duration) {
+func (h *hold) releaseAfter(i int, pause time.Duration, end clock.Instant) {
 	p := &h.instances[i]
-	if clock.Now().Add(pause) > h.end || h.s.open.Err() != nil && (p.Leaving == quorum.Failed || p.rechecks > 0) {
+	if clock.Now().Add(pause) > end || h.s.open.Err() != nil && (p.Leaving == quorum.Failed || p.rechecks > 0) {
 		return
 	}
 	p.timer = h.s.after(pause, func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -113,4 +114,23 @@ func TestReleaseWithoutMajority(t *testing.T) {
 			x.clean(patience)
 		})
 	}
+}
+
+// Frozen servers run an abandoned acquisition when they resume, and its leases start only then.
+func TestAcquireRunsAfterALongFreeze(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker(WithDurableInstances()))
+		held := x.proxies.once(taking("k"), faultproxy.HoldRequest())
+		var others rules
+		for i, p := range x.proxies {
+			others = append(others, p.Inject(faultproxy.Rule{Match: func([]string) bool { return held[i].Fired() > 0 }, Do: faultproxy.Hang()}))
+		}
+		require.ErrorIs(t, tryErr(t, l, "k"), holdfast.ErrUnavailable)
+		time.Sleep(5 * time.Minute)
+		held.lift()
+		synctest.Wait()
+		require.Empty(t, x.having("k", ""), "the acquisition has run")
+		each(others, (*faultproxy.Handle).Remove)
+		x.clean(5 * time.Second)
+	})
 }
