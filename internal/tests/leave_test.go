@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"runtime"
@@ -165,26 +166,60 @@ func TestHoldersThatAreHandedTheirOwnPlaces(t *testing.T) {
 // The server is too slow for a holder with a short lease. Another still gets its own reply, which reports a loss.
 func TestShortDeadlineOfOneReleaseSparesTheOthers(t *testing.T) {
 	onOneProcessor(t)
-	for hurried := range 2 { // either may open the batch
+	for _, c := range []struct{ shortTTL, delay time.Duration }{
+		{600 * time.Millisecond, 400 * time.Millisecond},
+		{4 * time.Second, 1400 * time.Millisecond}, // the two deadlines are close
+	} {
+		for hurried := range 2 { // either may open the batch
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+					err := next(ctx, cmd)
+					if runs(cmd, lua.Leave) && !script.Missing(err) && !bound.Sleep(ctx, c.delay) {
+						return ctx.Err()
+					}
+					return err
+				})
+				short, lost := hold(t, l, "k", Shared(), WithTTL(c.shortTTL)), hold(t, l, "k", Shared())
+				_, err := m.ZAdd("{k}:holders", 1, lost.Owner())
+				require.NoError(t, err)
+				redisStoreOf(l).Queue.Contend("k")
+				together(2, func(i int) {
+					if i == hurried {
+						_ = short.Release()
+					} else {
+						assert.ErrorIs(t, lost.Release(), ErrLost)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The shared script has found that a holder is gone, and the holder's own script then gets no reply.
+func TestMemberOfABatchReportsItsLossDespiteALostReply(t *testing.T) {
+	onOneProcessor(t)
+	for lost := range 2 { // either may open the batch
 		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			var loseReply atomic.Bool
+			var holders []*Lock
 			l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 				err := next(ctx, cmd)
-				if runs(cmd, lua.Leave) && !script.Missing(err) && !bound.Sleep(ctx, 400*time.Millisecond) {
-					return ctx.Err()
+				if err != nil || !runs(cmd, lua.Leave) {
+					return err
 				}
-				return err
+				joined := cmd.Args()[len(cmd.Args())-1] == holders[lost].Owner()
+				if loseReply.Swap(joined) {
+					return io.ErrUnexpectedEOF
+				}
+				return nil
 			})
-			short, lost := hold(t, l, "k", Shared(), WithTTL(600*time.Millisecond)), hold(t, l, "k", Shared())
-			_, err := m.ZAdd("{k}:holders", 1, lost.Owner())
+			for range 3 {
+				holders = append(holders, hold(t, l, "k", Shared()))
+			}
+			_, err := m.ZAdd("{k}:holders", 1, holders[lost].Owner())
 			require.NoError(t, err)
 			redisStoreOf(l).Queue.Contend("k")
-			together(2, func(i int) {
-				if i == hurried {
-					_ = short.Release()
-				} else {
-					assert.ErrorIs(t, lost.Release(), ErrLost)
-				}
-			})
+			together(2, func(i int) { assert.Equal(t, i == lost, errors.Is(holders[i].Release(), ErrLost)) })
 		})
 	}
 }

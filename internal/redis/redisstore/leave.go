@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -32,10 +33,11 @@ type leaveBatch struct {
 	reply    wire.Reply
 }
 
-// hasTimeFor reports whether the batch waits for its reply at least half as long as a release with this deadline would.
+// hasTimeFor reports whether the batch waits for its reply as long as a release with this deadline would.
 // Without the reply, a holder cannot tell whether it had lost its lock.
 func (b *leaveBatch) hasTimeFor(deadline time.Time) bool {
-	return b.deadline.IsZero() || time.Until(b.deadline) >= time.Until(deadline)/2
+	const slack = 10 * time.Millisecond // releases with the same timeout begin one after the other
+	return b.deadline.IsZero() || deadline.Sub(b.deadline) <= slack
 }
 
 // leaveBatches are the batches that are still open, by key. It is safe for concurrent use.
@@ -90,8 +92,16 @@ func (s *Store) leave(ctx context.Context, l store.Lease) error {
 	if b.reply.Err != nil || script.Field[int64](b.reply.Value, 1+position) == 1 {
 		return b.reply.Err
 	}
+	batchResent, wasAbsent := mayBeOwnDoing(b.reply, sent), script.Field[any](b.reply.Value, 1+position) == int64(0)
+	if !batchResent && !wasAbsent {
+		return s.leaveAlone(ctx, l)
+	}
+	// If the batch has found the owner absent, this script cannot be what has released it, whatever becomes of its reply.
 	reply := s.runLeave(ctx, l)
-	reply.Resent = reply.Resent || b.reply.Resent
+	reply.Resent = batchResent
+	if reply.Err != nil && !batchResent {
+		return refusal.Unsent(reply.Err)
+	}
 	return s.finishLeave(ctx, l, reply, sent)
 }
 
