@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -93,19 +94,39 @@ func TestRollCallIgnoresSubscribersOfPatterns(t *testing.T) {
 	awaitRollCall(t, newTestLocker(t, s.Client()), "k")
 }
 
-func TestRollCallHasRoomForTheLocksOfOneProcess(t *testing.T) {
-	s := parallelServer(t)
-	fillSlot(t, s.Client())
-	l := newTestLocker(t, s.Client(), WithTTL(time.Hour))
-	var keys []string
-	for i := range 5000 {
-		keys = append(keys, fmt.Sprintf("%058d", i))
+func TestRollCallsAreBoundedAndPutWaitsFirst(t *testing.T) {
+	for _, c := range []struct{ held, keyBytes, omitted int }{{5000, 58, 0}, {4200, 1000, 7}} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			l, ctx := memLocker(t, m, WithTTL(time.Hour)), t.Context()
+			for i := range c.held {
+				hold(t, l, fmt.Sprintf("%0*d", c.keyBytes, i))
+			}
+			awaited := strings.Repeat("x", c.keyBytes)
+			require.NoError(t, m.Set(awaited, ownerOfTheDead))
+			acquiring(ctx, l, awaited)
+			time.Sleep(time.Second)
+			for _, text := range []string{"{", `{"asker":"x"}`, `{"prefix":7}`, "-1 0 owner"} {
+				m.Publish(rollChannel, text)
+			}
+
+			locks, err := surveyOf(t, scanlessLocker(t, m)).Locks(ctx)
+			if c.omitted > 0 {
+				require.ErrorContains(t, err, fmt.Sprintf("no room for %d locks", c.omitted))
+			}
+			require.Len(t, locks, c.held+1-c.omitted)
+			require.True(t, slices.ContainsFunc(locks, func(info LockInfo) bool { return info.Key == awaited }))
+		})
 	}
-	for some := range slices.Chunk(keys, 100) {
-		_, err := l.AcquireAll(t.Context(), some)
-		require.NoError(t, err)
-	}
-	awaitRollCall(t, l, keys...)
+}
+
+// scanlessLocker returns a Locker whose surveys find nothing but by a roll call.
+func scanlessLocker(t *testing.T, m *miniredis.Miniredis) *Locker {
+	return intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+		if cmd.Name() == "scan" {
+			return errCause
+		}
+		return next(ctx, cmd)
+	})
 }
 
 func TestScanExcusesOnlyTheProcessesThatWereSilentAtItsEnd(t *testing.T) {

@@ -173,28 +173,6 @@ func TestEndOfAttendanceNeedsNoUnsubscribe(t *testing.T) {
 	})
 }
 
-func TestRollCallsAreBoundedAndPutWaitsFirst(t *testing.T) {
-	s, ctx := parallelServer(t), t.Context()
-	l := newTestLocker(t, s.Client(), WithWait(Unlimited), WithTTL(time.Hour))
-	fillSlot(t, s.Client())
-	for i := range 4200 {
-		hold(t, l, fmt.Sprintf("%01000d", i))
-	}
-	awaited := strings.Repeat("x", 1000)
-	require.NoError(t, s.Admin().Set(ctx, awaited, ownerOfTheDead, time.Hour).Err())
-	acquiring(ctx, l, awaited)
-
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		for _, text := range []string{"{", `{"asker":"x"}`, `{"prefix":7}`, "-1 0 owner"} {
-			require.NoError(c, s.Admin().Publish(ctx, rollChannel, text).Err())
-		}
-		locks, err := surveyOf(t, l).Locks(ctx)
-		require.ErrorContains(c, err, "no room for 7 locks")
-		require.GreaterOrEqual(c, len(locks), 4194)
-		require.True(c, slices.ContainsFunc(locks, func(info LockInfo) bool { return info.Key == awaited }))
-	}, patience, 100*time.Millisecond)
-}
-
 func TestScanKeepsItsPlaceAndRemembersWhatItFound(t *testing.T) {
 	s, ctx := parallelServer(t), t.Context()
 	fillCache(t, s, 45_000)
