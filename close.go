@@ -94,6 +94,7 @@ func (l *Locker) Close() error {
 	}
 	l.settler.Finish(end)
 	l.observeUnreleased()
+	l.closeGaps()
 	l.group.Wait(end.Sub(clock.Now()))
 	l.drain(max(end.Sub(clock.Now()), time.Millisecond)) // it must hear of the end, also when all time is used up
 	l.closeErr = l.unreleasedError(locks)

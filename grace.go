@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -12,7 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// This file is the Locker's part when one Redis has a new primary. The protocol is in package redisstore.
+// This file is the Locker's part when one Redis has a new primary. The protocol is in package failover.
 
 // PrimaryChange describes what a failover or a restart of Redis has meant for a Locker, see [WithGrace].
 type PrimaryChange struct {
@@ -21,6 +23,45 @@ type PrimaryChange struct {
 	Grace  time.Duration // what was left of its grace period when the Locker got there; 0: it had ended, or there was none
 	Kept   int           // locks of this Locker that go on there
 	Lost   int           // locks that do not; their holders have been notified
+}
+
+// ProtectionChange says that a Locker has found its locks to be unprotected for a cause, or that this has ended. The log has
+// the cure.
+type ProtectionChange struct {
+	Locker *Locker
+	Cause  string // "info", "record", "identity", "client" or "eviction", see docs/failover.md
+	Off    bool   // false: the cause is gone, or the Locker is closed
+}
+
+// gapChanged notifies the observers, and the log if the cause is new.
+func (l *Locker) gapChanged(cause, text string, open bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	wasOpen, logged := l.gaps[cause]
+	if open == wasOpen || (open && l.open.Err() != nil) {
+		return
+	}
+	l.gaps[cause] = open
+	l.notify.Add(func() {
+		if !logged {
+			l.warnOfClient(text)
+		}
+		for _, o := range l.config.observers {
+			if o.ProtectionChanged != nil {
+				l.config.guard("", func() { o.ProtectionChanged(ProtectionChange{l, cause, open}) })
+			}
+		}
+	})
+}
+
+// closeGaps tells the observers that a closed Locker has no gaps.
+func (l *Locker) closeGaps() {
+	l.mu.Lock()
+	causes := slices.Collect(maps.Keys(l.gaps))
+	l.mu.Unlock()
+	for _, cause := range causes {
+		l.gapChanged(cause, "", false)
+	}
 }
 
 // primaryChanged returns the live locks, for the store to restore. Grants requested before this call are rejected.
@@ -58,6 +99,9 @@ func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
 	if !inGrace && (!errors.Is(err, contract.ErrPrimaryChanged) || isFinal(err)) {
 		return false
 	}
+	if grace, _ := errors.AsType[*contract.GraceError](err); inGrace && grace.Unseen && a.end != 0 && until < end {
+		a.end = max(a.end, until.Add(briefAttempt)) // a call without a wait would get the lock
+	}
 	ctx, _, done := a.l.waitContext(a.ctx, a.end)
 	defer done()
 	return bound.Sleep(ctx, max(min(until, end).Sub(clock.Now()), 0)) && clock.Now() < end
@@ -76,9 +120,7 @@ func (h *heldLock) Holding() (contract.Holding, bool) {
 	}
 	holding := contract.Holding{
 		Lease: k.lease(), Slots: k.Slots(), CounterExpires: cfg.counterExpires, Since: k.since, Restorable: !cfg.withoutQueue && !k.broken,
-	}
-	if k.extraForRead().epoch == 0 { // else the primary may have missed an Extend
-		holding.LeastLeft = cfg.validity(k.ttl) - k.renewEvery()
+		LeastLeft: cfg.validity(k.ttl) - k.renewEvery(),
 	}
 	switch {
 	case k.extraForRead().extending: // the former primary may yet confirm it

@@ -197,7 +197,8 @@ func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
 	first, cancel := context.WithTimeout(l.open, attemptLimit)
 	feed.PublishChange(first, k.key, k.owner)
 	cancel()
-	for bound.Sleep(ctx, min(contract.LeaderHeartbeat, k.config.ttl/4)) {
+	every := contract.HeartbeatEvery(k.config.ttl)
+	for pause := min(every, contract.LeaderHeartbeat); bound.Sleep(ctx, pause); pause = every {
 		call, cancel := context.WithTimeout(l.open, attemptLimit)
 		err := feed.PublishHeartbeat(call, lease)
 		cancel()

@@ -64,6 +64,10 @@ type Observer struct {
 	// runs in the background, and only for the observers of the Locker, not for those of a call.
 	PrimaryChanged func(e PrimaryChange)
 
+	// ProtectionChanged is called, like PrimaryChanged, when a Locker finds that a failover or an eviction could give a lock
+	// two holders, and when that ends.
+	ProtectionChanged func(e ProtectionChange)
+
 	// Older callbacks follow; new code should use those above. They have no context. Their key is the lock's, without
 	// the prefix; with [ForTick] and [EachTick] it contains the time of the tick.
 	//

@@ -73,6 +73,8 @@ var (
 
 	// Primary records which primary a server is, and begins the grace period of a new one.
 	Primary = join("place", "server", "primary")
+	// Stamp counts up a number in the record of a primary.
+	Stamp = join("server", "stamp")
 	// Restore puts exclusive locks back on a new primary.
 	Restore = join("read", "place", "others", "server", "restore")
 	// RestoreGroup puts readers and holders of places back there.

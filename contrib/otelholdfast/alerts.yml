@@ -44,3 +44,10 @@ groups:
         for: 15m
         annotations:
           summary: 'The job "{{ $labels.holdfast_name }}" has not succeeded for over a day.'
+
+      # The log of the process has the cure, and so has holdfast doctor.
+      - alert: LocksUnprotected
+        expr: sum by (holdfast_cause) (holdfast_unprotected) > 0
+        for: 2m
+        annotations:
+          summary: 'A failover or an eviction could give a lock two holders (cause: {{ $labels.holdfast_cause }}).'

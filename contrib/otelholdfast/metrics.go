@@ -23,6 +23,7 @@ type metrics struct {
 	states               *states
 
 	primaryChanges, primaryLocks metric.Int64Counter
+	unprotected                  metric.Int64UpDownCounter
 
 	series sync.Map // seriesID to *series
 }
@@ -59,6 +60,7 @@ func newMetrics(meter metric.Meter) *metrics {
 		losses:         counter("holdfast.lock.losses", "{loss}", "Locks that ended without their holder's doing."),
 		primaryChanges: counter("holdfast.primary.changes", "{change}", "New Redis primaries that a Locker found, after a failover or a restart."),
 		primaryLocks:   counter("holdfast.primary.locks", "{lock}", "Locks that were kept or lost when Redis got a new primary."),
+		unprotected:    gauge("holdfast.unprotected", "{locker}", "Lockers whose locks a failover or an eviction could give two holders."),
 	}
 	if err := errors.Join(errs...); err != nil {
 		otel.Handle(err)
@@ -135,6 +137,14 @@ func (m *metrics) primaryChanged(e holdfast.PrimaryChange) {
 	m.primaryChanges.Add(ctx, 1, server)
 	m.primaryLocks.Add(ctx, int64(e.Kept), server, metric.WithAttributes(outcomeKey.String(string(kept))))
 	m.primaryLocks.Add(ctx, int64(e.Lost), server, metric.WithAttributes(outcomeKey.String(string(lost))))
+}
+
+func (m *metrics) protectionChanged(e holdfast.ProtectionChange) {
+	change := int64(-1)
+	if e.Off {
+		change = 1
+	}
+	m.unprotected.Add(context.Background(), change, metric.WithAttributes(attribute.String("holdfast.cause", e.Cause)))
 }
 
 // serverAttributes splits an address into host and port. Any other, such as the path of a Unix socket, stays whole.

@@ -103,16 +103,17 @@ func Instrument(opts ...Option) holdfast.Option {
 		linker:  newLinker(),
 	}
 	return holdfast.AddObserver(holdfast.Observer{
-		WaitStarted:     o.waitStarted,
-		WaitEnded:       o.waitEnded,
-		HoldStarted:     o.holdStarted,
-		HoldEnded:       o.holdEnded,
-		Labels:          o.labels,
-		RenewalEnded:    o.renewalEnded,
-		CampaignStarted: func(e holdfast.LockEvent) { o.addCampaigns(e, 1) },
-		CampaignEnded:   func(e holdfast.LockEvent) { o.addCampaigns(e, -1) },
-		JobChecked:      o.jobChecked,
-		PrimaryChanged:  o.metrics.primaryChanged,
+		WaitStarted:       o.waitStarted,
+		WaitEnded:         o.waitEnded,
+		HoldStarted:       o.holdStarted,
+		HoldEnded:         o.holdEnded,
+		Labels:            o.labels,
+		RenewalEnded:      o.renewalEnded,
+		CampaignStarted:   func(e holdfast.LockEvent) { o.addCampaigns(e, 1) },
+		CampaignEnded:     func(e holdfast.LockEvent) { o.addCampaigns(e, -1) },
+		JobChecked:        o.jobChecked,
+		PrimaryChanged:    o.metrics.primaryChanged,
+		ProtectionChanged: o.metrics.protectionChanged,
 	})
 }
 

@@ -33,7 +33,7 @@ func startSpan(ctx context.Context, tracer trace.Tracer, operation string, serie
 // endWait ends the span of a wait. That somebody else has the lock is no error: it is what locks are for.
 func endWait(span trace.Span, e holdfast.WaitEnd, o outcome) {
 	span.SetAttributes(outcomeKey.String(string(o)), attemptsKey.Int(e.Attempts))
-	if held, ok := errors.AsType[*holdfast.HeldError](e.Err); ok && held.Holder != "" {
+	if held, ok := errors.AsType[*holdfast.HeldError](e.Err); ok && held.Holder != "" && !held.Foreign {
 		span.SetAttributes(holderKey.String(validText(held.Holder, maxTextLength)))
 	}
 	if o == unavailable || o == deadlock || o == invalid {

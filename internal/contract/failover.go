@@ -52,14 +52,20 @@ type PrimaryChange struct {
 type GraceError struct {
 	Server string
 	Until  clock.Instant
+
+	Unseen  bool // the Locker has not known the former primary, so the failover may be long past
+	Deposed bool // Server is the former primary, and Until only the time to ask again
 }
 
 func (e *GraceError) Error() string {
+	if e.Deposed {
+		return fmt.Sprintf("%s has been replaced as the primary, and the client has not moved yet", e.Server)
+	}
 	return fmt.Sprintf("%s is a new primary, and grants no locks during its grace period, in which holders restore theirs (see WithGrace)", e.Server)
 }
 
 // Is makes the error match [ErrLogged].
-func (e *GraceError) Is(target error) bool { return target == ErrLogged }
+func (e *GraceError) Is(target error) bool { return target == ErrLogged && !e.Deposed }
 
 // GraceEnd returns the end of the grace period, if err is a [GraceError].
 func GraceEnd(err error) (end clock.Instant, ok bool) {

@@ -94,8 +94,14 @@ type BreakListener interface {
 	Unsubscribe(channel string)
 }
 
-// LeaderHeartbeat is the longest interval between the heartbeats of a leader on a [LeaderFeed].
+// LeaderHeartbeat is the interval between the heartbeats of a leader on a [LeaderFeed], with the default TTL.
 const LeaderHeartbeat = 500 * time.Millisecond
+
+// HeartbeatEvery returns that interval for a TTL. Whoever sets a long one does not mind waiting, and may pay by the command.
+func HeartbeatEvery(ttl time.Duration) time.Duration {
+	const defaultTTL, longest = 30 * time.Second, 30 * time.Second
+	return min(max((ttl-defaultTTL)/10, LeaderHeartbeat), ttl/4, longest)
+}
 
 // LeaderFeed is a store on which leaders notify their followers, who then need neither poll nor queue.
 // It keeps the announcement in the lock's [Description].

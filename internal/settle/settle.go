@@ -68,7 +68,9 @@ type Entry struct {
 
 // Config is what a Settler needs.
 type Config struct {
-	Release  func(store.Lease) error           // makes one try, within a limit
+	// Release makes one try, within a limit. again says that an earlier one was answered.
+	Release func(lease store.Lease, again bool) error
+
 	ServerOf func(context.Context, string) any // returns what stands for the server of a key
 	MaxCalls int                               // how many releases a server gets at once while it answers
 	Group    *group.Group
@@ -102,7 +104,7 @@ func New(config Config) *Settler {
 func (s *Settler) Add(e Entry) {
 	now := clock.Now()
 	if e.Deleted {
-		e.Delay = lookAgain
+		e.Delay, e.looks = lookAgain, 1
 	}
 	e.due, e.end = now.Add(e.Delay), now.Add(e.Lease.TTL+2*lookAgain)
 	s.mu.Lock()
@@ -236,7 +238,7 @@ func (s *Settler) endPatience(e *Entry) {
 
 // try makes one try, and puts the entry back unless it is settled.
 func (s *Settler) try(r *round, e *Entry) {
-	err := s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))})
+	err := s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))}, e.Deleted)
 	_, lost := errors.AsType[*store.LostError](err)
 	answered := err == nil || lost
 	if answered && e.Answered != nil {

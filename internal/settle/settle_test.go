@@ -59,7 +59,7 @@ func newFrozenServer(t *testing.T) *frozenServer {
 	return f
 }
 
-func (f *frozenServer) release(lease store.Lease) error {
+func (f *frozenServer) release(lease store.Lease, _ bool) error {
 	f.mu.Lock()
 	delay, err := f.delay, f.err
 	if err == nil {
@@ -138,7 +138,7 @@ func twoServers(t *testing.T, serverOf func(key string) string) (*Settler, *atom
 	var goroutines group.Group
 	refused := new(atomic.Int32)
 	s := New(Config{
-		Release: func(lease store.Lease) error {
+		Release: func(lease store.Lease, _ bool) error {
 			if strings.HasPrefix(lease.Key, "hung") {
 				time.Sleep(2 * time.Second)
 				return context.DeadlineExceeded

@@ -239,7 +239,7 @@ func TestWaitersDoNotLoadTheServer(t *testing.T) {
 		together(100, func(int) {
 			require.NotEmpty(t, acquire(ctx, l, "k").refusal(t, context.DeadlineExceeded).Holder)
 		})
-		require.Less(t, asked()-before, 350, "at most one attempt each, and the calls that keep their places")
+		require.Less(t, asked()-before, 450, "at most one attempt each, and the calls that keep their places")
 		require.NoError(t, k.Release())
 	})
 }

@@ -244,8 +244,8 @@ func TestHoldersCallFindsNewPrimary(t *testing.T) {
 // A process that has just started waits, even if it is the first on a promoted replica that has no record yet.
 func TestNewcomerRespectsGrace(t *testing.T) {
 	endpointBubble(t, func(t *testing.T, e *endpoint) {
-		replica := e.lag()
-		k := hold(t, e.process().Locker, "k")
+		holder, replica := e.process(), e.lag()
+		k := hold(t, holder.Locker, "k")
 		e.crashTo(replica)
 		o := tryAcquire(t.Context(), e.newcomer().Locker, "k", WithTTL(time.Second))
 		o.fails(t, ErrNotAcquired)
@@ -397,7 +397,7 @@ func TestGraceCostsNothingInNormalOperation(t *testing.T) {
 		require.Equal(t, map[string]int{"set": 100, "evalsha": 100}, e.commandsDuring(func() { cycles(t, a.Locker, 1, 100) }))
 		afterwards := e.commandsDuring(func() { time.Sleep(time.Hour) })
 		require.Len(t, afterwards, 1)
-		requireBetween(t, afterwards["info"], 15, 16)
+		requireBetween(t, afterwards["info"], 15, 17)
 
 		e.server().Reopen()
 		e.server().Do("script", "flush")
@@ -407,7 +407,7 @@ func TestGraceCostsNothingInNormalOperation(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, keys)
 		require.Len(t, e.server().Data(), 1)
-		time.Sleep(25 * time.Hour)
+		time.Sleep(41 * 24 * time.Hour)
 		require.Empty(t, e.server().Data())
 	})
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {

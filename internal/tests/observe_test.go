@@ -220,7 +220,7 @@ func TestSilenceCountsFromThisOutage(t *testing.T) {
 					}))
 					return c
 				}
-				leadOnce(t, newTestLocker(t, client(), WithTTL(time.Hour)))
+				leadOnce(t, newTestLocker(t, client(), WithTTL(30*time.Second)))
 				var log bytes.Buffer
 				l := newTestLocker(t, client(), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 				go wait(t.Context(), l) // ends with the test

@@ -32,9 +32,10 @@ func adapt(client Client) *route.Adapter {
 		a.Identity = client
 	}
 	_, subscribes := client.(Subscriber)
-	a.NoPubSub, a.KeepsConns = !subscribes, describe(client).KeepConns
+	a.NoPubSub, a.KeepsConns, a.HearsSentinels = !subscribes, describe(client).KeepConns, describe(client).HearsSentinels
 	if _, ok := client.(Connector); !ok {
 		a.Kind, a.Inner, a.Wrapper = wire.Wrapper, wire.Single, plainClient{&pool{client}, &server{client: client}}
+		a.NoConns = true
 		a.CannotPin = fmt.Sprintf("needs a client that is a redisconn.Connector, which %T is not", client)
 		a.Primaries = func(ctx context.Context) ([]string, error) { return plainPrimaries(ctx, client) }
 		return a
@@ -212,8 +213,7 @@ func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
 	reply := replyOf(result)
 	reply.Resent = !result.SentOnce
 	_, connects := p.client.(Connector)
-	identifies := cmd.Name() == "info" && len(cmd.Args) > 1 && cmd.Arg(1) == "server"
-	if identifies && !connects && wire.InCluster(reply.Text()) {
+	if cmd.Name() == "info" && !connects && wire.InCluster(reply.Text()) {
 		return wire.Reply{Err: errAnyMember}
 	}
 	return reply

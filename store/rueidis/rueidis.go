@@ -70,7 +70,7 @@ var (
 func (c cluster) Nodes() []string { return slices.Collect(maps.Keys(c.client.Nodes())) }
 
 func (a adapter) Describe() redisconn.Description {
-	d := redisconn.Description{KeepConns: true}
+	d := redisconn.Description{KeepConns: true, HearsSentinels: a.client.Mode() == driver.ClientModeSentinel}
 	if nodes := slices.Collect(maps.Keys(a.client.Nodes())); len(nodes) == 1 { // else some are replicas
 		d.Addr = nodes[0]
 	}

@@ -43,6 +43,8 @@ type Settings struct {
 	Grace    time.Duration // of a new primary; 0: none
 	Replicas int
 	Fencing  bool
+
+	ClientLags bool // the Locker has found that its client does not follow a new primary in time
 }
 
 // Level says how much a Finding matters.

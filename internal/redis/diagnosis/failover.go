@@ -7,14 +7,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// This file checks whether locks outlast a failover or a restart. It needs what redisstore needs to identify a primary.
+// This file checks whether locks outlast a failover or a restart. It needs what package failover needs to identify a primary.
 // No finding is bad, because locks work without that.
 
 const (
@@ -53,9 +55,11 @@ func (s *server) checkGrace(ctx context.Context) {
 		s.add(checkFailover, Warning, "The options have WithGrace(0). %s Remove that option.", withoutIdentity)
 	case s.infoForbidden:
 		s.add(checkFailover, Warning, "The user may not run INFO. %s The user needs the permission +info.", withoutIdentity)
-	case s.info["master_replid"] == "" || s.info["run_id"] == "":
-		s.add(checkFailover, Warning, "The server does not report master_replid and run_id in INFO. %s "+
+	case !failover.IsID(s.info["master_replid"]) || !failover.IsID(s.info["run_id"]):
+		s.add(checkFailover, Warning, "The server does not report master_replid and run_id in INFO, or only zeros. %s "+
 			"Connect without a proxy, or to a server that reports them.", withoutIdentity)
+	case s.x.client.Traits.Inner == wire.Wrapper:
+		s.add(checkFailover, Warning, "With this client %s.", failover.GapUnidentified.Text())
 	case !s.writable || !s.scriptable:
 		s.unknown(checkFailover, "no lock can be taken here now")
 	default:
@@ -79,6 +83,8 @@ func (s *server) checkRecord(ctx context.Context) {
 	case !identified:
 		s.add(checkFailover, Warning, "Scripts may not run INFO, or they run on another server. %s "+
 			"Allow INFO in scripts, and use the address of one primary.", withoutIdentity)
+	case s.x.ClientLags:
+		s.add(checkFailover, Warning, "The grace period is on, but %s. %s", failover.GapClientLags.Text(), s.history(r))
 	default:
 		s.add(checkFailover, OK, "The grace period is on: a new primary grants nothing for %v, while holders put their locks back. %s",
 			s.x.Grace, s.history(r))
@@ -145,7 +151,7 @@ func (s *server) readRecord(ctx context.Context, key string) (record, error) {
 // history says what the record shows of the latest change of the primary.
 func (s *server) history(r record) string {
 	runID, promotion, _ := strings.Cut(r.id, " ")
-	promotedSince := strings.Trim(s.info["master_replid2"], "0") != "" && promotion != s.info["master_replid"]
+	promotedSince := failover.IsID(s.info["master_replid2"]) && promotion != s.info["master_replid"]
 	hadGrace := r.ends.After(r.began)
 	switch {
 	case r.id == "":

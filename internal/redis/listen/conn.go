@@ -10,12 +10,12 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Networks forget connections on which nothing is said, and tell nobody. After quietLimit the server
+// Networks forget connections on which nothing is said, and tell nobody. After a quiet time the server
 // is asked for a sign of life, which must come within probeLimit. The question is to subscribe to a
 // channel once more: that changes nothing, and needs no further right.
 const (
-	quietLimit = 15 * time.Second
-	probeLimit = 5 * time.Second
+	minQuietLimit = 15 * time.Second
+	probeLimit    = 5 * time.Second
 )
 
 // go-redis receives nothing while it writes, and a server on a net.Pipe, such as miniredis in a test, stops reading

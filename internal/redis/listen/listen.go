@@ -55,11 +55,12 @@ type Listener struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 
-	mu       sync.Mutex
-	channels map[string]*channel
-	conns    map[wire.Subscriber]*conn
-	sweeping bool
-	refused  clock.Instant // until then
+	mu         sync.Mutex
+	channels   map[string]*channel
+	conns      map[wire.Subscriber]*conn
+	quietLimit time.Duration
+	sweeping   bool
+	refused    clock.Instant // until then
 }
 
 // channel is a channel that is wanted.
@@ -79,9 +80,16 @@ func (ch *channel) hasExpired(now clock.Instant) bool {
 
 // New returns a Listener. It connects when a channel is first used.
 func New(config Config) *Listener {
-	l := &Listener{config: config, channels: make(map[string]*channel), conns: make(map[wire.Subscriber]*conn)}
+	l := &Listener{config: config, quietLimit: minQuietLimit, channels: make(map[string]*channel), conns: make(map[wire.Subscriber]*conn)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
+}
+
+// ProbeAfter lets a connection be quiet for d, if that is longer than the default.
+func (l *Listener) ProbeAfter(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.quietLimit = max(d, minQuietLimit)
 }
 
 // Use subscribes to a channel, until shortly after Leave has been called as often.
@@ -228,7 +236,7 @@ func (l *Listener) sweep() {
 			l.close(c)
 		case c == nil:
 			l.subscribe(ch, now)
-		case c.probe == "" && now >= c.heardAt.Add(quietLimit):
+		case c.probe == "" && now >= c.heardAt.Add(l.quietLimit):
 			c.probe, c.probedAt = ch.name, now
 			c.send(change{ch.name, true})
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -39,7 +40,7 @@ func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal)
 	if err := s.prepare(ctx, r.Lease); err != nil {
 		return store.Grant{}, err
 	}
-	changes := s.primaryChanges.Load()
+	changes := s.failover.Changes()
 	if r.Replicas > 0 {
 		g, err = s.acquireReplicated(ctx, r, refused)
 	} else {
@@ -51,11 +52,11 @@ func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal)
 	return g, err
 }
 
-// giveBackIfPrimaryChanged releases a lock that has just been granted, if a new primary was found since s.primaryChanges was read.
+// giveBackIfPrimaryChanged releases a lock that has just been granted, if a new primary was found since s.failover.Changes was read.
 // The Locker would not accept it. And if that primary has granted it, on a connection that could not be identified
 // beforehand, it is in the way of its holder.
 func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, changes uint32) error {
-	if s.primaryChanges.Load() == changes {
+	if s.failover.Changes() == changes {
 		return nil
 	}
 	err := s.releaseWithoutHandOver(ctx, l)
@@ -169,16 +170,17 @@ func (s *Store) awaitReplicas(ctx context.Context, conn wire.Pinned, r store.Req
 // one that has drawn the token. It is idempotent, and returns a *HeldError for a lock that was not
 // left, with no holder if it is gone.
 func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g store.Grant, claimant string, err error) {
+	s.failover.Activate()
 	args := []any{r.Key}
 	if r.Fencing {
 		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
 		args = append(args, fence, claimKey(r.Key))
 	}
-	changes := s.primaryChanges.Load()
+	changes := s.failover.Changes()
 	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
 	g, err = grant(r.Key, r.Fencing, reply, err)
-	if err == nil && s.primaryChanges.Load() == changes { // else the Locker attaches again
-		s.remember(write{kind: attached, key: r.Key, owner: from}, changes)
+	if err == nil && s.failover.Changes() == changes { // else the Locker attaches again
+		s.failover.Remember(failover.Write{Kind: failover.Attached, Key: r.Key, Owner: from}, changes)
 	}
 	return g, cmp.Or(script.Field[string](reply, 3), from), err
 }

@@ -35,9 +35,9 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	if s.traits.Kind == wire.Single && !s.isOneServer(ctx, prefix) {
 		return nil, false, nil
 	}
-	changes := s.primaryChanges.Load()
+	changes := s.failover.Changes()
 	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
-	if tokens != nil && s.primaryChanges.Load() != changes { // see giveBackIfPrimaryChanged
+	if tokens != nil && s.failover.Changes() != changes { // see giveBackIfPrimaryChanged
 		s.ReleaseAll(ctx, leases)
 		return nil, true, nil
 	}
@@ -148,7 +148,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
 		}
 	}
-	changes, sent := s.primaryChanges.Load(), clock.Early()
+	changes, sent := s.failover.Changes(), clock.Early()
 	s.runEach(ctx, s.ordinary, freeAllScript, once, runs)
 	for g, run := range runs {
 		for j, i := range groups[g] {
@@ -159,7 +159,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 				results[i] = errMayBeReleased
 			}
 			if results[i] == nil {
-				s.remember(releaseWrite(leases[i]), changes)
+				s.failover.Remember(releaseWrite(leases[i]), changes)
 			}
 		}
 	}

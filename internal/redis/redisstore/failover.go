@@ -2,62 +2,130 @@ package redisstore
 
 import (
 	"context"
-	"sync"
-	"sync/atomic"
+	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// A new primary may lack the latest writes of the old one. So it has a grace period, in which it grants nothing and
-// Lockers restore what they hold. See "A new primary" in docs/how-it-works.md.
+// This file has the scripts that package failover needs to restore locks on a new primary.
 
-// failover is what a Store keeps for changes of its primaries.
-type failover struct {
-	grace  time.Duration // 0: servers are not identified
-	prefix string
+const (
+	callLimit = 2 * time.Second // for one round trip in the background
 
-	primaryChanges atomic.Uint32 // how many new primaries were found
-	watching       atomic.Int32  // how many guards check their servers
-	holding        atomic.Bool   // the Locker has locks
-	journal        journal
+	// otherServer is the reply of restore.lua on a server that it was not meant for.
+	otherServer = int64(3)
+)
 
-	restorations atomic.Pointer[[]*restoration] // the recent ones; replaced under mu
-
-	mu     sync.Mutex // held while a new primary is adopted
-	guards []*guard   // those that know a primary
+// SetOptions sets the grace period of a new primary, the prefix of the key that records it, and the Locker's TTL. It must be
+// called before the Store is used.
+func (s *Store) SetOptions(grace time.Duration, prefix string, ttl time.Duration) {
+	s.failover.Configure(grace, prefix)
+	s.listener.ProbeAfter(ttl / 10)
 }
 
-// SetGrace sets the grace period of a new primary, and the prefix of the key that records it. It must be called before
-// the Store is used.
-func (s *Store) SetGrace(grace time.Duration, prefix string) { s.grace, s.prefix = grace, prefix }
+// HasGap reports whether the Locker has found that gap in the protection of its locks.
+func (s *Store) HasGap(gap failover.Gap) bool { return s.failover.HasGap(gap) }
 
-// runIDOf returns the run_id of the primary of key, or "" if that is not known.
-func (s *Store) runIDOf(ctx context.Context, key string) string {
-	l, _ := s.client.LinkFor(ctx, key)
-	if g := s.guardOf(l); g != nil {
-		return g.primary.Load().runID
+// restorer is a Store as a [failover.Store].
+type restorer struct{ s *Store }
+
+func (restorer) MayGrant(cmd wire.Command) bool {
+	args := cmd.Args
+	if args[0] == "set" {
+		return true
 	}
-	return ""
+	switch {
+	case releaseScript.RunBy(args), leaveScript.RunBy(args):
+		keys, _ := args[2].(int)
+		return keys > holderKeys // with the queue's keys it hands the lock over
+	case tickScript.RunBy(args):
+		return len(args) == 4 // it only reads
+	}
+	return acquireScript.RunBy(args) || waitScript.RunBy(args) || enterScript.RunBy(args) || allScript.RunBy(args) || attachScript.RunBy(args)
 }
 
-// guardOf returns the guard of a Link, or nil if that knows no primary.
-func (s *Store) guardOf(l wire.Link) *guard {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.guards {
-		if g.link == l {
-			return g
+func (r restorer) Distrust(before clock.Instant) []contract.HeldLock {
+	r.s.Queue.DistrustBefore(before)
+	return r.s.events.PrimaryChanged()
+}
+
+func (r restorer) Switched() {
+	r.s.indexedJobs.reset()
+	r.s.listener.Reconnect()
+}
+
+func (r restorer) Restored(change contract.PrimaryChange) { r.s.events.Restored(change) }
+
+func (r restorer) GapChanged(gap failover.Gap, open bool) {
+	r.s.events.GapChanged(string(gap), gap.Text(), open)
+}
+
+func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Write) []failover.Write {
+	return r.s.repeat(ctx, runID, writes)
+}
+
+func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Restoring, first bool) []error {
+	s := r.s
+	leases, errs := make([]store.Lease, len(locks)), make([]error, len(locks))
+	for i, lock := range locks {
+		leases[i] = lock.Lease
+	}
+	s.runBatch(ctx, batch{
+		to:   s.renewals,
+		args: func(items []int) (*script.Script, int, []any) { return s.restoreArgs(runID, locks, items) },
+		answer: func(i int, reply any, err error, _ bool) bool {
+			if reply == otherServer {
+				errs[i] = failover.ErrOtherServer
+			} else {
+				errs[i] = s.ownership(reply, err)
+			}
+			return false
+		},
+	}, s.renewalGroups(leases), first)
+	return errs
+}
+
+// restoreArgs returns the script that restores some locks: exclusive ones, or those of one group.
+func (s *Store) restoreArgs(runID string, all []failover.Restoring, items []int) (sc *script.Script, keys int, args []any) {
+	if first := all[items[0]]; first.Exclusive() {
+		sc = restoreScript
+		for _, i := range items {
+			args = append(args, all[i].Key)
+		}
+	} else {
+		sc, args = restoreGroupScript, s.appendHolderKeys(nil, first.Key)
+	}
+	keys, args = len(args), append(args, runID)
+	for _, i := range items {
+		lock := all[i]
+		args = append(args, lock.Owner, clock.Millis(lock.TTL), lock.PutBackUntil)
+		if !lock.Exclusive() {
+			args = append(args, fmt.Sprintf("%d %d %s", lock.Limit, lock.Token, formatSlots(lock.Slots)))
 		}
 	}
-	return nil
+	return sc, keys, args
 }
 
-// hasOnePrimary reports whether all keys are on the same server.
-func (s *Store) hasOnePrimary() bool { return !s.traits.Inner.Sharded() }
+// formatSlots is the reverse of parseSlots. A reader has the slot 0.
+func formatSlots(slots []int) string {
+	if len(slots) == 0 {
+		return "0"
+	}
+	texts := make([]string, len(slots))
+	for i, slot := range slots {
+		texts[i] = strconv.Itoa(slot)
+	}
+	return strings.Join(texts, ",")
+}
 
 // awaitGrace waits for the end of the grace period if that has caused err, and reports whether it has come.
 func awaitGrace(ctx context.Context, err error) bool {

@@ -159,7 +159,7 @@ func (f *Follower) AwaitChange(ctx context.Context, leader string, left time.Dur
 	for heartbeats := 0; ; {
 		select {
 		case left := <-f.heartbeat:
-			timer.Reset(untilPoll(left))
+			timer.Reset(untilNextHeartbeat(left))
 			heartbeats++
 			if heartbeats > 1 { // one is not enough: leaders of earlier releases send one every TTL/4
 				f.resubscribes, f.resubscribeAt = 0, 0
@@ -183,6 +183,14 @@ func untilPoll(left time.Duration) time.Duration {
 		return pollInterval
 	}
 	return min(left+time.Millisecond, pollInterval)
+}
+
+// untilNextHeartbeat is untilPoll for a leader that is known to send heartbeats, which it does less often with a long TTL.
+func untilNextHeartbeat(left time.Duration) time.Duration {
+	if contract.HeartbeatEvery(left) <= contract.LeaderHeartbeat {
+		return untilPoll(left)
+	}
+	return 2 * contract.HeartbeatEvery(left+left/2) // a third of the TTL may have passed
 }
 
 // resubscribe replaces a subscription that may be to a former primary. It backs off, because a holder
@@ -216,7 +224,7 @@ func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
 			s.followers.setReceivers(leadChannel(l.Key), script.Field[int64](reply, 1))
 			reply = script.Field[any](reply, 0)
 		}
-		return s.unlessRestoring(l.Owner, sent, s.ownership(reply, err))
+		return s.failover.UnlessRestoring(l.Owner, sent, s.ownership(reply, err))
 	})
 }
 

@@ -73,7 +73,7 @@ func (s *Store) Share(ctx context.Context, r store.Request) (store.Grant, error)
 			err = &store.LostError{Reason: store.LostGone}
 		}
 	}
-	return g, s.unlessRestoring(r.Owner, sent, err)
+	return g, s.failover.UnlessRestoring(r.Owner, sent, err)
 }
 
 // deliver passes on the messages for this Locker's waiters in a reply of the leave script.

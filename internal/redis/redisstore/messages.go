@@ -87,6 +87,9 @@ func (s *Store) subscribed(channel string) {
 func (s *Store) subscriptionFailed(err error, sharded bool) (final bool) {
 	s.client.Reload()
 	text, fromServer := refusal.Text(err)
+	if !fromServer {
+		s.failover.CheckSoon()
+	}
 	if sharded && strings.Contains(text, "unknown command") {
 		s.plainChannels.Store(true)
 		return false

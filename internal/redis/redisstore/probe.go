@@ -32,6 +32,7 @@ var errRenamed = refusal.Final(errors.New("a hook of the client changes the key 
 
 // prepare returns nil when locks may be taken.
 func (s *Store) prepare(ctx context.Context, l store.Lease) error {
+	s.failover.Activate()
 	p := &s.probe
 	for !p.passed.Load() {
 		run := &probeRun{done: make(chan struct{})}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -18,7 +19,7 @@ import (
 // Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
 // gives up the owner's place in the queue.
 func (s *Store) Release(ctx context.Context, l store.Lease) error {
-	changes, sent := s.primaryChanges.Load(), clock.Early()
+	changes, sent := s.failover.Changes(), clock.Early()
 	var err error
 	switch {
 	case !l.Exclusive():
@@ -44,11 +45,11 @@ func (s *Store) afterRelease(ctx context.Context, l store.Lease, changes uint32,
 		if !ok {
 			return err
 		}
-		if s.mayBeUnrestored(ctx, l, sent) {
+		if s.failover.MayBeUnrestored(ctx, l, sent) {
 			lost.Err = contract.ErrNotRestored
 		}
 	}
-	s.remember(releaseWrite(l), changes)
+	s.failover.Remember(releaseWrite(l), changes)
 	return err
 }
 
@@ -126,7 +127,7 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
 	}
-	changes, sent := s.primaryChanges.Load(), clock.Early()
+	changes, sent := s.failover.Changes(), clock.Early()
 	reply := s.runAs(ctx, l.Owner, s.ordinary, releaseScript, once, 2, l.Key, c.Queue, ownerArg)
 	if reply.Value == int64(2) || isSplit(reply.Err) {
 		return s.Release(ctx, l)
@@ -168,10 +169,10 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 	if claimant != "" && claimant != l.Owner {
 		args = append(args, claimKey(l.Key))
 	}
-	changes, sent := s.primaryChanges.Load(), clock.Early()
+	changes, sent := s.failover.Changes(), clock.Early()
 	err := s.ownership(s.run(ctx, s.ordinary, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
 	if err == nil {
-		s.remember(write{kind: detached, key: l.Key, owner: l.Owner, value: int64(sent.Add(l.TTL))}, changes)
+		s.failover.Remember(failover.Write{Kind: failover.Detached, Key: l.Key, Owner: l.Owner, Value: int64(sent.Add(l.TTL))}, changes)
 	}
 	return err
 }

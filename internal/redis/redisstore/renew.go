@@ -46,7 +46,7 @@ func (s *Store) renew(ctx context.Context, to wire.Sender, leases []store.Lease)
 		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
 		answer: func(item int, reply any, err error, shared bool) bool {
 			long, err := s.renewed(reply, err)
-			results[item] = s.unlessRestoring(leases[item].Owner, sent, err)
+			results[item] = s.failover.UnlessRestoring(leases[item].Owner, sent, err)
 			if long {
 				overlong = append(overlong, item)
 			}
@@ -96,9 +96,9 @@ func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
 func (s *Store) Extend(ctx context.Context, l store.Lease) error {
 	sent := clock.Early()
 	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
-		return s.unlessRestoring(l.Owner, sent, s.extendAcknowledged(ctx, l, ack))
+		return s.failover.UnlessRestoring(l.Owner, sent, s.extendAcknowledged(ctx, l, ack))
 	}
-	return s.unlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
+	return s.failover.UnlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
 }
 
 func (s *Store) extend(ctx context.Context, to wire.Sender, l store.Lease) error {

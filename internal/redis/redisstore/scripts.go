@@ -35,7 +35,6 @@ var (
 	indexScript        = script.New(lua.Index)
 	noteScript         = script.New(lua.Note)
 	timeScript         = script.New(lua.Time)
-	primaryScript      = script.New(lua.Primary)
 	restoreScript      = script.New(lua.Restore)
 	restoreGroupScript = script.New(lua.RestoreGroup)
 	withdrawScript     = script.New(lua.Withdraw)

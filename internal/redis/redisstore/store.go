@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
@@ -32,7 +33,10 @@ type Events struct {
 	// Held returns the keys that have been held for a while: by leaders, and by others.
 	Held func() (leads, holds []string)
 
-	// PrimaryChanged says that a new primary was found, and returns the live locks. The Locker must accept no grant any more that
+	// GapChanged says that a protection is off for a cause, or on again.
+	GapChanged func(cause, text string, open bool)
+
+	// PrimaryChanged says that the primary has been replaced, and returns the live locks. The Locker must accept no grant any more that
 	// it has asked for before. Restored follows when the fate of those locks is known.
 	PrimaryChanged func() []contract.HeldLock
 	Restored       func(contract.PrimaryChange)
@@ -58,7 +62,7 @@ type Store struct {
 	attendance                  attendance
 	rolls                       rolls
 	indexedJobs                 indexedJobs
-	failover
+	failover                    *failover.Tracker
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
 	plainChannels atomic.Bool          // the cluster has no sharded ones
@@ -100,7 +104,7 @@ var (
 func New(ctx context.Context, adapter *route.Adapter, g *group.Group, events Events) *Store {
 	s := &Store{Adapter: adapter, ctx: ctx, group: g, events: events, channel: channelPrefix + newID()}
 	s.attendance.inFlight = make(chan struct{}, maxAnswersInFlight)
-	s.client = route.New(adapter, route.Owner{Context: ctx, Group: g, NewGuard: s.newGuard, Warn: events.Warn})
+	s.failover, s.client = failover.New(adapter, route.Owner{Context: ctx, Group: g, Warn: events.Warn}, restorer{s})
 	s.traits = adapter.Traits
 	s.ordinary, s.renewals, s.reading = s.client.Sender(wire.Ordinary), s.client.Sender(wire.Renewals), s.client.Sender(wire.Reading)
 	s.followers.all = make(map[string][]*Follower)
@@ -148,7 +152,7 @@ func (s *Store) Drain(limit time.Duration) {
 // Holding says whether locks are held, for which a connection is kept.
 func (s *Store) Holding(locks bool) {
 	s.client.Keep(locks)
-	s.holding.Store(locks)
+	s.failover.Holding(locks)
 }
 
 // OneServer implements [contract.Connections].

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -25,10 +26,10 @@ func (s *Store) LastTick(ctx context.Context, key string) (last, now time.Time, 
 
 // RecordTick remembers for keep that a tick has succeeded, unless a later one has.
 func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
-	changes := s.primaryChanges.Load()
+	changes := s.failover.Changes()
 	_, err := s.run(ctx, s.ordinary, tickScript, repeatable, 1, keyspace.Tick(key), tick.UnixMilli(), clock.Millis(keep))
 	if err == nil {
-		s.remember(write{kind: recordedTick, key: key, value: tick.UnixMilli(), keep: keep}, changes)
+		s.failover.Remember(failover.Write{Kind: failover.RecordedTick, Key: key, Value: tick.UnixMilli(), Keep: keep}, changes)
 	}
 	return err
 }
@@ -36,7 +37,7 @@ func (s *Store) RecordTick(ctx context.Context, key string, tick time.Time, keep
 // ForgetTick implements [store.TickForgetter].
 func (s *Store) ForgetTick(ctx context.Context, key string, from time.Time) error {
 	_, err := s.run(ctx, s.ordinary, forgetScript, repeatable, 1, keyspace.Tick(key), from.UnixMilli())
-	s.remember(write{kind: forgotTick, key: key, value: from.UnixMilli()}, s.primaryChanges.Load())
+	s.failover.Remember(failover.Write{Kind: failover.ForgotTick, Key: key, Value: from.UnixMilli()}, s.failover.Changes())
 	return err
 }
 

@@ -55,7 +55,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 	if a.Err = s.prepare(ctx, c.Lease); a.Err != nil {
 		return a
 	}
-	changes := s.primaryChanges.Load()
+	changes := s.failover.Changes()
 	result := s.wait(ctx, c)
 	if s.learnBraces(c.Key, result.Err) {
 		result = s.wait(ctx, c)

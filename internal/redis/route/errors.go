@@ -1,6 +1,7 @@
 package route
 
 import (
+	"context"
 	"errors"
 
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -56,6 +57,14 @@ func refusesConn(err error) bool {
 // isBrief reports whether err is a refusal that may end within a moment.
 func isBrief(err error) bool {
 	return refusal.Passing(err) && !refusal.Has(err, "OOM") && !refusal.Has(err, "MISCONF") && !refusal.Has(err, "BUSY")
+}
+
+// isOutage reports whether err says that a server is down or loading, and not that the caller has given up.
+func isOutage(ctx context.Context, err error) bool {
+	if isReply(err) {
+		return refusal.Has(err, "LOADING")
+	}
+	return is[*dialError](err) || (ctx.Err() == nil && refusal.MayHaveRun(err) && !refusal.IsFinal(err))
 }
 
 // worstError returns the error among replies that says most about their connection.

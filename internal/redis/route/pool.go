@@ -142,8 +142,14 @@ func (p *pool) identifyIfChanged(ctx context.Context) error {
 // identify shows the pool to the Guard, and returns the Guard's error.
 func (p *pool) identify(ctx context.Context) error {
 	n := p.node
-	dials, _ := p.dials()
-	err := n.identify(ctx, &guardConn{node: n, raw: p, addr: n.server.Addr(), dialedAt: clock.Now()})
+	dials, known := p.dials()
+	conn := &guardConn{node: n, raw: p, addr: n.server.Addr(), dialedAt: clock.Now()}
+	seen := p.identified.Load()
+	conn.identified = func() bool { // the Guard's own command may have made the pool dial
+		now, _ := p.dials()
+		return known && seen == now+1
+	}
+	err := n.identify(ctx, conn)
 	if err == nil {
 		p.identified.Store(dials + 1)
 	}

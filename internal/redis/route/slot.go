@@ -224,7 +224,7 @@ func (s *slot) dial(caller context.Context, now clock.Instant) {
 	s.dialedAt = now
 	reused := s.conn
 	if reused != nil {
-		s.conn, reused.stage = nil, connecting
+		s.conn, reused.stage, reused.unverified = nil, connecting, false
 	}
 	ctx, cancel := n.router.backgroundContext(n.router.adapter.DialTimeout)
 	if n.router.owner.Context.Err() != nil {

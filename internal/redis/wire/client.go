@@ -16,6 +16,9 @@ type Traits struct {
 	SharesWrites     bool // concurrent commands share a connection, so that many may be in flight
 	NoPubSub         bool // it cannot subscribe
 
+	NoConns        bool // nothing is known of its connections
+	HearsSentinels bool // it moves to a new primary only when a Sentinel announces that, which may take seconds
+
 	// KeepsConns says that closing a connection, or unsubscribing, may disturb the program's other users of the client.
 	KeepsConns bool
 

@@ -18,6 +18,9 @@ type Link interface {
 	// Gone reports whether the address has left its Cluster or Ring.
 	Gone() bool
 
+	// WithNewConn is that of [Server].
+	WithNewConn(ctx context.Context, fn func(conn Sender, isNew bool) error) error
+
 	// SendHere sends a command to this server, whichever server its key belongs to.
 	SendHere(ctx context.Context, cmd Command) Reply
 }
@@ -47,6 +50,8 @@ type Conn interface {
 	Addr() string
 	// Dialed returns when the connection was asked for.
 	Dialed() clock.Instant
+	// WasIdentified reports whether the Guard has accepted a primary on this very connection before.
+	WasIdentified() bool
 	// DiscardOthers makes the Link replace all its other connections, which lead to a former primary.
 	DiscardOthers()
 }

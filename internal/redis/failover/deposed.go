@@ -1,0 +1,197 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/listen"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Some clients stay on a former primary for seconds, and a Locker cannot make them move. It can only learn that its
+// primary is deposed: from the Sentinels' messages on that server, or because a new connection leads elsewhere than the
+// pool behind a wrapper. It then takes no locks there, and gives up those that the successor may lack before its grace can end.
+
+const (
+	// helloChannel is where Sentinels tell each other, on each server, which one is the primary.
+	helloChannel = "__sentinel__:hello"
+
+	// helloDelay is how long a Sentinel may name the new primary to clients before its message arrives.
+	helloDelay = 300 * time.Millisecond
+)
+
+var errClientLags = errors.New("Redis has a new primary that may lack it, and the client has not moved there in time") //nolint:revive // a name
+
+// deposed is what a guard knows of the successor of its primary.
+type deposed struct {
+	open atomic.Bool // there is one, and the client has not moved there
+
+	mu         sync.Mutex
+	since      clock.Instant // its grace has not begun before this
+	evidenceAt clock.Instant
+
+	replicas     []string      // the addresses of all that the primary has had
+	awaited      replication   // a reply whose offset the replicas have not all confirmed yet
+	replicatedAt clock.Instant // all replicas have the writes from before this
+
+	hello   *listen.Listener // nil: not subscribed
+	named   string           // a replica that a Sentinel has named as the primary
+	namedAt clock.Instant
+}
+
+// end notes a new primary.
+func (d *deposed) end() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.open.Store(false)
+	d.replicas, d.awaited, d.replicatedAt, d.named = nil, replication{}, 0, ""
+	if d.hello != nil {
+		d.hello.Reconnect()
+	}
+}
+
+// note takes in evidence of a successor; mu is held.
+func (d *deposed) note(since clock.Instant) {
+	d.evidenceAt = clock.Now()
+	if !d.open.Swap(true) {
+		d.since = since
+	}
+}
+
+// noteReplicas takes in a reply of the known primary. suspect says that a replica has left lately.
+func (g *guard) noteReplicas(r replication, suspect bool) {
+	t, d := g.t, &g.deposed
+	if t.traits.NoConns {
+		g.setGap(GapClientLags, len(r.replicas) > 0)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(r.replicas) > 0 && !suspect && !d.open.Load() && r.acked >= d.awaited.offset {
+		d.replicatedAt, d.awaited = d.awaited.askedAt, r
+	}
+	if !t.traits.HearsSentinels || !t.active() {
+		return
+	}
+	if d.named != "" && r.askedAt >= d.namedAt {
+		if !slices.Contains(r.replicas, d.named) { // else that Sentinel is behind the times
+			d.note(d.namedAt.Add(-helloDelay))
+		}
+		d.named = ""
+	}
+	for _, addr := range r.replicas {
+		if !slices.Contains(d.replicas, addr) {
+			d.replicas = append(d.replicas, addr)
+		}
+	}
+	if d.hello == nil && len(r.replicas) > 0 {
+		g.listenToSentinels()
+	}
+}
+
+// listenToSentinels subscribes until the end of the Locker; deposed.mu is held.
+func (g *guard) listenToSentinels() {
+	t := g.t
+	var hello *listen.Listener
+	hello = listen.New(listen.Config{
+		Locate: func(ctx context.Context, channel string) (wire.Subscriber, bool, error) {
+			server, err := t.router.Subscriber(ctx, channel)
+			return server, false, err
+		},
+		Message:    func(_, text string) { g.hearSentinel(text) },
+		Subscribed: func(string) {},
+		Failed: func(err error, _ bool) bool {
+			if text, _ := refusal.Text(err); refusal.Forbidden(text) {
+				g.setGap(GapClientLags, true)
+				hello.Close()
+			}
+			return false
+		},
+		Group: t.group,
+	})
+	g.deposed.hello = hello
+	hello.Use(helloChannel)
+	context.AfterFunc(t.ctx, hello.Close)
+}
+
+// hearSentinel takes in a message whose sixth and seventh fields are the address of the primary.
+func (g *guard) hearSentinel(text string) {
+	fields, d := strings.Split(text, ","), &g.deposed
+	if len(fields) < 7 {
+		return
+	}
+	addr := net.JoinHostPort(fields[5], fields[6])
+	d.mu.Lock()
+	news := slices.Contains(d.replicas, addr) && d.named == ""
+	if news {
+		d.named, d.namedAt = addr, clock.Now()
+	}
+	d.mu.Unlock()
+	if news {
+		g.checkNow()
+	}
+}
+
+// compareWithNewConn is for a wrapper, whose commands go through a pool. For a Sentinel client, the dial alone moves that.
+func (g *guard) compareWithNewConn(ctx context.Context) {
+	d := &g.deposed
+	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error { // the next check tries again
+		if !isNew {
+			return nil
+		}
+		askedAt := clock.Now()
+		fresh, err := parseReplication(conn.Send(ctx, wire.New("info", "replication")).Text(), askedAt)
+		if err != nil {
+			return err
+		}
+		_ = g.link.Check(ctx, false) // the pool may have moved, or the primary got another ID
+		known := g.primary.Load()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		switch {
+		case known == nil || known.foundAt >= askedAt:
+		case fresh.id == known.id:
+			d.open.Store(false)
+		default:
+			if fresh.former != known.id { // it was no replica
+				d.replicatedAt = 0
+			}
+			d.note(askedAt.Add(-g.t.checkEvery()))
+		}
+		return nil
+	})
+}
+
+// tellHolders ends the locks that the successor of a deposed primary may lack, once its grace may be about to end.
+func (g *guard) tellHolders() {
+	t, d, now := g.t, &g.deposed, clock.Now()
+	if !d.open.Load() {
+		return
+	}
+	d.mu.Lock()
+	if now.Sub(d.evidenceAt) >= demotionTime { // the failover was called off
+		d.open.Store(false)
+	}
+	due, replicatedAt := now >= d.since.Add(t.grace-t.grace/10), d.replicatedAt
+	d.mu.Unlock()
+	locks := t.store.Distrust(now.Add(2 * refusedEvery))
+	if !due {
+		return
+	}
+	for _, lock := range locks {
+		h, live := lock.Holding()
+		if !live || hasGot(h, h.Since, replicatedAt, now.Add(2*refusedEvery)) || !t.isOn(g.link, h.Key) {
+			continue
+		}
+		g.setGap(GapClientLags, true)
+		lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errClientLags})
+	}
+}

@@ -1,0 +1,161 @@
+// Package failover keeps the locks of a Locker when its Redis gets a new primary, which may lack the latest writes of the
+// old one. Such a primary has a grace period, in which it grants nothing and Lockers restore what they hold.
+//
+// Five rules decide the design, in this order of weight:
+//
+//  1. A lock that another may have had is never put back. In doubt it is lost (restore.go).
+//  2. A holder that knows of trouble, and cannot restore in time, is told before the grace ends (restore.go, deposed.go).
+//  3. A process that has just started costs no holder its lock. Only one that may take a lock writes a first record, and
+//     one that has seen the outage begins a grace (guard.go).
+//  4. A healthy server never waits. A missing record alone is no new primary, and idle traffic follows the settings
+//     (primary.lua, watch.go).
+//  5. Protection is never off in silence (gaps.go).
+//
+// A guard sees each connection to one address, and asks the server who it is (guard.go, identify.go). It goes on asking
+// while there is something to restore (watch.go). On a new primary it puts the locks back, and repeats the recent writes
+// (restore.go, journal.go, replay.go).
+package failover
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store/clock"
+	"github.com/holdfast-go/holdfast/store/group"
+)
+
+// These times do not follow from the grace period.
+const (
+	// demotionTime is how long a primary that Sentinels have replaced may go on accepting writes.
+	demotionTime = 12 * time.Second
+
+	callLimit  = 2 * time.Second       // for one round trip
+	retryPause = 50 * time.Millisecond // between attempts that are urgent
+)
+
+// Store runs the scripts of locks for a Tracker. It is called from many goroutines.
+type Store interface {
+	// MayGrant reports whether a command may grant a lock, or decides whether a tick runs.
+	MayGrant(cmd wire.Command) bool
+
+	// Distrust makes the Locker refuse all grants that it has asked for until now, and all hand-overs that follow a call from
+	// before a moment. It returns the live locks, and must not wait.
+	Distrust(before clock.Instant) []contract.HeldLock
+
+	// Switched says that there is a new primary. It must not wait.
+	Switched()
+
+	// Restore returns for each lock nil, a [*store.LostError], [ErrOtherServer], or why its fate is not known. With first,
+	// the server probably lacks the scripts.
+	Restore(ctx context.Context, runID string, locks []Restoring, first bool) []error
+
+	// Repeat makes one attempt at the writes, in their order, and returns those that are worth another.
+	Repeat(ctx context.Context, runID string, writes []Write) (failed []Write)
+
+	// Restored reports how the locks have fared on a new primary.
+	Restored(contract.PrimaryChange)
+
+	// GapChanged says that a protection has been found to be off, or is on again. It must not wait.
+	GapChanged(gap Gap, open bool)
+}
+
+// Tracker follows the primaries of one Locker. It is safe for concurrent use.
+type Tracker struct {
+	ctx    context.Context // ends with the Locker
+	group  *group.Group
+	store  Store
+	traits wire.Traits
+	router *route.Router
+
+	grace  time.Duration // 0: servers are not identified
+	prefix string
+
+	activeSince atomic.Int64  // a clock.Instant: when the Locker first asked for a lock; 0: it has not
+	sawOutage   atomic.Bool   // it has failed to reach a server
+	changes     atomic.Uint32 // how many new primaries were found
+	watching    atomic.Int32  // how many guards check their servers
+	holding     atomic.Bool   // the Locker has locks
+	journal     journal
+	gaps        gapCounts
+
+	restorations atomic.Pointer[[]*restoration] // the recent ones; replaced under mu
+
+	mu     sync.Mutex // held while a new primary is adopted
+	guards []*guard   // those that know a primary
+}
+
+// New returns a Tracker, and the Router that it guards. Configure must follow before either is used.
+func New(adapter *route.Adapter, owner route.Owner, store Store) (*Tracker, *route.Router) {
+	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits}
+	owner.NewGuard = func(l wire.Link) wire.Guard { return &guard{t: t, link: l} }
+	owner.Unreachable = func() { t.sawOutage.Store(true) }
+	t.router = route.New(adapter, owner)
+	return t, t.router
+}
+
+// Configure sets the grace period of a new primary, and the prefix of the key that records it.
+func (t *Tracker) Configure(grace time.Duration, prefix string) { t.grace, t.prefix = grace, prefix }
+
+// checkEvery is how often a primary is asked who it is, so that a holder finds its successor well within the grace.
+func (t *Tracker) checkEvery() time.Duration { return max(t.grace/3, retryPause) }
+
+// journalTime is how long a write is remembered: until a check has shown that no former primary has taken it.
+func (t *Tracker) journalTime() time.Duration { return demotionTime + max(t.grace, 3*time.Second) }
+
+// Activate must precede each command that may grant a lock. Until then the Locker only reads the records of primaries.
+func (t *Tracker) Activate() {
+	if t.activeSince.Load() != 0 || t.grace == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.active() {
+		return
+	}
+	t.activeSince.Store(int64(clock.Now()))
+	t.router.Reidentify()
+	if t.traits.Inner == wire.Wrapper { // it may have any number of servers, so it has no guard
+		t.gaps.add(t.store, GapUnidentified, 1)
+	}
+}
+
+func (t *Tracker) active() bool { return t.activeSince.Load() != 0 }
+
+// Holding says whether the Locker has locks.
+func (t *Tracker) Holding(locks bool) { t.holding.Store(locks) }
+
+// Changes returns how many new primaries have been found.
+func (t *Tracker) Changes() uint32 { return t.changes.Load() }
+
+// CheckSoon says that a connection has failed, which may be the first sign of a restart.
+func (t *Tracker) CheckSoon() {
+	for _, g := range t.allGuards() {
+		g.checkNow()
+	}
+}
+
+func (t *Tracker) allGuards() []*guard {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(t.guards)
+}
+
+// runIDOf returns the run_id of the primary of key, or "" if that is not known.
+func (t *Tracker) runIDOf(ctx context.Context, key string) string {
+	l, _ := t.router.LinkFor(ctx, key)
+	for _, g := range t.allGuards() {
+		if g.link == l {
+			return g.primary.Load().runID
+		}
+	}
+	return ""
+}
+
+// hasOnePrimary reports whether all keys are on the same server.
+func (t *Tracker) hasOnePrimary() bool { return !t.traits.Inner.Sharded() }

@@ -1,0 +1,76 @@
+package failover
+
+import "sync"
+
+// Gap is a reason why locks are not protected. Its value is one word, such as a label of a metric needs.
+type Gap string
+
+// The gaps.
+const (
+	GapInfoDenied   Gap = "info"
+	GapRecordDenied Gap = "record"
+	GapUnidentified Gap = "identity"
+	GapClientLags   Gap = "client"
+	GapEviction     Gap = "eviction"
+)
+
+// Text says what is wrong, and how to cure it.
+func (gap Gap) Text() string {
+	const noGrace = "so a failover or a restart can give a lock two holders: "
+	switch gap {
+	case GapInfoDenied:
+		return "the user may not run INFO, " + noGrace + "give it the permission +info"
+	case GapRecordDenied:
+		return "the key that records the primary cannot be written, " + noGrace +
+			"pass the prefix of the user's keys to the constructor as WithPrefix, without empty or unmatched braces"
+	case GapClientLags:
+		return "the client does not follow a new primary in time, so a planned failover can cost a lock or give it two holders: " +
+			"pass a client that is not wrapped or is a redisconn.Connector, and with rueidis or valkey-go on Sentinel allow the channel " + helloChannel
+	case GapEviction:
+		return "Redis has maxmemory and a maxmemory-policy that evicts locks while they are held: use noeviction"
+	}
+	return "the server does not identify itself, " + noGrace + "connect to it without a proxy, and without a wrapper that hides the client"
+}
+
+// gapCounts counts the servers that have each gap. It is safe for concurrent use.
+type gapCounts struct {
+	mu      sync.Mutex
+	servers map[Gap]int
+}
+
+// add changes a count by 1 or -1, and notifies the store when a gap opens or closes.
+func (c *gapCounts) add(store Store, gap Gap, delta int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.servers == nil {
+		c.servers = make(map[Gap]int)
+	}
+	before := c.servers[gap]
+	c.servers[gap] += delta
+	if before == 0 || c.servers[gap] == 0 {
+		store.GapChanged(gap, before == 0)
+	}
+}
+
+// HasGap reports whether a server has the gap now.
+func (t *Tracker) HasGap(gap Gap) bool {
+	t.gaps.mu.Lock()
+	defer t.gaps.mu.Unlock()
+	return t.gaps.servers[gap] > 0
+}
+
+// setGap says whether the guard's server has a gap. That concerns only a Locker that takes locks.
+func (g *guard) setGap(gap Gap, open bool) {
+	if !open {
+		if _, had := g.gaps.LoadAndDelete(gap); had {
+			g.t.gaps.add(g.t.store, gap, -1)
+		}
+		return
+	}
+	if !g.t.active() {
+		return
+	}
+	if _, had := g.gaps.LoadOrStore(gap, true); !had {
+		g.t.gaps.add(g.t.store, gap, 1)
+	}
+}

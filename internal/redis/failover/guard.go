@@ -1,0 +1,269 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	// refreshEvery is how often a primary's record is rewritten, and a server that did not identify itself is asked again.
+	refreshEvery = 10 * time.Minute
+
+	// hiddenOutage is how long the first command through a wrapper must take to count as an outage: its retries do not show.
+	hiddenOutage = 500 * time.Millisecond
+)
+
+// guard is the [wire.Guard] of one address: it notices when another primary answers there, and refuses grants during
+// its grace period.
+type guard struct {
+	t    *Tracker
+	link wire.Link
+
+	primary      atomic.Pointer[primary] // nil: none has been identified; replaced under Tracker.mu
+	refusal      atomic.Pointer[contract.GraceError]
+	unidentified atomic.Pointer[unidentified] // nil: the server identifies itself, as far as is known
+	infoFailures atomic.Int32                 // connections in a row that have broken at INFO
+	gaps         sync.Map                     // the Gaps that the server has
+	watch        watch
+	deposed      deposed
+}
+
+// unidentified is why a server is not asked who it is, and until when.
+type unidentified struct {
+	gap   Gap // "": it is a fake for tests
+	until clock.Instant
+}
+
+// Admit implements [wire.Guard].
+func (g *guard) Admit(cmd wire.Command) error {
+	g.noteUse(cmd)
+	if g.deposed.open.Load() && g.t.store.MayGrant(cmd) {
+		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Deposed: true}
+	}
+	refusal := g.refusal.Load()
+	switch {
+	case refusal == nil:
+	case clock.Now() >= refusal.Until:
+		g.refusal.CompareAndSwap(refusal, nil)
+	case g.t.store.MayGrant(cmd):
+		return refusal
+	}
+	return nil
+}
+
+// Identify implements [wire.Guard].
+func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
+	if g.t.grace == 0 {
+		return nil
+	}
+	earlier := g.unidentified.Load()
+	if earlier != nil && clock.Now() < earlier.until {
+		g.setGap(earlier.gap, earlier.gap != "") // the Locker may have become active since
+		return nil
+	}
+	err := g.identify(ctx, conn)
+	u := g.unidentifiedBy(err)
+	if err != nil && u == nil {
+		return err
+	}
+	if earlier != nil && (u == nil || u.gap != earlier.gap) {
+		g.setGap(earlier.gap, false)
+	}
+	g.unidentified.Store(u)
+	if u == nil {
+		return nil
+	}
+	g.setGap(u.gap, u.gap != "")
+	if errors.Is(err, errInfoBreaks) { // this connection is gone
+		return err
+	}
+	return nil
+}
+
+// unidentifiedBy returns nil unless err says that the server will not tell who it is.
+func (g *guard) unidentifiedBy(err error) *unidentified {
+	u := &unidentified{GapUnidentified, clock.Now().Add(refreshEvery)}
+	text, replied := refusal.Text(err)
+	switch {
+	case errors.Is(err, errInfoBreaks):
+		u.until = math.MaxInt64 // asking again would break the connection that locks share
+	case errors.Is(err, errUnidentified):
+	case !replied, refusal.Passing(err):
+		return nil
+	case refusal.Forbidden(text):
+		u.gap = GapInfoDenied
+	case strings.Contains(text, "section (replication) is not supported"): // miniredis has no failovers to warn of
+		u.gap = ""
+	case g.primary.Load() != nil && !refusal.IsFinal(refusal.Client{Redirects: true}.Grade(err)): // a proxy has lost its server
+		return nil
+	}
+	return u
+}
+
+func (g *guard) isUnidentified(now clock.Instant) bool {
+	u := g.unidentified.Load()
+	return u != nil && now < u.until
+}
+
+func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
+	t := g.t
+	active := t.active()
+	r, err := g.readReplication(ctx, conn)
+	if errors.Is(err, wire.ErrReplica) {
+		return g.confirmReplica(ctx, conn)
+	}
+	if err != nil {
+		return err
+	}
+	known := g.primary.Load()
+	settled := known != nil && (known.recorded || !active)
+	if settled && r.id == known.id && !g.watch.recordIsDue(known) {
+		g.confirm(r)
+		return nil
+	}
+	p, err := t.readPrimary(ctx, conn, r)
+	if err != nil {
+		return err
+	}
+	if settled && p.sameAs(known) {
+		g.refresh(ctx, conn, known, p)
+		return nil
+	}
+	if !p.sameAs(known) && known.supersedes(p, conn) {
+		return errFormerPrimary
+	}
+	previous := g.predecessor(p)
+	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && t.startedInOutage(p))}
+	request.create = active || request.replaced
+	if previous != nil && previous.recordKey == p.recordKey { // else a resharding may have taken away the record of a grace
+		request.previous = previous.record
+	}
+	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.
+	request.doubtful = known != nil && conn.WasIdentified() && p.runID != known.runID
+	if err := p.readRecord(ctx, conn, request); err != nil {
+		return err
+	}
+	return g.adopt(conn, p, previous, request.previous)
+}
+
+// startedInOutage reports whether a server has just started, after the Locker has tried to reach it.
+func (t *Tracker) startedInOutage(p *primary) bool {
+	tried := clock.Now().Sub(clock.Instant(t.activeSince.Load()))
+	hidden := t.traits.Kind == wire.Wrapper && tried >= max(hiddenOutage, p.uptime)
+	return p.uptime <= t.grace+time.Second && (t.sawOutage.Load() || hidden)
+}
+
+var errFormerPrimary = errors.New("the connection leads to a former primary")
+
+// supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
+// it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
+// failover was called off. p may be nil.
+func (p *primary) supersedes(other *primary, conn wire.Conn) bool {
+	if p == nil {
+		return false
+	}
+	older := conn.Dialed() < p.foundAt && !conn.WasIdentified()
+	return older || (other.sameAs(p.predecessor) && clock.Now().Sub(p.foundAt) < demotionTime)
+}
+
+// refresh keeps the record of a known primary from expiring, or writes it anew. A grace period that others may have begun
+// there is not for this Locker, which has seen no change.
+func (g *guard) refresh(ctx context.Context, conn wire.Conn, known, p *primary) {
+	err := p.readRecord(ctx, conn, recordRequest{create: known.recorded})
+	p.foundAt, p.promotion, p.predecessor = known.foundAt, known.promotion, known.predecessor
+	if err != nil { // it is tried again long before the record expires
+		p.name, p.sequence, p.recorded = known.name, known.sequence, known.recorded
+	}
+	g.primary.CompareAndSwap(known, p)
+	g.noteSettings(p)
+	g.confirm(p.replication)
+}
+
+// noteSettings reports the gaps of a primary that has identified itself.
+func (g *guard) noteSettings(p *primary) {
+	g.setGap(GapRecordDenied, p.recordKey == "" && !p.slotless)
+	g.setGap(GapEviction, p.evicts)
+}
+
+// predecessor returns the latest primary that p may have replaced, or nil. In a Cluster that had another address.
+func (g *guard) predecessor(p *primary) (latest *primary) {
+	mayHaveMoved := g.t.traits.Inner == wire.Cluster && p.former != ""
+	for _, other := range g.t.allGuards() {
+		known := other.primary.Load()
+		related := other == g || (mayHaveMoved && known.id == p.former)
+		if related && !p.sameAs(known) && (latest == nil || known.foundAt > latest.foundAt) {
+			latest = known
+		}
+	}
+	return latest
+}
+
+// adopt makes p the guard's primary, unless another connection has done so. asked is what p's record was told of previous.
+//
+// Invariant: grants are refused and hand-overs distrusted before the Locker lists its locks, and the Locker accepts no
+// grant afterwards that it had asked for before. So each lock is either restored, or was granted after the grace.
+func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error {
+	t := g.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	known := g.primary.Load()
+	seenElsewhere := slices.ContainsFunc(t.guards, func(other *guard) bool { return p.sameAs(other.primary.Load()) })
+	switch {
+	case p.sameAs(known) && (known.recorded || !p.recorded):
+		return nil
+	case p.sameAs(known): // the Locker has become active
+	case known.supersedes(p, conn):
+		return errFormerPrimary
+	case known != nil:
+		conn.DiscardOthers()
+		p.predecessor = &primary{runID: known.runID, promotion: known.promotion}
+	}
+	p.foundAt = clock.Now()
+	for _, other := range t.guards {
+		if previous == nil || other.primary.Load() != previous {
+			continue
+		}
+		p.savedUntil = other.watch.stampedAt(p.previousStamp)
+		if other != g {
+			other.watch.retire()
+		}
+	}
+	if p.graceOverAt != 0 {
+		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.graceOverAt, Unseen: previous == nil})
+	}
+	if (previous != nil || p.graceOverAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
+		t.beginRestoration(p, asked, g.link)
+	}
+	var suspectFor time.Duration
+	switch {
+	case previous != nil && p.former != "":
+		suspectFor = demotionTime
+	case known == nil && t.traits.MayHaveSentinels:
+		suspectFor = min(t.grace, demotionTime)
+	}
+	g.watch.begin(p.replication, suspectFor)
+	g.deposed.end()
+	g.noteSettings(p)
+	g.primary.Store(p) // last: other connections skip all this once they find it
+	if known == nil {
+		t.guards = append(slices.DeleteFunc(t.guards, (*guard).isObsolete), g)
+	}
+	return nil
+}
+
+// isObsolete reports whether a guard's server has left its Cluster or Ring, and no successor can need what it knows.
+func (g *guard) isObsolete() bool {
+	const day = 24 * time.Hour
+	return g.link.Gone() && clock.Now().Sub(g.primary.Load().readAt) > day
+}

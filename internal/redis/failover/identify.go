@@ -1,0 +1,240 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/lua"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file asks a server who it is, and reads and writes its record, see primary.lua.
+
+// recordTTL is how long a primary's record stays after the last Locker has used it: long enough for a monthly job.
+const recordTTL = 40 * 24 * time.Hour
+
+var (
+	primaryScript = script.New(lua.Primary)
+	stampScript   = script.New(lua.Stamp)
+
+	errUnidentified = errors.New("the server does not identify itself")
+	errInfoBreaks   = errors.New("the server closes the connection at INFO")
+)
+
+// replication is what INFO replication says of a primary.
+type replication struct {
+	id     string // changes with each restart and promotion, and when the first replica comes or the last has long gone
+	former string // the id of the primary that it has replaced; "": none
+
+	replicas    []string // their addresses
+	hadReplicas bool     // within the last hour or so
+	offset      int64    // how much it has written for its replicas
+	acked       int64    // how much of that all of them have confirmed
+	askedAt     clock.Instant
+}
+
+// primary is one server, from its start or its promotion until it stops or is demoted. It is not changed, but replaced.
+type primary struct {
+	replication
+	runID       string
+	promotion   string   // the replication ID that it got with its promotion; "": there was none, or long ago
+	node        string   // its ID in a Cluster; "": none, or not known
+	predecessor *primary // the one at the same address before; only its identity is kept
+	addr        string
+	foundAt     clock.Instant
+	recordKey   string // "": this Locker cannot keep a record there
+	record
+
+	uptime     time.Duration // in whole seconds
+	evicts     bool          // it may delete locks when it is full
+	slotless   bool          // it is a member of a Cluster that can have no locks of this Locker
+	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
+}
+
+// record is a primary's record, as this Locker has read it.
+type record struct {
+	name              string
+	sequence          int64         // greater than that of every earlier primary
+	graceEnd          int64         // by the server's clock, in Unix milliseconds
+	graceOverAt       clock.Instant // the grace has surely ended; 0: it had when the record was read
+	graceLastsUntil   clock.Instant // before this it has surely not ended
+	isDirectSuccessor bool          // no other primary is known between this one and the last that the Locker saw
+	graceLeft         time.Duration // when the record was read
+	previousStamp     int64         // the latest stamp of the Locker's former primary that has got here, see stamp.lua
+	recorded          bool          // the Locker has asked for the record to be written, and not only read
+	readAt            clock.Instant
+}
+
+// sameAs reports whether p is the primary that earlier describes.
+func (p *primary) sameAs(earlier *primary) bool {
+	return earlier != nil && p.runID == earlier.runID && (p.promotion == "" || p.promotion == earlier.promotion)
+}
+
+// query sends a command whose reply is text.
+func query(ctx context.Context, conn wire.Conn, args ...any) (string, error) {
+	reply := conn.Query(ctx, wire.New(args...))
+	return reply.Text(), reply.Err
+}
+
+// isLasting reports whether err is a refusal that will not pass.
+func isLasting(err error) bool {
+	_, replied := refusal.Text(err)
+	return replied && !refusal.Passing(err) && !refusal.Redirected(err)
+}
+
+// readReplication returns [wire.ErrReplica] for a server that says that it accepts no writes because it is one.
+//
+// Some proxies close the connection at INFO. So after such a failure, a PING shows first that the connection works.
+func (g *guard) readReplication(ctx context.Context, conn wire.Conn) (replication, error) {
+	failures := g.infoFailures.Load()
+	if failures > 0 {
+		if _, err := query(ctx, conn, "ping"); err != nil && !isLasting(err) {
+			return replication{}, err
+		}
+	}
+	askedAt := clock.Now()
+	info, err := query(ctx, conn, "info", "replication")
+	_, replied := refusal.Text(err)
+	switch {
+	case err == nil:
+		g.infoFailures.Store(0)
+		return parseReplication(info, askedAt)
+	case replied, g.primary.Load() != nil, ctx.Err() != nil, !refusal.MayHaveRun(err), isTimeout(err):
+	case g.infoFailures.Add(1) > 2:
+		return replication{}, fmt.Errorf("%w: %w", errInfoBreaks, err)
+	}
+	return replication{}, err
+}
+
+func isTimeout(err error) bool {
+	netErr, ok := errors.AsType[net.Error](err)
+	return ok && netErr.Timeout()
+}
+
+func parseReplication(info string, askedAt clock.Instant) (replication, error) {
+	if wire.InfoField(info, "role") == "slave" && wire.InfoField(info, "slave_read_only") != "0" {
+		return replication{}, wire.ErrReplica
+	}
+	r := replication{id: wire.InfoField(info, "master_replid"), hadReplicas: wire.InfoField(info, "repl_backlog_active") == "1", askedAt: askedAt}
+	if !IsID(r.id) {
+		return r, errUnidentified
+	}
+	if former := wire.InfoField(info, "master_replid2"); IsID(former) {
+		r.former = former
+	}
+	r.offset, _ = strconv.ParseInt(wire.InfoField(info, "master_repl_offset"), 10, 64)
+	r.acked = r.offset
+	count, _ := strconv.Atoi(wire.InfoField(info, "connected_slaves"))
+	for i := range min(count, len(info)) {
+		line := strings.ReplaceAll(wire.InfoField(info, "slave"+strconv.Itoa(i)), ",", " ") // ip=10.0.0.2,port=6379,offset=7
+		acked, _ := strconv.ParseInt(wire.ClientField(line, "offset"), 10, 64)
+		r.replicas, r.acked = append(r.replicas, net.JoinHostPort(wire.ClientField(line, "ip"), wire.ClientField(line, "port"))), min(r.acked, acked)
+	}
+	return r, nil
+}
+
+// IsID reports whether a field of INFO identifies something. Some servers always report zeros.
+func IsID(field string) bool { return strings.Trim(field, "0") != "" }
+
+// confirmReplica returns [wire.ErrReplica], unless scripts run on another server than INFO: a proxy may send all reads to a
+// replica. Its attempt to write also makes a client's pool drop the connection, which it would keep for reads.
+func (g *guard) confirmReplica(ctx context.Context, conn wire.Conn) error {
+	info, err := query(ctx, conn, "info", "server")
+	if err != nil || wire.InCluster(info) {
+		return wire.ErrReplica
+	}
+	reply := conn.Send(ctx, stampScript.Command(true, 1, keyspace.Record(g.t.prefix), wire.InfoField(info, "run_id"), ""))
+	if reply.Int() < 0 && g.primary.Load() == nil {
+		return errUnidentified
+	}
+	return wire.ErrReplica
+}
+
+// readPrimary completes what r says of a server, but for its record.
+func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication) (*primary, error) {
+	info, err := query(ctx, conn, "info")
+	if err != nil {
+		return nil, err
+	}
+	p := &primary{replication: r, runID: wire.InfoField(info, "run_id"), addr: conn.Addr(), recordKey: keyspace.Record(t.prefix)}
+	if !IsID(p.runID) {
+		return nil, errUnidentified
+	}
+	if p.addr == "" {
+		client, _ := query(ctx, conn, "client", "info") // for those who may
+		p.addr = cmp.Or(wire.ClientField(client, "laddr"), "the server on port "+wire.InfoField(info, "tcp_port"))
+	}
+	if r.former != "" {
+		p.promotion = r.id
+	}
+	seconds, err := strconv.Atoi(wire.InfoField(info, "uptime_in_seconds"))
+	p.uptime = time.Duration(seconds) * time.Second
+	if err != nil {
+		p.uptime = recordTTL
+	}
+	policy := wire.InfoField(info, "maxmemory_policy")
+	p.evicts = policy != "" && policy != "noeviction" && IsID(wire.InfoField(info, "maxmemory"))
+	if !wire.InCluster(info) {
+		return p, nil
+	}
+	nodes, err := query(ctx, conn, "cluster", "nodes")
+	if err != nil && !isLasting(err) {
+		return nil, err
+	}
+	p.recordKey, p.node = keyspace.RecordOnNode(t.prefix, nodes), keyspace.NodeID(nodes)
+	p.slotless = err == nil && p.recordKey == "" && keyspace.HasCompanions(t.prefix+"key")
+	return p, nil
+}
+
+// recordRequest is what a Locker tells a primary's record.
+type recordRequest struct {
+	grace      time.Duration
+	create     bool   // the record is written if it is missing, or another primary's
+	replaced   bool   // the primary is known to have replaced another
+	doubtful   bool   // it may have granted locks before its grace
+	previous   record // of the primary that the Locker saw before
+	kept, lost int
+}
+
+func (p *primary) recordCommand(r recordRequest) wire.Command {
+	return primaryScript.Command(true, 1,
+		p.recordKey, p.runID, p.promotion, clock.Millis(r.grace), r.replaced, r.previous.name, r.previous.sequence, clock.Millis(recordTTL), r.kept, r.lost,
+		p.node, p.id, p.former, !r.create, r.doubtful)
+}
+
+// readRecord sets p.record. If the user may not write that, it clears p.recordKey.
+func (p *primary) readRecord(ctx context.Context, conn wire.Conn, r recordRequest) error {
+	sent := clock.Now()
+	p.readAt, p.recorded = sent, r.create
+	if p.recordKey == "" {
+		return nil
+	}
+	reply, err := conn.Send(ctx, p.recordCommand(r)).Result()
+	switch fields, _ := reply.([]any); {
+	case isLasting(err):
+		p.recordKey = ""
+		return nil
+	case err != nil:
+		return err
+	case len(fields) == 0: // a proxy that spreads commands over several servers
+		return errUnidentified
+	}
+	p.name, p.sequence, p.graceEnd = script.Field[string](reply, 0), script.Field[int64](reply, 1), script.Field[int64](reply, 2)
+	p.isDirectSuccessor, p.previousStamp = script.Field[int64](reply, 4) == 1, script.Field[int64](reply, 5)
+	if left := min(time.Duration(script.Field[int64](reply, 3))*time.Millisecond, contract.MaxGrace); left > 0 {
+		p.graceLeft = left
+		p.graceOverAt, p.graceLastsUntil = clock.Now().Add(left+left/100+time.Millisecond), sent.Add(left-left/100) // clocks drift
+	}
+	return nil
+}

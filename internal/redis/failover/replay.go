@@ -1,0 +1,134 @@
+package failover
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file repeats a Locker's recent writes on a new primary.
+
+const batchSize = 500 // locks or writes in one round trip
+
+// TokenWrite returns the Write that has drawn a token from the counter of key.
+func TokenWrite(key string, token fencing.Token, counterExpires bool) Write {
+	if counterExpires {
+		return Write{Kind: DrewExpiring, Key: key, Value: int64(token)}
+	}
+	return Write{Kind: DrewToken, Key: key, Value: int64(token)}
+}
+
+// Remember adds a write that the server has confirmed to the journal. changes is [Tracker.Changes] from before it was sent. If
+// a new primary was found since, the journal may have been read already, so the write is repeated at once.
+func (t *Tracker) Remember(w Write, changes uint32) {
+	if t.watching.Load() > 0 {
+		t.journal.add(w)
+	}
+	if t.changes.Load() != changes {
+		t.group.Start(func() { t.replay(byHarm([]Write{w}, nil), t.runIDOf(t.ctx, w.Key)) }) // ends within journalTime
+	}
+}
+
+// byHarm sorts writes, which come the oldest first, by what their loss would do: the grace may end before all are repeated.
+// Ticks come first. Then come the releases that may be in the way of a lock that is held or kept, and the writes that keep
+// one. Within the releases and tokens the latest go first, because the new primary has most of the older ones.
+//
+// Of each key's tokens it keeps the greatest, and of its ticks the latest, unless that was forgotten.
+func byHarm(writes []Write, held map[string]bool) []Write {
+	var keeps, inTheWay, rest []Write
+	ticks, tokens, kept := make(map[string]Write), make(map[string]int64), make(map[string]bool)
+	for _, w := range writes {
+		switch {
+		case w.Kind == RecordedTick:
+			if last, ok := ticks[w.Key]; !ok || w.Value > last.Value {
+				ticks[w.Key] = w
+			}
+		case w.Kind == ForgotTick:
+			if ticks[w.Key].Value >= w.Value {
+				delete(ticks, w.Key)
+			}
+		case w.isToken():
+			tokens[w.Key] = max(tokens[w.Key], w.Value)
+		case !w.isPlainRelease():
+			keeps, kept[w.Key] = append(keeps, w), true
+		}
+	}
+	for _, w := range slices.Backward(writes) {
+		switch {
+		case w.isToken() && w.Value == tokens[w.Key]:
+			rest = append(rest, w)
+			delete(tokens, w.Key)
+		case w.isPlainRelease() && (held[w.Key] || kept[w.Key]) && len(inTheWay) < 4*batchSize:
+			inTheWay = append(inTheWay, w)
+		case w.isPlainRelease():
+			rest = append(rest, w)
+		}
+	}
+	return slices.Concat(slices.Collect(maps.Values(ticks)), inTheWay, keeps, rest)
+}
+
+func (w Write) isToken() bool { return w.Kind == DrewToken || w.Kind == DrewExpiring }
+
+func (w Write) isPlainRelease() bool { return (w.Kind == Released || w.Kind == Left) && w.Value == 0 }
+
+// replay repeats writes for the new primary with a run_id, until they are confirmed, or for journalTime. After Close it does
+// not retry.
+func (t *Tracker) replay(writes []Write, runID string) {
+	eachServer(t, writes, Write.serverKey, func(part []Write) { t.replayPart(part, runID) })
+}
+
+// serverKey returns a key that is on the server of the write.
+func (w Write) serverKey() string {
+	if w.Kind == RecordedTick {
+		return keyspace.Tick(w.Key)
+	}
+	return w.Key
+}
+
+// eachServer calls fn for the items of each server, side by side, so that one that hangs delays no other.
+func eachServer[T any](t *Tracker, items []T, key func(T) string, fn func([]T)) {
+	parts := make(map[wire.Link][]T)
+	for _, item := range items {
+		var l wire.Link
+		if !t.hasOnePrimary() {
+			l, _ = t.router.LinkFor(t.ctx, key(item)) // those of no known server go together
+		}
+		parts[l] = append(parts[l], item)
+	}
+	var wg sync.WaitGroup
+	for _, part := range parts {
+		wg.Go(func() { // ends with fn
+			_ = refusal.Contain(func() error { fn(part); return nil }) // a hook of the client may panic
+		})
+	}
+	wg.Wait()
+}
+
+func (t *Tracker) replayPart(writes []Write, runID string) {
+	end := clock.Now().Add(t.journalTime())
+	for n := 1; ; n++ {
+		var failed []Write
+		for batch := range slices.Chunk(writes, batchSize) {
+			if clock.Now() >= end || (len(failed) > 0 && t.ctx.Err() != nil) {
+				return
+			}
+			ctx, cancel := context.WithTimeout(context.Background(), callLimit)
+			failed = append(failed, t.store.Repeat(ctx, runID, batch)...)
+			cancel()
+		}
+		writes = failed
+		if len(writes) == 0 || !bound.Sleep(t.ctx, schedule.Backoff(n, retryPause, time.Second)) {
+			return
+		}
+	}
+}

@@ -1,0 +1,334 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file restores the locks that a Locker holds on a new primary.
+
+// restoreLimit is how long after the grace a server that does not reply is still asked. Then renewals take over.
+const restoreLimit = 5 * time.Second
+
+// ErrOtherServer is the result of [Store.Restore] on a server that it was not meant for.
+var ErrOtherServer = errors.New("the reply is not from the new primary")
+
+// These explain a loss.
+var (
+	errNoGrace      = errors.New("it is missing on the new primary, whose grace period was over or never began")
+	errMayHaveHad   = errors.New("the new primary may have lacked it, and somebody else may have had it there")
+	errNotInTime    = errors.New("it could not be restored on the new primary within the grace period")
+	errMissingThere = errors.New("it is missing on the new primary, and could not be restored there")
+)
+
+// Restoring is a lock in one attempt to restore it.
+type Restoring struct {
+	contract.Holding
+	PutBackUntil int64 // by the server's clock, in Unix milliseconds; 0: it must not be put back
+
+	lock contract.HeldLock
+}
+
+// restoration is the work for one new primary.
+type restoration struct {
+	t        *Tracker
+	primary  *primary
+	previous record // of the Locker's former primary
+	link     wire.Link
+
+	mu      sync.Mutex
+	report  contract.PrimaryChange
+	locks   map[string]clock.Instant // by owner: when it was restored; 0: not yet
+	putBack []contract.HeldLock      // those that may have been missing
+}
+
+// beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; mu is held.
+func (t *Tracker) beginRestoration(p *primary, previous record, l wire.Link) {
+	r := &restoration{
+		t: t, primary: p, previous: previous, link: l, locks: make(map[string]clock.Instant),
+		report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft},
+	}
+	t.changes.Add(1)
+	t.store.Switched()
+	writes := t.journal.recent()
+	var all []Restoring
+	held := make(map[string]bool)
+	for _, lock := range t.store.Distrust(max(p.foundAt, p.graceOverAt)) {
+		if h, ok := lock.Holding(); ok {
+			r.locks[h.Owner], held[h.Key], all = 0, true, append(all, Restoring{Holding: h, lock: lock})
+		}
+	}
+	t.setRestorations(append(slices.Clip(t.recentRestorations()), r))
+	t.group.Start(func() { t.replay(byHarm(slices.Collect(writes), held), p.runID) }) // ends within journalTime
+	t.group.Start(func() {                                                            // ends within the grace and restoreLimit
+		eachServer(t, all, func(c Restoring) string { return c.Key }, r.run)
+		r.finish()
+	})
+}
+
+func (t *Tracker) recentRestorations() []*restoration {
+	if all := t.restorations.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+func (t *Tracker) setRestorations(all []*restoration) { t.restorations.Store(&all) }
+
+// deadline returns when the holders are told whose locks are not restored, or 0 if there is no grace to end.
+func (r *restoration) deadline() clock.Instant {
+	if r.primary.graceOverAt == 0 {
+		return 0
+	}
+	return r.primary.graceLastsUntil.Add(-retryPause)
+}
+
+// run restores locks that are on one server. The value of an earlier holder is in a lock's way until that holder's process
+// has repeated its release, so it tries again and again.
+func (r *restoration) run(pending []Restoring) {
+	p := r.primary
+	end := max(p.foundAt, p.graceOverAt).Add(restoreLimit)
+	if deadline := r.deadline(); deadline != 0 {
+		pending = r.loseUnlessSaved(r.tryUntil(deadline, pending))
+	}
+	for _, c := range r.tryUntil(end, pending) {
+		r.settle(c.Owner, lockUnknown)
+	}
+}
+
+// tryUntil returns the locks whose fate is not known at end.
+func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restoring {
+	t := r.t
+	ctx, cancel := context.WithTimeout(t.ctx, end.Sub(clock.Now()))
+	defer cancel()
+	for first := true; len(pending) > 0 && ctx.Err() == nil; {
+		var again []Restoring
+		var writes []Write
+		for locks := range slices.Chunk(pending, batchSize) {
+			if ctx.Err() != nil {
+				again = append(again, locks...)
+				continue
+			}
+			unsettled, kept := r.attempt(ctx, locks, first)
+			again, writes, first = append(again, unsettled...), append(writes, kept...), false
+		}
+		if len(writes) > 0 {
+			t.group.Start(func() { t.replay(writes, r.primary.runID) }) // ends within journalTime
+		}
+		pending = again
+		if len(pending) > 0 {
+			bound.Sleep(ctx, retryPause)
+		}
+	}
+	return pending
+}
+
+// loseUnlessSaved tells the holders of the locks that the new primary may lack when its grace ends, and returns the others.
+func (r *restoration) loseUnlessSaved(pending []Restoring) []Restoring {
+	if r.t.ctx.Err() != nil {
+		return pending
+	}
+	return slices.DeleteFunc(pending, func(c Restoring) bool {
+		if r.isSaved(c.Holding, r.primary.graceOverAt) || !r.t.isOn(r.link, c.Key) {
+			return false
+		}
+		r.lose(c, &store.LostError{Reason: store.LostExpired, Err: errNotInTime})
+		return true
+	})
+}
+
+// isOn reports whether key belongs to the server of a Link.
+func (t *Tracker) isOn(l wire.Link, key string) bool {
+	if t.hasOnePrimary() {
+		return true
+	}
+	owner, _ := t.router.LinkFor(t.ctx, key)
+	return owner == l
+}
+
+func (r *restoration) lose(c Restoring, lost *store.LostError) {
+	c.lock.Lose(lost)
+	r.settle(c.Owner, lockLost)
+}
+
+// finish reports the result. The restoration is remembered until no reply from its time can come any more.
+func (r *restoration) finish() {
+	t, p := r.t, r.primary
+	t.store.Restored(r.report)
+	if p.recordKey != "" && r.report.Kept+r.report.Lost > 0 {
+		r.tellRecord(recordRequest{kept: r.report.Kept, lost: r.report.Lost}) // only for Diagnose
+	}
+	graceLeft := max(p.graceOverAt.Sub(clock.Now()), 0)
+	if len(r.putBack) > 0 {
+		time.AfterFunc(graceLeft, r.verify)
+	}
+	time.AfterFunc(graceLeft+t.journalTime(), func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.setRestorations(slices.DeleteFunc(slices.Clone(t.recentRestorations()), func(other *restoration) bool { return other == r }))
+	})
+}
+
+func (r *restoration) tellRecord(request recordRequest) wire.Reply {
+	ctx, cancel := context.WithTimeout(r.t.ctx, callLimit)
+	defer cancel()
+	cmd := r.primary.recordCommand(request)
+	cmd.Once = request.kept+request.lost > 0
+	return r.link.SendHere(ctx, cmd)
+}
+
+// verify runs when the grace ends. If another Locker has raised a doubt since locks were put back, they are lost after all.
+func (r *restoration) verify() {
+	r.t.group.Add()
+	defer r.t.group.Done()
+	reply := r.tellRecord(recordRequest{previous: r.previous}).Value
+	if script.Field[string](reply, 0) != r.primary.name || script.Field[int64](reply, 4) == 1 {
+		return
+	}
+	for _, lock := range r.putBack {
+		lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+	}
+}
+
+// attempt asks the server once for some locks. It returns those that need another attempt, and what else the server must
+// be told of those that it has.
+func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool) (again []Restoring, writes []Write) {
+	p := r.primary
+	var all []Restoring
+	for _, c := range locks {
+		h, live := c.lock.Holding()
+		if !live {
+			continue
+		}
+		c = Restoring{Holding: h, lock: c.lock}
+		if h.Restorable && p.isDirectSuccessor && !r.isSaved(h, clock.Now()) {
+			c.PutBackUntil = p.graceEnd
+		}
+		all = append(all, c)
+	}
+	for i, err := range r.t.store.Restore(ctx, p.runID, all, first) {
+		c := all[i]
+		lost, isLost := errors.AsType[*store.LostError](err)
+		mayWait := c.PutBackUntil != 0 && clock.Now().Add(2*retryPause) < p.graceLastsUntil
+		switch {
+		case err == nil:
+			r.keep(c)
+			writes = append(writes, Write{Kind: Dequeued, Key: c.Key, Owner: c.Owner})
+			if c.Token != 0 {
+				writes = append(writes, TokenWrite(c.Key, c.Token, c.CounterExpires))
+			}
+		case isLost && !mayWait:
+			lost.Err = errMissingThere
+			if p.graceOverAt == 0 {
+				lost.Err = errNoGrace
+			}
+			r.lose(c, lost)
+		case errors.Is(err, ErrOtherServer) && !r.t.hasOnePrimary(), refusal.IsFinal(err):
+			r.settle(c.Owner, lockUnknown)
+		default:
+			if !isLost && refusal.MayHaveRun(err) {
+				c.lock.Restored(false)
+			}
+			again = append(again, c)
+		}
+	}
+	return again, writes
+}
+
+func (r *restoration) keep(c Restoring) {
+	r.settle(c.Owner, lockKept)
+	c.lock.Restored(true)
+	if c.PutBackUntil != 0 && r.primary.graceOverAt != 0 {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.putBack = append(r.putBack, c.lock)
+	}
+}
+
+// isSaved reports whether the new primary is known to have got a lock, which cannot have expired there by a moment. If
+// such a lock is missing, it was deleted.
+func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
+	written := h.Since
+	for _, earlier := range r.t.recentRestorations() {
+		at, _ := earlier.restoredAt(h.Owner)
+		written = max(written, at)
+	}
+	return hasGot(h, written, r.primary.savedUntil, by)
+}
+
+// hasGot reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
+func hasGot(h contract.Holding, written, until, by clock.Instant) bool {
+	return written < until && by < until.Add(h.LeastLeft)
+}
+
+// outcome is what a restoration has found of a lock.
+type outcome uint8
+
+const (
+	lockUnknown outcome = iota // it is on another server, or there was no reply
+	lockKept
+	lockLost
+)
+
+// settle notes the outcome for a lock.
+func (r *restoration) settle(owner string, o outcome) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.locks, owner)
+	switch o {
+	case lockKept:
+		r.locks[owner] = clock.Now()
+		r.report.Kept++
+	case lockLost:
+		r.report.Lost++
+	case lockUnknown:
+	}
+}
+
+// UnlessRestoring returns err, the result of a command for a held lock that was sent at sent. But a loss counts only if
+// the command has come after the lock's restoration.
+func (t *Tracker) UnlessRestoring(owner string, sent clock.Instant, err error) error {
+	if err == nil || !errors.Is(err, store.ErrLost) {
+		return err
+	}
+	for _, r := range t.recentRestorations() {
+		if at, known := r.restoredAt(owner); known && (at == 0 || at >= sent) {
+			return &restoringError{}
+		}
+	}
+	return err
+}
+
+// restoringError is the error of a command that has found its lock missing, and so has done nothing.
+type restoringError struct{}
+
+func (*restoringError) Error() string    { return "the lock is being restored on a new primary" }
+func (*restoringError) MayHaveRun() bool { return false }
+
+func (r *restoration) restoredAt(owner string) (at clock.Instant, known bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	at, known = r.locks[owner]
+	return at, known
+}
+
+// MayBeUnrestored reports whether a release that was sent at sent has come during the grace period of its server, and
+// perhaps before its lock was restored.
+func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) bool {
+	return slices.ContainsFunc(t.recentRestorations(), func(r *restoration) bool {
+		at, _ := r.restoredAt(l.Owner)
+		restoredBefore := at != 0 && at < sent
+		return r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !restoredBefore && t.runIDOf(ctx, l.Key) == r.primary.runID
+	})
+}

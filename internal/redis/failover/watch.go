@@ -1,0 +1,384 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// A holder must reach a new primary within the grace, but may have nothing to send for much longer. And a primary that has
+// been replaced may go on replying as before. So a guard checks its server while there is something to restore.
+//
+// A check uses the open connection first, which shows a change behind a proxy. It then uses a new one, which leads to
+// whichever server is now called the primary:
+//   - when the open one fails;
+//   - for demotionTime after a replica has left, as each does that is promoted;
+//   - for demotionTime after a failover, when replicas may come and go between two checks;
+//   - during the first grace period of a Sentinel client, which may have come just after a promotion;
+//   - every redialChecks checks, because an address can move at any time.
+
+const (
+	redialChecks = 12 // so a holder follows within five grace periods
+	stampChecks  = 5  // a holder stamps the record every so many checks, and at the first after a grant
+
+	troubleEvery = 500 * time.Millisecond // how often a server is checked that is suspect or fails
+	refusedEvery = 100 * time.Millisecond // and one that refuses connections, on average, while locks are held
+	checkLimit   = 5 * time.Second
+
+	// maxOutage is how long a server is checked that neither replies nor is sent anything else.
+	maxOutage = 2 * time.Minute
+
+	maxStamps = 64
+)
+
+// health is how a server has answered the latest check.
+type health uint8
+
+const (
+	healthy  health = iota
+	failing         // the check has not succeeded yet
+	refusing        // it has failed at once, without a reply
+)
+
+// watch is the state of a guard's checks. Their timer is armed while running is true.
+type watch struct {
+	used    atomic.Bool            // a command has been sent since the timer last fired
+	granted atomic.Bool            // a lock may have been granted or put back since the latest stamp
+	key     atomic.Pointer[string] // of a command
+	running atomic.Bool
+
+	mu           sync.Mutex
+	timer        *time.Timer
+	health       health
+	usedAt       clock.Instant
+	confirmedAt  clock.Instant // the primary has identified itself
+	checkedAt    clock.Instant // a check has begun
+	redialedAt   clock.Instant // one on a new connection has
+	suspectUntil clock.Instant
+	replicas     int
+	lacksReplica bool    // the primary has had more replicas than it has
+	stamps       []stamp // the latest last
+	replaced     bool    // another member of the Cluster has taken over
+	lostRecordAt clock.Instant
+}
+
+// stamp is a number that this Locker has written into the record of its primary, see stamp.lua.
+type stamp struct {
+	number int64
+	sentAt clock.Instant
+}
+
+// begin notes a new primary, which is suspect for a time.
+func (w *watch) begin(r replication, suspectFor time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := clock.Now()
+	w.health, w.confirmedAt, w.redialedAt, w.suspectUntil, w.stamps = healthy, now, now, now.Add(suspectFor), nil
+	w.replicas, w.lacksReplica = len(r.replicas), r.hadReplicas && len(r.replicas) == 0 && r.former == ""
+	w.granted.Store(true)
+}
+
+// confirm notes that the known primary has replied.
+func (g *guard) confirm(r replication) {
+	w, now := &g.watch, clock.Now()
+	w.mu.Lock()
+	if len(r.replicas) < w.replicas {
+		w.suspectUntil, w.lacksReplica = now.Add(demotionTime), true
+	}
+	w.lacksReplica = w.lacksReplica && r.hadReplicas && len(r.replicas) <= w.replicas
+	w.replicas, w.confirmedAt, w.health = len(r.replicas), now, healthy
+	suspect := now < w.suspectUntil
+	w.mu.Unlock()
+	g.noteReplicas(r, suspect)
+}
+
+// recordIsDue reports whether the record of the known primary must be written again.
+func (w *watch) recordIsDue(known *primary) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return clock.Now().Sub(known.readAt) >= refreshEvery || w.lostRecordAt > known.readAt
+}
+
+// stampedAt returns the latest moment before which all writes have got to a server that has the stamp with this number, or 0.
+func (w *watch) stampedAt(number int64) clock.Instant {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, s := range slices.Backward(w.stamps) {
+		if s.number <= number {
+			return s.sentAt
+		}
+	}
+	return 0
+}
+
+// noteUse is called for each command.
+func (g *guard) noteUse(cmd wire.Command) {
+	w := &g.watch
+	if !w.used.Load() {
+		if key := cmd.FirstKey(); key != "" && cmd.Name() != "pttl" && !stampScript.RunBy(cmd.Args) { // not those of the checks
+			w.key.Store(&key)
+		}
+		w.used.Store(true)
+	}
+	if !w.granted.Load() && g.t.store.MayGrant(cmd) {
+		w.granted.Store(true)
+	}
+	g.startChecks()
+}
+
+// startChecks does nothing if they run, or the server is not to be asked.
+func (g *guard) startChecks() {
+	w := &g.watch
+	if w.running.Load() {
+		return
+	}
+	wanted := g.primary.Load() != nil
+	if u := g.unidentified.Load(); u != nil {
+		wanted = u.gap != "" && clock.Early() >= u.until
+	}
+	if wanted && g.t.ctx.Err() == nil && w.running.CompareAndSwap(false, true) {
+		g.t.watching.Add(1)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.timer = time.AfterFunc(g.t.timerEvery(), g.onTimer)
+	}
+}
+
+// timerEvery is how often a guard looks whether a check is due.
+func (t *Tracker) timerEvery() time.Duration { return min(t.checkEvery()/2, troubleEvery) }
+
+// checkNow makes the next check begin at once, unless the checks are off or the server is known to fail.
+func (g *guard) checkNow() {
+	w := &g.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.timer != nil && w.health == healthy && w.timer.Stop() {
+		w.checkedAt, w.confirmedAt = 0, min(w.confirmedAt, clock.Now().Add(-g.t.checkEvery()))
+		w.timer.Reset(0)
+	}
+}
+
+// step is what a guard does when its timer fires.
+type step uint8
+
+const (
+	stepStop step = iota
+	stepSkip
+	stepCheck
+	stepCheckAndRedial
+	stepRedial
+)
+
+func (g *guard) onTimer() {
+	t := g.t
+	t.group.Add()
+	defer t.group.Done()
+	next := g.nextStep()
+	if next == stepStop {
+		g.stopChecks()
+		return
+	}
+	t.trimJournal()
+	g.tellHolders()
+	if next != stepSkip {
+		g.check(next)
+	}
+}
+
+// nextStep decides what is due, and arms the timer unless that is to stop. A check counts as failing from now until the
+// primary replies.
+func (g *guard) nextStep() step {
+	t, w, now := g.t, &g.watch, clock.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.used.Swap(false) {
+		w.usedAt = now
+	}
+	wanted := t.holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
+	hopeless := now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage || g.isUnidentified(now)
+	if !wanted || hopeless || w.replaced || t.ctx.Err() != nil {
+		w.replaced, w.health = false, healthy
+		return stepStop
+	}
+	pause, next := t.timerEvery(), stepCheck
+	switch suspect := now < w.suspectUntil; {
+	case w.health == refusing:
+		next = stepRedial
+	case g.deposed.open.Load():
+		pause, next = min(pause, refusedEvery), stepCheckAndRedial
+	case w.health == failing, suspect:
+		next = stepCheckAndRedial
+	case now.Sub(max(w.checkedAt, w.confirmedAt)) < t.checkEvery()-pause/2:
+		next = stepSkip
+	case now.Sub(w.redialedAt) >= redialChecks*t.checkEvery() && (w.lacksReplica || !t.traits.KeepsConns):
+		next = stepCheckAndRedial
+	}
+	if next == stepCheckAndRedial && w.health == healthy && t.traits.HearsSentinels { // its dials go where it is anyway
+		next = stepCheck
+	}
+	w.timer.Reset(pause)
+	if next != stepSkip {
+		w.checkedAt, w.health = now, failing
+	}
+	if next > stepCheck {
+		w.redialedAt = now
+	}
+	return next
+}
+
+// stopChecks also resets the connections: without checks, their server might change unnoticed.
+func (g *guard) stopChecks() {
+	if !g.isUnidentified(clock.Now()) {
+		g.link.Reset()
+	}
+	if g.t.watching.Add(-1) == 0 {
+		g.t.journal.forgetBefore(clock.Now().Add(-g.t.checkEvery()))
+	}
+	g.deposed.open.Store(false)
+	g.watch.running.Store(false)
+	if g.watch.used.Load() {
+		g.startChecks()
+	}
+}
+
+// check identifies the server again.
+func (g *guard) check(s step) {
+	t := g.t
+	ctx, cancel := context.WithTimeout(t.ctx, checkLimit)
+	defer cancel()
+	if s == stepCheck {
+		err := g.checkOpenConn(ctx)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+	}
+	if s == stepCheckAndRedial {
+		checked := make(chan error, 1)
+		t.group.Start(func() { // ends within checkLimit
+			ctx, cancel := context.WithTimeout(t.ctx, checkLimit)
+			defer cancel()
+			checked <- g.checkOpenConn(ctx)
+		})
+		select {
+		case <-checked:
+		case <-time.After(2 * refusedEvery): // it may be dead
+		}
+	}
+	g.checkNewConn(ctx)
+}
+
+func (g *guard) checkOpenConn(ctx context.Context) error {
+	err := g.link.Check(ctx, false)
+	if err == nil {
+		g.stampIfDue(ctx)
+	}
+	return err
+}
+
+// checkNewConn dials. In a Cluster, it also looks for the successor of the server.
+func (g *guard) checkNewConn(ctx context.Context) {
+	t, w, began := g.t, &g.watch, clock.Now()
+	if p := g.primary.Load(); p != nil && t.traits.Inner == wire.Cluster {
+		w.mu.Lock()
+		troubled := w.health != healthy || began < w.suspectUntil
+		w.mu.Unlock()
+		if !troubled { // the other members would redirect us
+			return
+		}
+		t.router.Reload()
+		for _, key := range [...]*string{w.key.Load(), &p.recordKey} { // either may have moved away before
+			if key != nil && *key != "" {
+				t.group.Start(func() { g.findSuccessor(*key) }) // ends within callLimit
+			}
+		}
+	}
+	if t.traits.Kind == wire.Wrapper {
+		g.compareWithNewConn(ctx)
+	}
+	err := g.link.Check(ctx, true)
+	_, replied := refusal.Text(err)
+	switch {
+	case err == nil:
+	case errors.Is(t.router.Explain(err), refusal.ErrClosed):
+		w.retire()
+	case !replied && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
+		g.noteRefusal()
+	}
+}
+
+// noteRefusal follows a dial that has failed at once. A server that restarts without its data has no grace period unless a
+// Locker that has seen the outage is the first there, so holders look often.
+func (g *guard) noteRefusal() {
+	w := &g.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.health != failing {
+		return
+	}
+	w.health = refusing
+	if g.t.holding.Load() && w.timer.Stop() {
+		w.timer.Reset(refusedEvery/2 + rand.N(refusedEvery))
+	}
+}
+
+// findSuccessor sends a command for a key of this member of the Cluster. If it ends up at another, that one is identified on
+// the way, and adopt retires these checks.
+func (g *guard) findSuccessor(key string) {
+	ctx, cancel := context.WithTimeout(g.t.ctx, callLimit/2)
+	defer cancel()
+	g.t.router.Sender(wire.Ordinary).Send(ctx, wire.New("pttl", key)) // the next check tries again
+}
+
+// stampIfDue writes a stamp while locks are held. A new primary that has the stamp has got all locks from before it.
+func (g *guard) stampIfDue(ctx context.Context) {
+	w, p, now := &g.watch, g.primary.Load(), clock.Now()
+	if p == nil || p.name == "" || !g.t.holding.Load() || g.isUnidentified(now) {
+		return
+	}
+	w.mu.Lock()
+	recent := len(w.stamps) > 0 && now.Sub(w.stamps[len(w.stamps)-1].sentAt) < stampChecks*g.t.checkEvery()
+	w.mu.Unlock()
+	if !w.granted.Swap(false) && recent {
+		return
+	}
+	reply := g.link.SendHere(ctx, stampScript.Command(true, 1, p.recordKey, p.runID, p.sequence))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case g.primary.Load().foundAt != p.foundAt:
+	case reply.Int() > 0:
+		w.stamps = append(w.stamps[max(len(w.stamps)-maxStamps, 0):], stamp{reply.Int(), now})
+	case reply.Value == int64(0), refusal.Redirected(reply.Err): // after a flush or a resharding
+		w.stamps, w.lostRecordAt = nil, now
+	default:
+		w.granted.Store(true)
+	}
+}
+
+// retire ends the checks, until the next command.
+func (w *watch) retire() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.replaced = w.running.Load()
+}
+
+// trimJournal forgets the writes that every server has outlived by journalTime. During an outage they do not age.
+func (t *Tracker) trimJournal() {
+	confirmed := clock.Now()
+	for _, g := range t.allGuards() {
+		if w := &g.watch; w.running.Load() {
+			w.mu.Lock()
+			confirmed = min(confirmed, w.confirmedAt)
+			w.mu.Unlock()
+		}
+	}
+	t.journal.forgetBefore(confirmed.Add(-t.journalTime()))
+}

@@ -1,0 +1,262 @@
+package tests
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+)
+
+// The five rules of package failover, off the main road.
+
+// forwardTo makes the primary a proxy that keeps its connections, and sends their commands to next.
+func (e *endpoint) forwardTo(next *memredis.Server) {
+	e.server().Intercept(func(name string, args []string, run func() any) any {
+		if name == "HELLO" {
+			return run()
+		}
+		return next.Do(name, args...)
+	})
+}
+
+// Rule 1.
+func TestNothingIsPutBackBehindAProxy(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival := e.process(), e.process()
+		replica := e.lag()
+		k := hold(t, holder.Locker, "k")
+		e.forwardTo(replica)
+		releaseHeld(t, tryAcquire(t.Context(), rival.Locker, "k").lock(t))
+		time.Sleep(afterGrace)
+		lostBecause(t, k, LostGone)
+		require.NotContains(t, replica.Data(), "k")
+	})
+}
+
+// Rule 1.
+func TestDeletedLockStaysDeletedAfterExtend(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		k := hold(t, e.process().Locker, "k")
+		require.NoError(t, k.Extend(t.Context(), time.Minute))
+		time.Sleep(2 * checkEvery)
+		e.server().Do("del", "k")
+		e.crashTo(e.lag())
+		time.Sleep(afterGrace)
+		lostBecause(t, k, LostGone)
+		require.NotContains(t, e.server().Data(), "k")
+	})
+}
+
+// Rule 2.
+func TestHolderIsToldBeforeTheGraceEnds(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival := e.process(), e.process()
+		replica := e.lag()
+		k := hold(t, holder.Locker, "k")
+		replica.Intercept(func(name string, args []string, run func() any) any {
+			if strings.HasPrefix(name, "EVAL") && strings.Contains(strings.Join(args, " "), k.Owner()) {
+				return errors.New("LOADING Redis is loading the dataset in memory")
+			}
+			return run()
+		})
+		e.crashTo(replica)
+		hold(t, rival.Locker, "k")
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// Rule 2. The former primary stays up, and shows no sign of the change.
+func TestHolderNoticesThatTheAddressHasMoved(t *testing.T) {
+	for name, client := range map[string]func(*redis.Client) redis.UniversalClient{
+		"go-redis":  adapters["go-redis"],
+		"connector": adapters["connector"],
+		"wrapped":   func(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+				e.adapt = client
+				holder, replica := e.process(), e.lag()
+				k := hold(t, holder.Locker, "k")
+				e.moveTo(replica)
+				time.Sleep(5 * defaultGrace)
+				require.True(t, k.Err() != nil || replica.Data()["k"] == k.Owner(), "the holder has neither followed nor been told")
+			})
+		})
+	}
+}
+
+// Rule 2. The release finds no lock on the new primary, or a rival's value that is about to be given back.
+func TestMinHoldOutlastsItsPrimary(t *testing.T) {
+	for _, inTheWay := range []time.Duration{0, time.Second} {
+		t.Run(inTheWay.String(), func(t *testing.T) {
+			endpointBubble(t, func(t *testing.T, e *endpoint) {
+				holder, replica := e.process(), e.lag()
+				k := hold(t, holder.Locker, "k", WithMinHold(time.Minute))
+				if inTheWay > 0 {
+					require.NoError(t, k.Release())
+					replica.Do("set", "k", "rival/1", "px", fmt.Sprint(inTheWay.Milliseconds()+checkEvery.Milliseconds()))
+				}
+				e.crashTo(replica)
+				if inTheWay == 0 {
+					require.NoError(t, k.Release())
+				}
+				time.Sleep(afterGrace)
+				require.Equal(t, k.Owner()+".kept", replica.Data()["k"])
+			})
+		})
+	}
+}
+
+// Rule 3.
+func TestNewcomerCostsNoHolderItsLock(t *testing.T) {
+	for name, newcomer := range map[string]func(t *testing.T, e *endpoint, restart func()){
+		"it only reads": func(t *testing.T, e *endpoint, restart func()) {
+			restart()
+			l := e.newcomer()
+			_, err := l.Inspect(t.Context(), "other")
+			require.NoError(t, err)
+			require.Empty(t, e.server().Data())
+		},
+		"it has seen the outage": func(t *testing.T, e *endpoint, restart func()) {
+			rival := e.newcomer()
+			heal := rival.cutOff()
+			got := acquiring(t.Context(), rival.Locker, "k")
+			time.Sleep(time.Second)
+			restart()
+			heal()
+			time.Sleep(time.Second)
+			require.Empty(t, got)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubble(t, func(t *testing.T, e *endpoint) {
+				holder := e.process()
+				k := hold(t, holder.Locker, "k")
+				heal := holder.cutOff()
+				newcomer(t, e, e.server().Restart)
+				heal()
+				time.Sleep(afterGrace)
+				require.Equal(t, k.Owner(), e.server().Data()["k"])
+				releaseHeld(t, k)
+			})
+		})
+	}
+}
+
+// Rule 4.
+func TestHealthyServerNeverWaits(t *testing.T) {
+	for name, prepare := range map[string]func(e *endpoint){
+		"a new prefix": func(*endpoint) {},
+		"a flush": func(e *endpoint) {
+			require.NoError(e.t, e.process().Close())
+			e.server().Do("flushall")
+		},
+		"a failover in an idle month": func(e *endpoint) {
+			require.NoError(e.t, e.process().Close())
+			time.Sleep(31 * 24 * time.Hour)
+			e.crashTo(e.lag())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubble(t, func(t *testing.T, e *endpoint) {
+				e.crashTo(e.lag())
+				prepare(e)
+				releaseHeld(t, acquire(t.Context(), e.newcomer().Locker, "k").after(t, 0).lock(t))
+			})
+		})
+	}
+}
+
+// Rule 4.
+func TestShortWaitIsNoWorseThanNone(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		require.NoError(t, e.process().Close())
+		e.crashTo(e.lag())
+		releaseHeld(t, acquire(t.Context(), e.newcomer().Locker, "k", WithWait(time.Second)).lock(t))
+	})
+}
+
+// Rule 4.
+func TestIdleTrafficFollowsTheSettings(t *testing.T) {
+	const month, observed = 30 * 24 * time.Hour, 2 * time.Hour
+	for _, grace := range []time.Duration{0, time.Minute} {
+		t.Run(grace.String(), func(t *testing.T) {
+			endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+				leadOnce(t, e.process(WithGrace(grace), WithTTL(5*time.Minute)).Locker)
+				sent := 0
+				for _, n := range e.commandsDuring(func() { time.Sleep(observed) }) {
+					sent += n
+				}
+				require.LessOrEqual(t, sent*int(month/observed), 500_000)
+			})
+		})
+	}
+}
+
+// Rule 5. Locks work in each case.
+func TestProtectionIsNeverOffInSilence(t *testing.T) {
+	onInfo := func(change func(info string) any) func(string, []string, func() any) any {
+		return func(name string, _ []string, run func() any) any {
+			reply := run()
+			if info, _ := reply.(string); name == "INFO" {
+				return change(info)
+			}
+			return reply
+		}
+	}
+	for name, c := range map[string]struct {
+		server      func(name string, args []string, run func() any) any
+		cause, cure string
+	}{
+		"INFO is denied": {
+			onInfo(func(string) any { return errors.New("NOPERM this user has no permissions to run the 'info' command") }), "info", "+info",
+		},
+		"INFO is unknown": {onInfo(func(string) any { return errors.New("ERR unknown command 'info'") }), "identity", "without a proxy"},
+		"the ID is zero":  {onInfo(func(string) any { return "role:master\r\nmaster_replid:0000\r\nrun_id:0000\r\n" }), "identity", "without a proxy"},
+		"locks are evicted": {
+			onInfo(func(info string) any { return info + "maxmemory:1000\r\nmaxmemory_policy:volatile-lru\r\n" }), "eviction", "noeviction",
+		},
+		"the record is denied": {func(_ string, args []string, run func() any) any {
+			if len(args) > 2 && args[2] == "holdfast:primary" {
+				return errors.New("NOPERM this user has no permissions to access one of the keys used as arguments")
+			}
+			return run()
+		}, "record", "WithPrefix"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubble(t, func(t *testing.T, e *endpoint) {
+				e.server().SetReplicas(0)
+				e.server().Intercept(c.server)
+				var log bytes.Buffer
+				var mu sync.Mutex
+				var changes []string
+				p := e.newcomer(WithLogger(slog.New(slog.NewTextHandler(&log, nil))), AddObserver(Observer{ProtectionChanged: func(c ProtectionChange) {
+					mu.Lock()
+					defer mu.Unlock()
+					changes = append(changes, fmt.Sprint(c.Cause, " ", c.Off))
+				}}))
+				require.NoError(t, p.Do(t.Context(), "k", func(context.Context) error {
+					time.Sleep(21 * time.Minute)
+					return nil
+				}, WithMaxHold(Unlimited)))
+				require.NoError(t, p.Close())
+				synctest.Wait()
+				require.Equal(t, []string{c.cause + " true", c.cause + " false"}, changes)
+				require.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
+				require.Contains(t, log.String(), c.cure)
+			})
+		})
+	}
+}
