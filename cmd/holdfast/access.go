@@ -28,6 +28,14 @@ var passwordVariables = []string{"REDISCLI_AUTH", "VALKEYCLI_AUTH"}
 
 const byteOrderMark = "\ufeff"
 
+// accessFlags are the flags that describe an [Access].
+type accessFlags struct {
+	passwordFile              string
+	tls, insecure             bool
+	sni                       string
+	caFile, certFile, keyFile string
+}
+
 // access is what flags and variables add to each URL.
 type access struct {
 	password  string
@@ -85,21 +93,21 @@ func (a access) tlsConfig(secureScheme bool) *tls.Config {
 }
 
 // loadAccess reads the password and the certificates.
-func (i *invocation) loadAccess() (a access, err error) {
+func (f accessFlags) loadAccess(urlFromEnv bool) (a access, err error) {
 	for _, name := range slices.Backward(passwordVariables) {
 		if password := trimLine(os.Getenv(name)); password != "" {
 			a.password, a.source, a.known = password, advice("$"+name), append(a.known, password)
 		}
 	}
-	if i.passwordFile != "" {
-		a.source, a.overrides = fromFile, len(i.urls) == 0 // a flag beats $REDIS_URL
-		a.password, err = readPassword(i.passwordFile)
+	if f.passwordFile != "" {
+		a.source, a.overrides = fromFile, urlFromEnv // a flag beats $REDIS_URL
+		a.password, err = readPassword(f.passwordFile)
 		if err != nil {
-			return a, usage("--password-file: %v", err)
+			return a, fmt.Errorf("--password-file: %w", err)
 		}
 		a.known = append(a.known, a.password)
 	}
-	a.tls, err = i.loadTLS()
+	a.tls, err = f.loadTLS()
 	return a, err
 }
 
@@ -164,31 +172,31 @@ func readSmallFile(path string) (data []byte, err error) {
 }
 
 // loadTLS returns the configuration that the TLS flags describe, or nil if none is given.
-func (i *invocation) loadTLS() (*tls.Config, error) {
-	if !i.tls && !i.insecure && i.sni == "" && i.caFile == "" && i.certFile == "" && i.keyFile == "" {
+func (f accessFlags) loadTLS() (*tls.Config, error) {
+	if !f.tls && !f.insecure && f.sni == "" && f.caFile == "" && f.certFile == "" && f.keyFile == "" {
 		return nil, nil
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: i.sni, InsecureSkipVerify: i.insecure}
-	if i.caFile != "" {
-		pem, err := readSmallFile(i.caFile)
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.sni, InsecureSkipVerify: f.insecure}
+	if f.caFile != "" {
+		pem, err := readSmallFile(f.caFile)
 		if err != nil {
-			return nil, usage("--cacert %.80q: %v", i.caFile, err)
+			return nil, fmt.Errorf("--cacert %.80q: %w", f.caFile, err)
 		}
 		config.RootCAs = x509.NewCertPool()
 		found := config.RootCAs.AppendCertsFromPEM(pem)
 		if !found {
-			return nil, usage("--cacert %q: the file has no certificate in PEM format", i.caFile)
+			return nil, fmt.Errorf("--cacert %q: the file has no certificate in PEM format", f.caFile)
 		}
 	}
 	switch {
-	case i.certFile != "":
-		pair, err := loadKeyPair(i.certFile, cmp.Or(i.keyFile, i.certFile))
+	case f.certFile != "":
+		pair, err := loadKeyPair(f.certFile, cmp.Or(f.keyFile, f.certFile))
 		if err != nil {
-			return nil, usage("cannot load the client certificate from --cert and --key: %v", err)
+			return nil, fmt.Errorf("cannot load the client certificate from --cert and --key: %w", err)
 		}
 		config.Certificates = []tls.Certificate{pair}
-	case i.keyFile != "":
-		return nil, usage("--key is the private key of a client certificate, and needs --cert")
+	case f.keyFile != "":
+		return nil, errors.New("--key is the private key of a client certificate, and needs --cert")
 	}
 	return config, nil
 }

@@ -62,9 +62,6 @@ func valueFlags() (files, others []string) {
 	return files, slices.Compact(others)
 }
 
-// shellQuote quotes a text without backslashes for bash, zsh and fish.
-func shellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
-
 // bashScript splits the line itself, because bash breaks COMP_WORDS at each ":" and "=" of a URL.
 const bashScript = `# bash completion for holdfast
 _holdfast() {

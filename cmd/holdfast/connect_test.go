@@ -59,6 +59,7 @@ func runInChild(t *testing.T, line string) string {
 
 func TestPasswordSources(t *testing.T) {
 	file := writeFile(t, "filed\r\n")
+	variables := []string{"REDISCLI_AUTH", "VALKEYCLI_AUTH"}
 	forms := []string{"redis://%host", "redis+sentinel://%host/main", "rediss+cluster://%a,b", "unix://%/socket"}
 	for _, test := range []struct {
 		userInfo, variable string
@@ -82,8 +83,8 @@ func TestPasswordSources(t *testing.T) {
 	} {
 		for n, form := range forms {
 			url := strings.Replace(form, "%", test.userInfo, 1)
-			t.Setenv(passwordVariables[n%2], test.variable)
-			t.Setenv(passwordVariables[1-n%2], "")
+			t.Setenv(variables[n%2], test.variable)
+			t.Setenv(variables[1-n%2], "")
 			t.Setenv("REDIS_URL", "\ufeff"+url+"\r")
 			args := []string{"inspect", "k"}
 			if !test.inEnv {
@@ -95,8 +96,8 @@ func TestPasswordSources(t *testing.T) {
 			i := newInvocation(nil, nil, nil)
 			must(t, i.parse(args))
 			for _, got := range i.targets {
-				if got.user != test.user || got.password != test.password || i.hide(test.password) != hidden {
-					t.Errorf("%s, %+v: %+v", url, test, got.login)
+				if got.user != test.user || got.password != test.password || i.secrets.redact(test.password) != "***" {
+					t.Errorf("%s, %+v: %+v", url, test, got)
 				}
 			}
 		}
@@ -214,9 +215,10 @@ func (c testCertificate) flags() string {
 // redis-server is built with TLS.
 func (c testCertificate) secure(t *testing.T, backend string) (addr, port string) {
 	t.Helper()
-	config, err := (&invocation{caFile: c.certFile, certFile: c.certFile, keyFile: c.keyFile}).loadTLS()
+	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	must(t, err)
-	config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, config.RootCAs
+	config := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: x509.NewCertPool()}
+	config.ClientCAs.AddCert(pair.Leaf)
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
 	must(t, err)
 	t.Cleanup(func() { _ = listener.Close() })

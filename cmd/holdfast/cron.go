@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/holdfast-go/holdfast"
 )
 
 // The expression of --cron is parsed here, because the libraries for Go differ from cron in steps, in the fields of
@@ -22,8 +20,14 @@ var cronNames = map[string]string{
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
 
+// schedule plans the times of a job.
+type schedule interface {
+	// Next returns the first planned time after t, or the zero time if there is none.
+	Next(t time.Time) time.Time
+}
+
 // parseCron returns the schedule of --cron. zone is that of --tz, or nil.
-func parseCron(text string, zone *time.Location) (holdfast.Schedule, error) {
+func parseCron(text string, zone *time.Location) (schedule, error) {
 	text, err := unquote(text)
 	if err != nil {
 		return nil, err

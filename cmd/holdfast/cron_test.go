@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -77,7 +78,7 @@ func TestCronAgreesWithTheDaemonForAYear(t *testing.T) {
 	to := from.AddDate(1, 0, 0)
 	for _, name := range []string{"Europe/Berlin", "America/Havana", "Australia/Lord_Howe"} {
 		zone, err := parseZone(name)
-		must(t, err)
+		mustCro(t, err)
 		var readings []time.Time
 		for now := from; now.Before(to); now = now.Add(time.Minute) {
 			_, offset := now.In(zone).Zone()
@@ -85,7 +86,7 @@ func TestCronAgreesWithTheDaemonForAYear(t *testing.T) {
 		}
 		for line, matches := range lines {
 			s, err := parseCron(line, zone)
-			must(t, err)
+			mustCro(t, err)
 			wild := line[0] == '*' || strings.Fields(line)[1][0] == '*'
 			last := from
 			for _, want := range daemonStarts(from, readings, wild, matches) {
@@ -115,7 +116,7 @@ func TestCronAsTyped(t *testing.T) {
 		"TZ=new_york @daily": "did you mean America/New_York?", "TZ=Mars/Olympus @daily": "unknown time zone",
 	} {
 		s, err := parseCron(typed, nil)
-		got := message(err)
+		got := fmt.Sprint(err)
 		if err == nil {
 			got = s.Next(from).UTC().Format("Jan 2 15:04")
 		}
@@ -124,7 +125,7 @@ func TestCronAsTyped(t *testing.T) {
 		}
 	}
 	s, err := parseCron("0 10 * * *", time.UTC)
-	must(t, err)
+	mustCro(t, err)
 	if got := s.Next(from); got.UTC().Hour() != 10 {
 		t.Errorf("$CRON_TZ beats --tz: %v", got)
 	}
@@ -150,4 +151,11 @@ func FuzzCron(f *testing.F) {
 			t.Fatalf("%q: after %v comes %v, and then %v", text, from, next, again)
 		}
 	})
+}
+
+func mustCro(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

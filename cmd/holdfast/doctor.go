@@ -46,7 +46,7 @@ func (i *invocation) adviseOnSentinel(ctx context.Context, t target, d *holdfast
 	}
 	ctx, cancel := context.WithTimeout(ctx, i.timeout)
 	defer cancel()
-	cause := i.probeForSentinel(ctx, t)
+	cause := t.probeForSentinel(ctx, i.secrets)
 	if cause != "" {
 		d.Findings[n].Text = "It is a Sentinel, which keeps no keys."
 	}
@@ -56,7 +56,7 @@ func (i *invocation) adviseOnSentinel(ctx context.Context, t target, d *holdfast
 func (i *invocation) printDiagnosis(d *holdfast.Diagnosis) error {
 	if i.json {
 		for _, f := range d.Findings {
-			f.Server, f.Text = i.hide(f.Server), i.hide(f.Text)
+			f.Server, f.Text = i.secrets.redact(f.Server), i.secrets.redact(f.Text)
 			if err := i.printJSON(f); err != nil {
 				return err
 			}
@@ -65,7 +65,7 @@ func (i *invocation) printDiagnosis(d *holdfast.Diagnosis) error {
 	}
 	var rows [][]string
 	for _, f := range d.Findings {
-		rows = append(rows, []string{f.Level.String(), i.shown(f.Server), quoteCell(f.Check), i.shown(f.Text)})
+		rows = append(rows, []string{f.Level.String(), i.secrets.shown(f.Server), quoteCell(f.Check), i.secrets.shown(f.Text)})
 	}
 	colours := map[string]string{"ok": green, "warning": yellow, "bad": red}
 	for n, line := range align(rows) {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -116,4 +117,9 @@ func asFlag(word string) string {
 		return strings.TrimSpace(flag + " " + value)
 	}
 	return word
+}
+
+func signalNumber(sig os.Signal) int {
+	n, _ := sig.(syscall.Signal)
+	return int(n)
 }

@@ -12,50 +12,27 @@ import (
 	"net"
 	"net/url"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
-
-	"github.com/holdfast-go/holdfast"
 )
 
 // maxProbe bounds the time spent on finding out why a server is unavailable.
 const maxProbe = time.Second
 
-// explain adds the cause to the error of an unavailable server, if it can find one. go-redis reports a wrong scheme
-// as a timeout or EOF, and a wrong name of a Sentinel's primary as "redis: nil".
-func (i *invocation) explain(ctx context.Context, err error, targets ...target) error {
-	if exitCode(err) != exitUnavailable || !errors.Is(err, holdfast.ErrUnavailable) {
-		return err
-	}
-	var causes []string
-	for _, t := range targets {
-		cause := string(i.cause(ctx, t, err))
-		if cause != "" && !slices.Contains(causes, cause) {
-			causes = append(causes, cause)
-		}
-	}
-	if len(causes) == 0 {
-		return err
-	}
-	text := fmt.Sprintf("%s (%s)", strings.Join(causes, "; "), i.errorText(err))
-	return &exitError{code: exitUnavailable, err: advice(text), advised: true}
-}
-
 // cause returns why a target has failed with err and what to do about it, or "" if it does not know.
-func (i *invocation) cause(ctx context.Context, t target, err error) advice {
-	ctx, cancel := context.WithTimeout(ctx, min(i.timeout, maxProbe))
+func (t target) cause(ctx context.Context, err error, limit time.Duration, s secrets) advice {
+	ctx, cancel := context.WithTimeout(ctx, min(limit, maxProbe))
 	defer cancel()
 	if t.kind == sentinelSet {
-		return cmp.Or(i.probeSentinels(ctx, t), t.causeInReply(err))
+		return cmp.Or(t.probeSentinels(ctx, s), t.causeInReply(err))
 	}
 	if cause := t.causeInReply(err); cause != "" {
 		return cause
 	}
 	if strings.Contains(err.Error(), "unknown command") {
-		return i.probeForSentinel(ctx, t)
+		return t.probeForSentinel(ctx, s)
 	}
 	for _, addr := range t.addrs {
 		if cause := t.probeTLS(ctx, addr); cause != "" {
@@ -157,7 +134,7 @@ func explainNames(c *x509.Certificate) advice {
 }
 
 // probeForSentinel finds out whether the first address of a target that is no Sentinel set is that of a Sentinel.
-func (i *invocation) probeForSentinel(ctx context.Context, t target) advice {
+func (t target) probeForSentinel(ctx context.Context, s secrets) advice {
 	sentinel := redis.NewSentinelClient(&redis.Options{
 		Network: t.network, Addr: t.addrs[0], Username: t.user, Password: t.password, Dialer: dialTLS(t.tls, t.addrs),
 		ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: -1,
@@ -172,7 +149,7 @@ func (i *invocation) probeForSentinel(ctx context.Context, t target) advice {
 		scheme = "rediss"
 	}
 	if len(names) == 1 {
-		master = i.shown(url.PathEscape(names[0]))
+		master = s.shown(url.PathEscape(names[0]))
 	}
 	return advice(fmt.Sprintf("%s is a Sentinel: use %s+sentinel://%[1]s/%[3]s", quoteWord(t.addrs[0]), scheme, master))
 }
@@ -194,7 +171,7 @@ func ping(ctx context.Context, conn net.Conn) error {
 }
 
 // probeSentinels asks the Sentinels for the primary, until one replies.
-func (i *invocation) probeSentinels(ctx context.Context, t target) advice {
+func (t target) probeSentinels(ctx context.Context, s secrets) advice {
 	for _, addr := range t.addrs {
 		if cause := t.probeTLS(ctx, addr); cause != "" {
 			return cause
@@ -210,7 +187,7 @@ func (i *invocation) probeSentinels(ctx context.Context, t target) advice {
 		case err == nil && len(primary) == 2:
 			return t.probeTLS(ctx, net.JoinHostPort(primary[0], primary[1]))
 		case errors.Is(err, redis.Nil):
-			return advice(i.shown(fmt.Sprintf("the Sentinel %s knows no primary named %q%s", name, t.master, knownPrimaries(ctx, sentinel))))
+			return advice(s.shown(fmt.Sprintf("the Sentinel %s knows no primary named %q%s", name, t.master, knownPrimaries(ctx, sentinel))))
 		case redis.HasErrorPrefix(err, "NOAUTH") || redis.HasErrorPrefix(err, "WRONGPASS"):
 			return "the Sentinel " + name + " requires its own password: check ?sentinel_password= and ?sentinel_username= in the URL"
 		case redis.HasErrorPrefix(err, "unknown command"):

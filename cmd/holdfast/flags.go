@@ -50,25 +50,25 @@ take the lock on most of the servers, and other commands query each in turn.`,
 		name: "password-file", value: fileValue, summary: "read the password from a file",
 		details: `The first password found is used: in --url, in this file, in $REDIS_URL, in
 $REDISCLI_AUTH, in $VALKEYCLI_AUTH. Other users can see --url in the process list.`,
-		set: func(i *invocation, text string) (err error) { i.passwordFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.passwordFile, err = parsePath(text); return err },
 	}, {
 		name: "tls", summary: "use TLS whatever the URL says, as the next five flags also do",
-		set: func(i *invocation, text string) (err error) { i.tls, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.tls, err = parseBool(text); return err },
 	}, {
 		name: "cacert", value: fileValue, summary: "trust these CA certificates (PEM) in place of the system's",
-		set: func(i *invocation, text string) (err error) { i.caFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.caFile, err = parsePath(text); return err },
 	}, {
 		name: "cert", value: fileValue, summary: "the client certificate (PEM)",
-		set: func(i *invocation, text string) (err error) { i.certFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.certFile, err = parsePath(text); return err },
 	}, {
 		name: "key", value: fileValue, summary: "the private key of --cert, unless that file contains it",
-		set: func(i *invocation, text string) (err error) { i.keyFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.keyFile, err = parsePath(text); return err },
 	}, {
 		name: "sni", value: "NAME", summary: "the server's name, for TLS and for checking its certificate (default: the URL's)",
-		set: func(i *invocation, text string) error { i.sni = text; return nil },
+		set: func(i *invocation, text string) error { i.access.sni = text; return nil },
 	}, {
 		name: "insecure", summary: "do not check the server's certificate, so that anybody on the way can pose as it",
-		set: func(i *invocation, text string) (err error) { i.insecure, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.insecure, err = parseBool(text); return err },
 	}, {
 		name: "timeout", value: durationValue, summary: "how long to wait for a reply (default 5s)",
 		details: "If a command finds nothing, it searches for similar keys for at most half of this.",

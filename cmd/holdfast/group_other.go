@@ -5,7 +5,6 @@ package main
 import (
 	"os"
 	"os/exec"
-	"syscall"
 )
 
 const shell = "" // there is none that all have
@@ -17,11 +16,6 @@ var (
 
 // catchSIGPIPE does nothing: there is no signal for a pipe that nobody reads.
 func catchSIGPIPE() {}
-
-func signalNumber(sig os.Signal) int {
-	n, _ := sig.(syscall.Signal)
-	return int(n)
-}
 
 // interruptSelf does nothing: shells here look at the exit code.
 func interruptSelf() {}
@@ -35,12 +29,12 @@ func (g *group) launch() error { return g.cmd.Start() }
 
 func (g *group) close() {}
 
-func (g *group) wait(chan<- struct{}) error {
-	_ = g.cmd.Wait() // its state tells
+func (g *group) wait(chan<- struct{}) status {
+	err := g.cmd.Wait() // its state tells
 	if g.cmd.ProcessState == nil {
-		return exitStatus(exitFailed)
+		return status{err: err}
 	}
-	return exitStatus(g.cmd.ProcessState.ExitCode())
+	return status{code: g.cmd.ProcessState.ExitCode()}
 }
 
 func (g *group) suspend() {}

@@ -56,11 +56,6 @@ func catchSIGPIPE() {
 	}
 }
 
-func signalNumber(sig os.Signal) int {
-	n, _ := sig.(syscall.Signal)
-	return int(n)
-}
-
 // interruptSelf ends this process by SIGINT. An exit status would tell a shell that the interrupt was
 // dealt with: it would go on with its script.
 func interruptSelf() {
@@ -137,22 +132,22 @@ func (g *group) noteAsked() {
 	g.asked.Store(&now)
 }
 
-// wait returns when the command has ended, with its exit status as an error. It tells suspended each time
+// wait returns when the command has ended, with its exit status. It tells suspended each time
 // that the command has stopped for its terminal.
-func (g *group) wait(suspended chan<- struct{}) error {
+func (g *group) wait(suspended chan<- struct{}) status {
 	for {
-		var status syscall.WaitStatus
-		pid, err := syscall.Wait4(-1, &status, syscall.WUNTRACED, nil) // also for those that we have adopted
+		var state syscall.WaitStatus
+		pid, err := syscall.Wait4(-1, &state, syscall.WUNTRACED, nil) // also for those that we have adopted
 		switch {
 		case errors.Is(err, syscall.EINTR):
 		case err != nil:
-			return &exitError{code: exitFailed, err: err}
+			return status{err: err}
 		case pid != g.cmd.Process.Pid:
-		case status.Exited():
-			return exitStatus(status.ExitStatus())
-		case status.Signaled():
-			return signalled(status.Signal())
-		case g.forTerminal(status.StopSignal()):
+		case state.Exited():
+			return status{code: state.ExitStatus()}
+		case state.Signaled():
+			return status{signal: state.Signal()}
+		case g.forTerminal(state.StopSignal()):
 			suspended <- struct{}{}
 		}
 	}

@@ -98,7 +98,7 @@ func isGuard() bool {
 }
 
 // runGuard is the whole program of a guard.
-func runGuard(stdin io.Reader, stderr io.Writer) {
+func runGuard(stdin io.Reader, warnf func(format string, args ...any)) {
 	signal.Ignore(append([]os.Signal{syscall.SIGTSTP}, append(terminatingSignals, otherSignals...)...)...) // as systemd sends them to all
 	_ = os.WriteFile("/proc/self/comm", []byte("hold-"+guardArg), 0)                                       // so that "killall holdfast" leaves it
 	catchSIGPIPE()
@@ -110,9 +110,8 @@ func runGuard(stdin io.Reader, stderr io.Writer) {
 		return
 	}
 	command, _ := os.FindProcess(w.PID) // never fails here
-	i := newInvocation(nil, nil, stderr)
-	i.warnf("holdfast run was killed; SIGTERM to its command, SIGKILL after %v", w.Grace)
-	s := &supervisor{i: i, grace: w.Grace, group: &group{cmd: &exec.Cmd{Process: command}, guarded: &w}}
+	warnf("holdfast run was killed; SIGTERM to its command, SIGKILL after %v", w.Grace)
+	s := &supervisor{warnf: warnf, grace: w.Grace, group: &group{cmd: &exec.Cmd{Process: command}, guarded: &w}}
 	s.terminate()
 	s.awaitDescendants()
 }

@@ -20,4 +20,4 @@ func (*guard) stop() {}
 
 func isGuard() bool { return false }
 
-func runGuard(io.Reader, io.Writer) {}
+func runGuard(io.Reader, func(string, ...any)) {}

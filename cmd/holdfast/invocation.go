@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -45,10 +44,7 @@ type invocation struct {
 	json    bool
 	timeout time.Duration
 
-	passwordFile              string
-	tls, insecure             bool
-	sni                       string
-	caFile, certFile, keyFile string
+	access accessFlags
 
 	owner        string
 	ttl, longest time.Duration
@@ -187,7 +183,7 @@ func (i *invocation) check(dashes bool) error {
 		return usage("%s takes one KEY, then -- and the command", c.name)
 	case n > c.maxOperands:
 		return usage("%s: too many operands", c.name)
-	case n < c.minOperands && i.keyFile != "" && i.certFile == "":
+	case n < c.minOperands && i.access.keyFile != "" && i.access.certFile == "":
 		return usage("%s: the %s is missing: write it without --key, which is for TLS", c.name, c.operand)
 	case n < c.minOperands:
 		return usage("%s: the %s is missing", c.name, c.operand)
@@ -248,9 +244,6 @@ func (i *invocation) warnOfWhiteSpace() {
 	}
 }
 
-// isBlank reports whether r is white space or has no width, as a byte order mark.
-func isBlank(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
-
 // resolveSchedule checks --tick, --cron and --tz, and sets i.scheduled.
 func (i *invocation) resolveSchedule() error {
 	name := "--tick"
@@ -278,9 +271,9 @@ func (i *invocation) resolveSchedule() error {
 
 // resolve makes targets of the URLs.
 func (i *invocation) resolve() error {
-	a, err := i.loadAccess()
+	a, err := i.access.loadAccess(len(i.urls) == 0)
 	if err != nil {
-		return err
+		return usage("%v", err)
 	}
 	urls, place := i.urls, "URL %d"
 	if len(urls) == 0 {

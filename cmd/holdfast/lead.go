@@ -17,7 +17,7 @@ func (r *runner) lead(ctx context.Context) error {
 		s, status := r.supervise(held, holdfast.LockFrom(held))
 		switch {
 		case s == nil:
-		case !s.runsAgain(status):
+		case !runsAgain(s, status):
 			last = status
 			stop()
 		case !s.lost:

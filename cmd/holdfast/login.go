@@ -2,30 +2,28 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"time"
 )
 
 // chooseLogins gives each target its alternative login, if the server rejects the first one and not that.
-func (i *invocation) chooseLogins(ctx context.Context) {
+func chooseLogins(ctx context.Context, targets []target, limit time.Duration) {
 	var wg sync.WaitGroup
-	for n, t := range i.targets {
+	for n, t := range targets {
 		if t.alternative == nil {
 			continue
 		}
 		wg.Go(func() { // ends within two timeouts
 			other := t
 			other.login = *t.alternative
-			if t.rejectsLogin(ctx, i.timeout) && !other.rejectsLogin(ctx, i.timeout) {
-				i.targets[n] = other
+			if t.rejectsLogin(ctx, limit) && !other.rejectsLogin(ctx, limit) {
+				targets[n] = other
 			}
 		})
 	}
 	wg.Wait()
-	for _, t := range i.targets {
-		i.secrets.add(t.password)
-	}
 }
 
 // rejectsLogin reports whether the server replies that the login is wrong. It sends AUTH, because HELLO accepts any
@@ -39,6 +37,6 @@ func (t target) rejectsLogin(ctx context.Context, limit time.Duration) bool {
 	if t.user != "" {
 		args = []any{"auth", t.user, t.password}
 	}
-	text := message(client.Do(ctx, args...).Err())
+	text := fmt.Sprint(client.Do(ctx, args...).Err())
 	return strings.Contains(text, "WRONGPASS") || strings.Contains(text, "without any password configured")
 }

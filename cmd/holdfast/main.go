@@ -24,7 +24,7 @@ import (
 
 func main() {
 	if isGuard() {
-		runGuard(os.Stdin, os.Stderr)
+		runGuard(os.Stdin, newInvocation(nil, nil, os.Stderr).warnf)
 		return
 	}
 	redis.SetLogger(silent{}) // what matters comes back as an error
@@ -44,7 +44,10 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return i.finish(i.help(i.command))
 	}
 	if err == nil {
-		i.chooseLogins(ctx)
+		chooseLogins(ctx, i.targets, i.timeout)
+		for _, t := range i.targets {
+			i.secrets.add(t.password)
+		}
 		err = i.command.do(ctx, i)
 	}
 	code := i.finish(err)
@@ -69,5 +72,5 @@ func (i *invocation) errorText(err error) advice {
 	if own, ok := errors.AsType[*exitError](err); ok && own.advised {
 		return advice(message(err))
 	}
-	return advice(i.hide(message(err)))
+	return advice(i.secrets.redact(message(err)))
 }

@@ -2,11 +2,8 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"time"
-
-	"golang.org/x/term"
 )
 
 // Colours, as terminals know them.
@@ -26,14 +23,6 @@ func (i *invocation) heading(name string) {
 
 // terminal returns stdout if that is a terminal, else nil.
 func (i *invocation) terminal() *os.File { return asTerminal(i.stdout) }
-
-// asTerminal returns w if it is a terminal, else nil.
-func asTerminal(w io.Writer) *os.File {
-	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		return f
-	}
-	return nil
-}
 
 // paint colours a text, if the reader wants that.
 func (i *invocation) paint(colour, text string) string {
@@ -66,7 +55,7 @@ func short(d time.Duration) string {
 func (i *invocation) warnf(format string, args ...any) {
 	for n, arg := range args {
 		if text, ok := arg.(string); ok {
-			args[n] = i.hide(text)
+			args[n] = i.secrets.redact(text)
 		}
 	}
 	fmt.Fprintf(i.stderr, "holdfast: %s\n", plainText(fmt.Sprintf(format, args...)))

@@ -84,3 +84,11 @@ func (t *rawTerminal) suspend() bool {
 	suspendJob()
 	return t.enter()
 }
+
+// asTerminal returns w if it is a terminal, else nil.
+func asTerminal(w io.Writer) *os.File {
+	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return f
+	}
+	return nil
+}

@@ -9,8 +9,11 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -79,13 +82,13 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 			return err
 		case s := <-r.granted:
 			notifyUnlessIgnored(r.signals, otherSignals)
-			status := s.run(r.path)
+			status := r.run(s)
 			if exitCode(status) == exitNoCommand { // from the kernel, or from env in the #! line
 				if problem := shebangProblem(r.path); problem != "" {
 					r.i.warnf("%s", problem)
 				}
 			}
-			if r.ended <- status; !s.runsAgain(status) {
+			if r.ended <- status; !runsAgain(s, status) {
 				return <-done
 			}
 		case sig := <-r.signals:
@@ -109,13 +112,41 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 // supervise runs the command under locks, whose common context is held, and returns its exit status. It
 // returns no supervisor if held has ended before.
 func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supervisor, error) {
-	s := &supervisor{i: r.i, held: held, locks: locks, signals: r.signals, grace: r.i.graceOf()}
+	i := r.i
+	s := &supervisor{
+		argv: i.argv, env: environment(locks), stdin: i.stdin, stdout: i.stdout, stderr: i.stderr,
+		owner: locks[0].Owner(), held: held, leads: i.command.leads, signals: r.signals, grace: i.graceOf(), warnf: i.warnf,
+		onLoss: func() {
+			i.warnf("%s; SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
+		},
+	}
 	select {
 	case r.granted <- s:
 		return s, <-r.ended
 	case <-held.Done():
 		return nil, context.Cause(held)
 	}
+}
+
+// run runs the command of s, and returns its exit status as an error.
+func (r *runner) run(s *supervisor) error {
+	ended, err := s.run(r.path)
+	switch {
+	case err != nil:
+		return r.i.cannotRun(err)
+	case s.lost:
+		return &exitError{code: exitLost}
+	case ended.err != nil:
+		return &exitError{code: exitFailed, err: ended.err}
+	case ended.signal != nil:
+		return signalled(ended.signal)
+	}
+	return exitStatus(ended.code)
+}
+
+// runsAgain reports whether the command is a leader's, and is to run again after it has ended with status.
+func runsAgain(s *supervisor, status error) bool {
+	return s.leads && status != nil && !s.final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
 }
 
 // unreachable reports which servers do not reply, and with withCause also why.
@@ -127,9 +158,9 @@ func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
 			continue
 		}
 		t := r.i.targets[n]
-		text := r.i.hide(fmt.Sprintf("%s: %v", t.name, err))
+		text := r.i.secrets.redact(fmt.Sprintf("%s: %v", t.name, err))
 		if withCause {
-			if cause := r.i.cause(ctx, t, err); cause != "" {
+			if cause := t.cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
 				text = fmt.Sprintf("%s (%s)", cause, text)
 			}
 		}
@@ -221,12 +252,28 @@ func (i *invocation) cannotRun(err error) error {
 	return &exitError{code: code, err: fmt.Errorf("%s: %w", i.command.name, err)}
 }
 
-// notifyUnlessIgnored has signals sent to a channel, but not those that are ignored, as nohup has it: the command
-// will ignore them, too.
-func notifyUnlessIgnored(to chan<- os.Signal, signals []os.Signal) {
-	for _, sig := range signals {
-		if !signal.Ignored(sig) {
-			signal.Notify(to, sig)
+// lockVariable matches what environment sets. If it is inherited, it is another lock's.
+var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK)(_[0-9]+)?=`)
+
+// environment is that of the command.
+func environment(locks []*holdfast.Lock) []string {
+	env := slices.DeleteFunc(os.Environ(), lockVariable.MatchString)
+	add := func(suffix string, lock *holdfast.Lock) {
+		env = append(env, "HOLDFAST_KEY"+suffix+"="+lock.Key(), "HOLDFAST_OWNER"+suffix+"="+lock.Owner())
+		if lock.Token() != 0 {
+			env = append(env, "HOLDFAST_TOKEN"+suffix+"="+strconv.FormatInt(int64(lock.Token()), 10))
+		}
+		if len(lock.Slots()) > 0 {
+			env = append(env, "HOLDFAST_SLOT"+suffix+"="+strconv.Itoa(lock.Slot()))
 		}
 	}
+	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
+		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
+	}
+	if add("", locks[0]); len(locks) > 1 {
+		for n, lock := range locks {
+			add("_"+strconv.Itoa(n+1), lock)
+		}
+	}
+	return env
 }

@@ -111,5 +111,8 @@ func hideTyped(text string) string {
 	return credentials.ReplaceAllString(hideURLs(text), hidden+"@")
 }
 
-// hide takes all secrets out of a text of others.
-func (i *invocation) hide(text string) string { return hideURLs(i.secrets.hide(text)) }
+// redact takes all secrets out of a text of others.
+func (s secrets) redact(text string) string { return hideURLs(s.hide(text)) }
+
+// shown is how a text of others appears in a message.
+func (s secrets) shown(text string) string { return plainText(s.redact(text)) }

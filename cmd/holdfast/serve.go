@@ -21,12 +21,8 @@ import (
 	"github.com/holdfast-go/holdfast/redlock"
 )
 
-const (
-	defaultListen = "127.0.0.1:8379"
-
-	// shutdownTimeout is how long requests in flight may take after a signal. A break takes at most five seconds.
-	shutdownTimeout = 10 * time.Second
-)
+// shutdownTimeout is how long requests in flight may take after a signal. A break takes at most five seconds.
+const shutdownTimeout = 10 * time.Second
 
 const helpServe = `Serves a web page with what is wrong, the locks under --prefix, their waiters, leaders and jobs, until
 Ctrl-C or SIGTERM. It reads the server only while somebody views the page. Several --url are shown as
@@ -117,13 +113,13 @@ func serve(ctx context.Context, i *invocation) error {
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 
 	listen := cmp.Or(i.serve.listen, defaultListen)
-	g, err := newGate(listen, i.serve)
+	g, err := newGate(listen, i.serve.hosts, i.serve.passwordFile)
 	if err != nil {
-		return err
+		return usage("%v", err)
 	}
 	address, err := g.resolve(listen)
 	if err != nil {
-		return err
+		return usage("%v", err)
 	}
 
 	var clients []redis.UniversalClient

@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -14,23 +15,27 @@ import (
 
 const pagePasswordVariable = "HOLDFAST_PAGE_PASSWORD"
 
+// defaultListen is the default of --listen.
+const defaultListen = "127.0.0.1:8379"
+
 // gate decides who may see the page of serve.
 type gate struct {
 	hosts    []string // the allowed names, as hostName returns them
 	password string   // "": none is asked for
 }
 
-func newGate(listen string, o serveOptions) (*gate, error) {
+// newGate returns the gate for a page on listen, which is also reached under hosts. passwordFile may be empty.
+func newGate(listen string, hosts []string, passwordFile string) (*gate, error) {
 	g := &gate{password: strings.TrimRight(os.Getenv(pagePasswordVariable), "\r\n")}
-	for _, host := range append([]string{"localhost", listen}, o.hosts...) {
+	for _, host := range append([]string{"localhost", listen}, hosts...) {
 		if name := hostName(host); name != "" {
 			g.hosts = append(g.hosts, name)
 		}
 	}
-	if o.passwordFile != "" {
-		password, err := readPassword(o.passwordFile)
+	if passwordFile != "" {
+		password, err := readPassword(passwordFile)
 		if err != nil {
-			return nil, usage("--page-password-file: %v", err)
+			return nil, fmt.Errorf("--page-password-file: %w", err)
 		}
 		g.password = password
 	}
@@ -41,10 +46,10 @@ func newGate(listen string, o serveOptions) (*gate, error) {
 func (g *gate) resolve(listen string) (*net.TCPAddr, error) {
 	address, err := net.ResolveTCPAddr("tcp", listen)
 	if err != nil {
-		return nil, usage("--listen takes HOST:PORT, such as "+defaultListen+": %v", err)
+		return nil, fmt.Errorf("--listen takes HOST:PORT, such as %s: %w", defaultListen, err)
 	}
 	if !address.IP.IsLoopback() && g.password == "" {
-		return nil, usage("--listen %s is open to other machines: give --page-password-file or $"+pagePasswordVariable+
+		return nil, fmt.Errorf("--listen %s is open to other machines: give --page-password-file or $"+pagePasswordVariable+
 			", or listen on 127.0.0.1", listen)
 	}
 	return address, nil

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -30,7 +29,7 @@ type page struct {
 func startServe(t *testing.T, env []string, args ...string) page {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "holdfast", append([]string{"serve", "--json", "--listen", "127.0.0.1:0"}, args...)...)
-	cmd.Env, cmd.Stderr = append(append(os.Environ(), pagePasswordVariable+"=", "REDISCLI_AUTH="), env...), os.Stderr
+	cmd.Env, cmd.Stderr = append(append(os.Environ(), "HOLDFAST_PAGE_PASSWORD=", "REDISCLI_AUTH="), env...), os.Stderr
 	stdout, err := cmd.StdoutPipe()
 	must(t, err)
 	must(t, cmd.Start())
@@ -108,7 +107,7 @@ func TestServeAsksForThePassword(t *testing.T) {
 	url := redistest.Start(t).Addr()
 	file := filepath.Join(t.TempDir(), "password")
 	must(t, os.WriteFile(file, []byte("from-file\n"), 0o600))
-	env := []string{pagePasswordVariable + "=from-variable"}
+	env := []string{"HOLDFAST_PAGE_PASSWORD=from-variable"}
 
 	for right, args := range map[string][]string{"from-variable": nil, "from-file": {"--page-password-file", file}} {
 		p := startServe(t, env, append(args, "--url", url)...)
@@ -120,49 +119,6 @@ func TestServeAsksForThePassword(t *testing.T) {
 			if status, _ := p.get("", func(r *http.Request) { r.SetBasicAuth("anybody", password) }); status != want {
 				t.Errorf("password %q where it is %q: status %d", password, right, status)
 			}
-		}
-	}
-}
-
-func TestServeRefusesAPublicAddressWithoutAPassword(t *testing.T) {
-	for listen, public := range map[string]bool{
-		defaultListen: false, "[::1]:80": false, ":80": true, "0.0.0.0:80": true, "[::]:80": true, "192.0.2.1:80": true,
-	} {
-		_, err := (&gate{}).resolve(listen)
-		if refused := exitCode(err) == exitUsage; refused != public {
-			t.Errorf("%s without a password: %v", listen, err)
-		}
-		_, err = (&gate{password: "secret"}).resolve(listen)
-		must(t, err)
-	}
-}
-
-func TestServeRefusesForeignHostNames(t *testing.T) {
-	g, err := newGate("Ops.test:80", serveOptions{hosts: []string{"locks.test:443"}})
-	must(t, err)
-	g.password = ""
-	for host, allowed := range map[string]bool{
-		"localhost:8379": true, "LOCALHOST.": true, "127.0.0.1:1": true, "[::1]:8379": true, "ops.test": true, "locks.test": true,
-		"": false, "foreign.test": false, "localhost.foreign.test": false, "127.0.0.1.foreign.test:8379": false,
-	} {
-		r, reply := httptest.NewRequest(http.MethodGet, "/", nil), httptest.NewRecorder()
-		r.Host = host
-		g.protect(http.NotFoundHandler()).ServeHTTP(reply, r)
-		if passed := reply.Code == http.StatusNotFound; passed != allowed {
-			t.Errorf("Host %q: status %d", host, reply.Code)
-		}
-	}
-}
-
-func TestServeBehindAProxyNeedsAPassword(t *testing.T) {
-	t.Parallel()
-	for password, want := range map[string]int{"": http.StatusForbidden, "sesame": http.StatusNotFound} {
-		r, reply := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/", nil), httptest.NewRecorder()
-		r.Header.Set("X-Forwarded-For", "192.0.2.1")
-		r.SetBasicAuth("", password)
-		(&gate{password: password}).protect(http.NotFoundHandler()).ServeHTTP(reply, r)
-		if reply.Code != want {
-			t.Errorf("password %q: status %d", password, reply.Code)
 		}
 	}
 }

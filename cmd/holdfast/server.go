@@ -2,7 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -30,7 +33,7 @@ func openServer(t target, prefix string, timeout time.Duration) (*server, error)
 }
 
 // place says where a command has looked.
-func (t target) place() string { return fmt.Sprintf("on %s, database %d", quoteWord(t.name), t.db) }
+func (s *server) place() string { return fmt.Sprintf("on %s, database %d", quoteWord(s.name), s.db) }
 
 // partialView returns a warning if the server is one member of a Cluster: a scan of it misses the others' locks.
 func (s *server) partialView(ctx context.Context) []string {
@@ -80,4 +83,24 @@ func (i *invocation) withServer(ctx context.Context, t target, do func(context.C
 	defer s.close()
 	i.heading(t.name)
 	return i.explain(ctx, do(ctx, s), t)
+}
+
+// explain adds the cause to the error of an unavailable server, if it can find one. go-redis reports a wrong scheme
+// as a timeout or EOF, and a wrong name of a Sentinel's primary as "redis: nil".
+func (i *invocation) explain(ctx context.Context, err error, targets ...target) error {
+	if exitCode(err) != exitUnavailable || !errors.Is(err, holdfast.ErrUnavailable) {
+		return err
+	}
+	var causes []string
+	for _, t := range targets {
+		cause := string(t.cause(ctx, err, i.timeout, i.secrets))
+		if cause != "" && !slices.Contains(causes, cause) {
+			causes = append(causes, cause)
+		}
+	}
+	if len(causes) == 0 {
+		return err
+	}
+	text := fmt.Sprintf("%s (%s)", strings.Join(causes, "; "), i.errorText(err))
+	return &exitError{code: exitUnavailable, err: advice(text), advised: true}
 }

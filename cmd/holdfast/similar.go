@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/redis/go-redis/v9"
 
@@ -102,7 +101,7 @@ func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 	if q.incomplete == "" && len(s.partialView(ctx)) > 0 {
 		q.incomplete = "covered only one member of a Cluster; use the scheme redis+cluster"
 	}
-	q.incomplete = i.shown(q.incomplete)
+	q.incomplete = i.secrets.shown(q.incomplete)
 	return q
 }
 
@@ -209,21 +208,6 @@ func (q *search) describe(k similarKey) string {
 		text += " (with this --prefix its KEY is " + shellWord(key) + ")"
 	}
 	return text
-}
-
-// plainWord matches what no shell gives a meaning.
-var plainWord = regexp.MustCompile(`^[\pL\pN_:./@%+,-]+$`)
-
-// shellWord returns text as it must be typed in a shell.
-func shellWord(text string) string {
-	switch {
-	case plainWord.MatchString(text):
-		return text
-	case utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !visible(r) }):
-		return shellQuote(text)
-	}
-	quoted := strconv.Quote(text)
-	return "$'" + strings.ReplaceAll(quoted[1:len(quoted)-1], "'", `\'`) + "'"
 }
 
 // descriptions returns a line for each similar key that is shown, and one for the rest.

@@ -174,17 +174,6 @@ func TestKeyThatLooksLikePattern(t *testing.T) {
 	expect(t, words("--url "+server.Addr()+` ls dir\file`), 0, "\ndir\\file ")
 }
 
-func FuzzResembling(f *testing.F) {
-	for _, seed := range []string{"order:7", "a[1]", `a\b`, "[", "[]", "[^]", "鍵?", "a\xff", "{x}:*", "a\nb", strings.Repeat("é", 999)} {
-		f.Add(seed)
-	}
-	f.Fuzz(func(t *testing.T, key string) {
-		if !resembling(key).exact.MatchString("lock:" + key) {
-			t.Errorf("%q does not resemble itself after a prefix", key)
-		}
-	})
-}
-
 func TestAge(t *testing.T) {
 	now := time.Now()
 	for want, requested := range map[string][]time.Time{

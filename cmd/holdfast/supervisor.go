@@ -3,16 +3,14 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
 	"os/exec"
-	"regexp"
+	"os/signal"
 	"runtime"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
-
-	"github.com/holdfast-go/holdfast"
 )
 
 // pollInterval is how often it is looked whether what a command has started has ended.
@@ -20,16 +18,22 @@ const pollInterval = 10 * time.Millisecond
 
 // supervisor runs a command once, while locks are held.
 type supervisor struct {
-	i       *invocation
-	locks   []*holdfast.Lock
-	held    context.Context // ends with the first of them
+	argv, env      []string
+	stdin          io.Reader
+	stdout, stderr io.Writer
+
+	owner   string          // $HOLDFAST_OWNER in env, by which the guard knows the processes of the command
+	held    context.Context // the command is stopped when it is canceled
+	onLoss  func()          // called before that
+	leads   bool            // what the command leaves running is stopped too
 	signals <-chan os.Signal
 	grace   time.Duration
+	warnf   func(format string, args ...any)
 
 	guard     *guard
 	group     *group
 	suspended chan struct{}    // the terminal has stopped the command
-	done      chan error       // how the command has ended
+	done      chan status      // how the command has ended
 	kill      <-chan time.Time // when the grace is over; nil: it may go on
 	over      bool             // the grace is over
 	lost      bool
@@ -37,17 +41,24 @@ type supervisor struct {
 	refused   bool // it was told that somebody cannot be ended
 }
 
-// run starts the command and returns when it has ended, with its exit status as an error.
-func (s *supervisor) run(path string) error {
-	s.guard = newGuard(s.i.stderr, s.locks[0].Owner(), s.grace)
+// status is how a command has ended.
+type status struct {
+	code   int
+	signal os.Signal // that has ended it; nil: it has exited with code
+	err    error     // why neither is known
+}
+
+// run starts the command and returns when it has ended. The error says why it cannot be started.
+func (s *supervisor) run(path string) (status, error) {
+	s.guard = newGuard(s.stderr, s.owner, s.grace)
 	defer s.guard.stop()
-	err := s.start(path, s.i.argv)
+	err := s.start(path, s.argv)
 	if errors.Is(err, syscall.ENOEXEC) && shell != "" { // a script that does not name its shell
-		err = s.start(shell, append([]string{shell, path}, s.i.argv[1:]...))
+		err = s.start(shell, append([]string{shell, path}, s.argv[1:]...))
 	}
 	if err != nil {
 		s.final = true
-		return s.i.cannotRun(err)
+		return status{}, err
 	}
 	defer s.group.close()
 	for len(s.signals) > 0 { // they came before the command was there
@@ -64,21 +75,21 @@ func (s *supervisor) run(path string) error {
 			}
 		case <-lost:
 			lost, s.lost = nil, true
-			s.i.warnf("%s; SIGTERM to the command, SIGKILL after %v", message(context.Cause(s.held)), s.grace)
+			s.onLoss()
 			s.terminate()
 		case <-s.kill:
 			s.over = true
 			s.end()
-		case err := <-s.done:
+		case ended := <-s.done:
 			if s.lost {
 				s.awaitDescendants()
-				return &exitError{code: exitLost}
+				return ended, nil
 			}
-			if s.i.command.leads { // what it has left would work beside the next leader
+			if s.leads { // what it has left would work beside the next leader
 				s.terminate()
 				s.awaitDescendants()
 			}
-			return err
+			return ended, nil
 		}
 	}
 }
@@ -87,11 +98,6 @@ func (s *supervisor) run(path string) error {
 func (s *supervisor) note(sig os.Signal) os.Signal {
 	s.final = s.final || sig != syscall.SIGHUP && slices.Contains(terminatingSignals, sig)
 	return sig
-}
-
-// runsAgain reports whether the command is a leader's, and is to run again after it has ended with status.
-func (s *supervisor) runsAgain(status error) bool {
-	return s.i.command.leads && status != nil && !s.final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
 }
 
 // terminate asks the command and all that it has started to end, and begins the grace.
@@ -104,10 +110,10 @@ func (s *supervisor) terminate() {
 func (s *supervisor) start(path string, argv []string) error {
 	cmd := exec.Command(path)
 	cmd.Args = argv
-	cmd.Env = environment(s.locks)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = s.i.stdin, s.i.stdout, s.i.stderr // files, which it gets as they are
+	cmd.Env = s.env
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = s.stdin, s.stdout, s.stderr // files, which it gets as they are
 	s.group = newGroup(cmd, s.guard)
-	s.suspended, s.done = make(chan struct{}), make(chan error, 1)
+	s.suspended, s.done = make(chan struct{}), make(chan status, 1)
 	started := make(chan error, 1)
 	go func() { // ends with the command
 		// The kernel ends the command with the thread that has started it, see newGroup. So that
@@ -152,32 +158,16 @@ func (s *supervisor) awaitDescendants() {
 func (s *supervisor) end() {
 	if refused := s.group.kill(); len(refused) > 0 && !s.refused {
 		s.refused = true
-		s.i.warnf("this user may not end process %v: it keeps running without the lock", refused)
+		s.warnf("this user may not end process %v: it keeps running without the lock", refused)
 	}
 }
 
-// lockVariable matches what environment sets. If it is inherited, it is another lock's.
-var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK)(_[0-9]+)?=`)
-
-// environment is that of the command.
-func environment(locks []*holdfast.Lock) []string {
-	env := slices.DeleteFunc(os.Environ(), lockVariable.MatchString)
-	add := func(suffix string, lock *holdfast.Lock) {
-		env = append(env, "HOLDFAST_KEY"+suffix+"="+lock.Key(), "HOLDFAST_OWNER"+suffix+"="+lock.Owner())
-		if lock.Token() != 0 {
-			env = append(env, "HOLDFAST_TOKEN"+suffix+"="+strconv.FormatInt(int64(lock.Token()), 10))
-		}
-		if len(lock.Slots()) > 0 {
-			env = append(env, "HOLDFAST_SLOT"+suffix+"="+strconv.Itoa(lock.Slot()))
+// notifyUnlessIgnored has signals sent to a channel, but not those that are ignored, as nohup has it: the command
+// will ignore them, too.
+func notifyUnlessIgnored(to chan<- os.Signal, signals []os.Signal) {
+	for _, sig := range signals {
+		if !signal.Ignored(sig) {
+			signal.Notify(to, sig)
 		}
 	}
-	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
-		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
-	}
-	if add("", locks[0]); len(locks) > 1 {
-		for n, lock := range locks {
-			add("_"+strconv.Itoa(n+1), lock)
-		}
-	}
-	return env
 }

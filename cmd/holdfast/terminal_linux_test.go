@@ -11,7 +11,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -348,27 +347,5 @@ func TestTerminalOutput(t *testing.T) {
 		s.see("status 127")
 		s.enter("word")
 		s.see("got word")
-	})
-}
-
-// A command may take its time to put the terminal in order, and then stop itself by SIGSTOP.
-func TestForTerminal(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := &group{id: unix.Getpgrp()}
-		expect := func(want bool, sig syscall.Signal, when string) {
-			t.Helper()
-			if got := g.forTerminal(sig); got != want {
-				t.Errorf("%v %s: %v", sig, when, got)
-			}
-		}
-		expect(true, syscall.SIGTSTP, "at any time")
-		expect(false, syscall.SIGSTOP, "by somebody else")
-		g.noteAsked()
-		time.Sleep(askedTime / 2)
-		expect(true, syscall.SIGSTOP, "after Ctrl-Z")
-		expect(false, syscall.SIGSTOP, "once more")
-		g.noteAsked()
-		time.Sleep(askedTime)
-		expect(false, syscall.SIGSTOP, "long after a Ctrl-Z that was ignored")
 	})
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -32,9 +33,6 @@ func visible(r rune) bool {
 type advice string
 
 func (a advice) Error() string { return string(a) }
-
-// shown is how a text of others appears in a message.
-func (i *invocation) shown(text string) string { return plainText(i.hide(text)) }
 
 // plainText returns a text on one line, with all that is not seen as it stands written as Go does ("\x1b").
 // Of a long one the middle is left out: its end often says why something has failed.
@@ -119,4 +117,22 @@ func escapeJSON(text []byte) string {
 		}
 	}
 	return b.String()
+}
+
+// shellQuote quotes a text without backslashes for bash, zsh and fish.
+func shellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
+
+// plainWord matches what no shell gives a meaning.
+var plainWord = regexp.MustCompile(`^[\pL\pN_:./@%+,-]+$`)
+
+// shellWord returns text as it must be typed in a shell.
+func shellWord(text string) string {
+	switch {
+	case plainWord.MatchString(text):
+		return text
+	case utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !visible(r) }):
+		return shellQuote(text)
+	}
+	quoted := strconv.Quote(text)
+	return "$'" + strings.ReplaceAll(quoted[1:len(quoted)-1], "'", `\'`) + "'"
 }

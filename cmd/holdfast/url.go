@@ -73,7 +73,6 @@ var (
 	errAt       = advice("it cannot be read: write % / ? # @ in a user or password as %25 %2F %3F %23 %40, or use --password-file")
 	errSlashes  = advice("its scheme must be followed by ://, as in redis://host:port")
 	errEmpty    = advice("it is empty: is the variable set that it comes from?")
-	errQuote    = advice("it has a quote at one end only")
 	errHosts    = advice("its host and port cannot be read: redis://host:port")
 	errOneHost  = advice("this scheme takes one host; see redis+sentinel:// and redis+cluster://")
 	errMaster   = advice("the name of the master is missing: redis+sentinel://host:port,host:port/MASTER")
@@ -126,21 +125,6 @@ func splitScheme(raw string) (scheme, rest string, err error) {
 		return "", "", errSlashes
 	}
 	return "redis", strings.TrimPrefix(raw, "//"), nil
-}
-
-// unquote takes the quotes off that env files keep, and blanks, which include a byte order mark.
-func unquote(text string) (string, error) {
-	text = strings.TrimFunc(text, isBlank)
-	for _, quote := range []string{`"`, `'`} {
-		before, after := strings.HasPrefix(text, quote), strings.HasSuffix(text, quote)
-		switch {
-		case before && after && len(text) > 1:
-			return strings.TrimFunc(text[1:len(text)-1], isBlank), nil
-		case before || after:
-			return "", errQuote
-		}
-	}
-	return text, nil
 }
 
 // parseTarget reads a URL, and completes it with a.
@@ -271,8 +255,6 @@ func singleTarget(p parts, secured *tls.Config) (t target, err error) {
 	}
 	return target{name: addrs[0], network: "tcp", addrs: addrs, db: o.DB, tls: secured, login: p.login, options: o}, nil
 }
-
-func isNumber(text string) bool { _, err := strconv.Atoi(text); return err == nil }
 
 func unixTarget(rest string, a access) (t target, err error) {
 	if a.tls != nil {

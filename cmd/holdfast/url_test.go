@@ -44,21 +44,21 @@ func TestPasswords(t *testing.T) {
 // A server that is known by its address is believed if its certificate is for the name in the URL.
 func TestCertificateForName(t *testing.T) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	must(t, err)
+	mustUrl(t, err)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), DNSNames: []string{"redis.example"}, NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	must(t, err)
+	mustUrl(t, err)
 	root, err := x509.ParseCertificate(der)
-	must(t, err)
+	mustUrl(t, err)
 	pool := x509.NewCertPool()
 	pool.AddCert(root)
 
 	own := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{own}})
-	must(t, err)
+	mustUrl(t, err)
 	defer func() { _ = listener.Close() }()
 	go func() { // ends with the listener
 		for {
@@ -81,5 +81,38 @@ func TestCertificateForName(t *testing.T) {
 		if conn != nil {
 			_ = conn.Close()
 		}
+	}
+}
+
+// Servers are named as other tools name them, and as env files leave it.
+func TestURLsAsTyped(t *testing.T) {
+	for typed, want := range map[string]string{
+		"localhost:6379": "localhost:6379", "localhost": "localhost:6379", ":7000": "localhost:7000", "redis:7000/2": "redis:7000",
+		"10.0.0.1": "10.0.0.1:6379", "[::1]:7000": "[::1]:7000", "user:pass@host:7000": "host:7000", "//host:7000": "host:7000",
+		"REDIS://Host:7000/1": "Host:7000", "Rediss://host": "host:6379", "valkey://host": "host:6379", "VALKEYS://host:1": "host:1",
+		"Redis+Sentinel://a:1,b:2/Shop": "a:1,b:2/Shop", "Redis+Cluster://a,b": "a:6379,b:6379",
+		`"redis://host:7000"`: "host:7000", "'redis://host:7000/0'": "host:7000", " \"redis://host:7000\"\r\n": "host:7000", `"host:7000"`: "host:7000",
+		"/run/redis.sock": "/run/redis.sock", "unix:/run/redis.sock": "/run/redis.sock", "UNIX:///run/Redis.sock": "/run/Redis.sock",
+		"redis+socket:///run/redis.sock": "/run/redis.sock",
+	} {
+		got, err := parseTarget(typed, access{})
+		if err != nil || got.name != want {
+			t.Errorf("%q: %q, %v; want %q", typed, got.name, err, want)
+		}
+	}
+	for typed, want := range map[string]error{
+		"": errEmpty, " ": errEmpty, `""`: errEmpty, `"redis://host`: errQuote, `redis://host'`: errQuote, "http://host": errScheme, "redis:/host:1": errSlashes,
+		"redis:host:6379": errSlashes, "redis//host": errSlashes, "host:port": errHosts, "a:1,b:2": errOneHost, "host 6379": errHosts, "host:70000": errHosts,
+	} {
+		if got, err := parseTarget(typed, access{}); err != want { //nolint:errorlint // these are wrapped nowhere
+			t.Errorf("%q: %+v, %v; want %v", typed, got.name, err, want)
+		}
+	}
+}
+
+func mustUrl(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"strconv"
+	"strings"
+	"unicode"
 )
 
 func parseNumber(text string) (int, error) {
@@ -39,3 +41,26 @@ func parsePath(text string) (string, error) {
 
 // optional returns a pointer to a parsed value, for flags where 0 differs from not given.
 func optional[T any](v T, err error) (*T, error) { return &v, err }
+
+// errQuote is the error of [Unquote].
+var errQuote = advice("it has a quote at one end only")
+
+// unquote takes the quotes off that env files keep, and blanks, which include a byte order mark.
+func unquote(text string) (string, error) {
+	text = strings.TrimFunc(text, isBlank)
+	for _, quote := range []string{`"`, `'`} {
+		before, after := strings.HasPrefix(text, quote), strings.HasSuffix(text, quote)
+		switch {
+		case before && after && len(text) > 1:
+			return strings.TrimFunc(text[1:len(text)-1], isBlank), nil
+		case before || after:
+			return "", errQuote
+		}
+	}
+	return text, nil
+}
+
+func isNumber(text string) bool { _, err := strconv.Atoi(text); return err == nil }
+
+// isBlank reports whether r is white space or has no width, as a byte order mark.
+func isBlank(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }

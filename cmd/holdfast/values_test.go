@@ -8,32 +8,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// Servers are named as other tools name them, and as env files leave it.
-func TestURLsAsTyped(t *testing.T) {
-	for typed, want := range map[string]string{
-		"localhost:6379": "localhost:6379", "localhost": "localhost:6379", ":7000": "localhost:7000", "redis:7000/2": "redis:7000",
-		"10.0.0.1": "10.0.0.1:6379", "[::1]:7000": "[::1]:7000", "user:pass@host:7000": "host:7000", "//host:7000": "host:7000",
-		"REDIS://Host:7000/1": "Host:7000", "Rediss://host": "host:6379", "valkey://host": "host:6379", "VALKEYS://host:1": "host:1",
-		"Redis+Sentinel://a:1,b:2/Shop": "a:1,b:2/Shop", "Redis+Cluster://a,b": "a:6379,b:6379",
-		`"redis://host:7000"`: "host:7000", "'redis://host:7000/0'": "host:7000", " \"redis://host:7000\"\r\n": "host:7000", `"host:7000"`: "host:7000",
-		"/run/redis.sock": "/run/redis.sock", "unix:/run/redis.sock": "/run/redis.sock", "UNIX:///run/Redis.sock": "/run/Redis.sock",
-		"redis+socket:///run/redis.sock": "/run/redis.sock",
-	} {
-		got, err := parseTarget(typed, access{})
-		if err != nil || got.name != want {
-			t.Errorf("%q: %q, %v; want %q", typed, got.name, err, want)
-		}
-	}
-	for typed, want := range map[string]error{
-		"": errEmpty, " ": errEmpty, `""`: errEmpty, `"redis://host`: errQuote, `redis://host'`: errQuote, "http://host": errScheme, "redis:/host:1": errSlashes,
-		"redis:host:6379": errSlashes, "redis//host": errSlashes, "host:port": errHosts, "a:1,b:2": errOneHost, "host 6379": errHosts, "host:70000": errHosts,
-	} {
-		if got, err := parseTarget(typed, access{}); err != want { //nolint:errorlint // these are wrapped nowhere
-			t.Errorf("%q: %+v, %v; want %v", typed, got.name, err, want)
-		}
-	}
-}
-
 // An env file keeps the quotes of a value. One without a value is as none.
 func TestURLInEnvironment(t *testing.T) {
 	server := redistest.Start(t)

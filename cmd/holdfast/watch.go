@@ -263,7 +263,7 @@ func (w *watcher) draw(f *os.File, first bool) error {
 		elide(quoteCell(w.i.operands[0]), width/2), time.Now().Format(time.TimeOnly), w.i.every)}, w.rows(width)...)
 	for _, s := range w.servers {
 		if text := w.failed[s.name]; text != "" {
-			lines = slices.Insert(lines, 1, s.name+": "+w.i.shown(text))
+			lines = slices.Insert(lines, 1, s.name+": "+w.i.secrets.shown(text))
 		}
 	}
 	lines = slices.Insert(lines, 1, w.wrap(w.warnings, width)...)
@@ -289,7 +289,7 @@ func (w *watcher) draw(f *os.File, first bool) error {
 // wrap breaks messages into lines of at most width columns.
 func (w *watcher) wrap(messages []string, width int) (lines []string) {
 	for _, text := range messages {
-		for text = w.i.shown(text); text != ""; {
+		for text = w.i.secrets.shown(text); text != ""; {
 			line := cmp.Or(cut(text, width), text)
 			lines, text = append(lines, line), text[len(line):]
 		}
