@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // breakJSON is what break prints.
@@ -31,10 +32,10 @@ func breakLock(ctx context.Context, i *invocation) error {
 			i.warnAll(i.searchLock(ctx, s, key).notes())
 		}
 		if i.json {
-			return errors.Join(err, i.printJSON(breakJSON{s.name, key, i.owner, err == nil, newExactJSON(key, i.owner)}))
+			return errors.Join(err, i.printJSON(breakJSON{s.Name, key, i.owner, err == nil, newExactJSON(key, i.owner)}))
 		}
 		if err == nil {
-			_, err = fmt.Fprintf(i.stdout, "broken: %s, held by %s\n", quoteWord(key), quoteWord(i.owner))
+			_, err = fmt.Fprintf(i.stdout, "broken: %s, held by %s\n", display.QuoteWord(key), display.QuoteWord(i.owner))
 		}
 		return err
 	})

@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // completion is the command of that name.
@@ -112,11 +114,11 @@ func bashCompletion() string {
 	var cases strings.Builder
 	for _, c := range commands() {
 		fmt.Fprintf(&cases, "\t%s) flags=%s operands=%s ;;\n", c.name,
-			shellQuote(strings.Join(flagNames(c.flags), " ")), shellQuote(strings.Join(operandChoices(c), " ")))
+			display.ShellQuote(strings.Join(flagNames(c.flags), " ")), display.ShellQuote(strings.Join(operandChoices(c), " ")))
 	}
 	files, others := valueFlags()
 	return fmt.Sprintf(bashScript, ":"+strings.Join(files, " | :"), ":"+strings.Join(others, " | :"),
-		shellQuote(strings.Join(commandNames(), " ")), cases.String(), strings.Join(flagNames(commonFlags()), " "))
+		display.ShellQuote(strings.Join(commandNames(), " ")), cases.String(), strings.Join(flagNames(commonFlags()), " "))
 }
 
 // zshScript works both when it is sourced and as the file _holdfast in $fpath.
@@ -155,12 +157,12 @@ fi
 func zshCompletion() string {
 	var names, cases strings.Builder
 	for _, c := range commands() {
-		names.WriteString("\n\t\t" + shellQuote(c.name+":"+c.summary))
+		names.WriteString("\n\t\t" + display.ShellQuote(c.name+":"+c.summary))
 		operands := "*: :()" // with a message in place of the empty list, zsh would not insert flags
 		if choices := operandChoices(c); choices != nil {
 			operands = "2: :(" + strings.Join(choices, " ") + ")"
 		}
-		fmt.Fprintf(&cases, "\t%s) specs+=(%s%s) ;;\n", c.name, shellQuote(operands), zshFlags(c.flags))
+		fmt.Fprintf(&cases, "\t%s) specs+=(%s%s) ;;\n", c.name, display.ShellQuote(operands), zshFlags(c.flags))
 	}
 	files, others := valueFlags()
 	return fmt.Sprintf(zshScript, strings.Join(slices.Concat(files, others), " | "), names.String(), zshFlags(commonFlags()), cases.String())
@@ -178,7 +180,7 @@ func zshFlags(flags []flagSpec) string {
 		case fileValue:
 			value = ":" + f.value + ":_files"
 		}
-		b.WriteString("\n\t\t" + shellQuote("*--"+f.name+equals+"["+escape.Replace(f.summary)+"]"+value))
+		b.WriteString("\n\t\t" + display.ShellQuote("*--"+f.name+equals+"["+escape.Replace(f.summary)+"]"+value))
 	}
 	return b.String()
 }
@@ -232,15 +234,15 @@ func fishCompletion() string {
 			case fileValue:
 				value = " -r -F"
 			}
-			fmt.Fprintf(&b, "complete -c holdfast -n '%s' -l %s%s -d %s\n", condition, f.name, value, shellQuote(f.summary))
+			fmt.Fprintf(&b, "complete -c holdfast -n '%s' -l %s%s -d %s\n", condition, f.name, value, display.ShellQuote(f.summary))
 		}
 	}
 	addFlags("not __holdfast_in --", commonFlags())
 	for _, c := range commands() {
-		fmt.Fprintf(&b, "complete -c holdfast -n '__holdfast_in none' -a %s -d %s\n", c.name, shellQuote(c.summary))
+		fmt.Fprintf(&b, "complete -c holdfast -n '__holdfast_in none' -a %s -d %s\n", c.name, display.ShellQuote(c.summary))
 		addFlags("__holdfast_in "+c.name, c.flags)
 		if choices := operandChoices(c); choices != nil {
-			fmt.Fprintf(&b, "complete -c holdfast -n '__holdfast_in %s' -a %s\n", c.name, shellQuote(strings.Join(choices, " ")))
+			fmt.Fprintf(&b, "complete -c holdfast -n '__holdfast_in %s' -a %s\n", c.name, display.ShellQuote(strings.Join(choices, " ")))
 		}
 	}
 	return b.String()

@@ -96,7 +96,7 @@ func TestPasswordSources(t *testing.T) {
 			i := newInvocation(nil, nil, nil)
 			must(t, i.parse(args))
 			for _, got := range i.targets {
-				if got.user != test.user || got.password != test.password || i.secrets.redact(test.password) != "***" {
+				if got.User != test.user || got.Password != test.password || i.secrets.Redact(test.password) != "***" {
 					t.Errorf("%s, %+v: %+v", url, test, got)
 				}
 			}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // cycleJSON is a cycle of waits.
@@ -59,7 +61,7 @@ func (i *invocation) printNoDeadlocks(ctx context.Context, s *server) error {
 
 func (i *invocation) printCycle(s *server, n int, cycle []holdfast.DeadlockWait) error {
 	if i.json {
-		line := cycleJSON{Server: s.name}
+		line := cycleJSON{Server: s.Name}
 		for _, w := range cycle {
 			line.Cycle = append(line.Cycle, edgeJSON{w.Holder, w.Owner, w.Key, w.WaitsFor, w.Since, w.WaitingSince, newExactJSON(w.Key, w.Owner)})
 		}
@@ -71,7 +73,7 @@ func (i *invocation) printCycle(s *server, n int, cycle []holdfast.DeadlockWait)
 	rows := [][]string{{"HOLDER", "HOLDS", "WAITS FOR", "FOR", "OWNER"}}
 	for _, w := range cycle {
 		waits := max(0, time.Since(w.WaitingSince)) // by two clocks
-		rows = append(rows, []string{quoteCell(w.Holder), quoteCell(w.Key), quoteCell(w.WaitsFor), short(waits), quoteCell(w.Owner)})
+		rows = append(rows, []string{display.QuoteCell(w.Holder), display.QuoteCell(w.Key), display.QuoteCell(w.WaitsFor), short(waits), display.QuoteCell(w.Owner)})
 	}
-	return table(i.stdout, rows)
+	return terminal.Table(i.stdout, rows)
 }

@@ -6,6 +6,9 @@ import (
 	"slices"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // diagnoseAnswers is how many slow answers doctor waits for.
@@ -24,7 +27,7 @@ func doctor(ctx context.Context, i *invocation) error {
 		if err != nil {
 			return err
 		}
-		cause := i.adviseOnSentinel(ctx, s.target, d)
+		cause := i.adviseOnSentinel(ctx, s.Target, d)
 		if err := i.printDiagnosis(d); err != nil {
 			return err
 		}
@@ -39,14 +42,14 @@ func doctor(ctx context.Context, i *invocation) error {
 }
 
 // adviseOnSentinel returns the URL to use if t is a Sentinel, and then removes the library's advice for programs from d.
-func (i *invocation) adviseOnSentinel(ctx context.Context, t target, d *holdfast.Diagnosis) advice {
+func (i *invocation) adviseOnSentinel(ctx context.Context, t connect.Target, d *holdfast.Diagnosis) display.Advice {
 	n := slices.IndexFunc(d.Findings, func(f holdfast.Finding) bool { return f.Check == "role" && f.Level == holdfast.DiagnosisBad })
-	if n < 0 || t.kind == sentinelSet {
+	if n < 0 || t.Kind == connect.SentinelSet {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, i.timeout)
 	defer cancel()
-	cause := t.probeForSentinel(ctx, i.secrets)
+	cause := t.ProbeForSentinel(ctx, i.secrets)
 	if cause != "" {
 		d.Findings[n].Text = "It is a Sentinel, which keeps no keys."
 	}
@@ -56,7 +59,7 @@ func (i *invocation) adviseOnSentinel(ctx context.Context, t target, d *holdfast
 func (i *invocation) printDiagnosis(d *holdfast.Diagnosis) error {
 	if i.json {
 		for _, f := range d.Findings {
-			f.Server, f.Text = i.secrets.redact(f.Server), i.secrets.redact(f.Text)
+			f.Server, f.Text = i.secrets.Redact(f.Server), i.secrets.Redact(f.Text)
 			if err := i.printJSON(f); err != nil {
 				return err
 			}
@@ -65,10 +68,10 @@ func (i *invocation) printDiagnosis(d *holdfast.Diagnosis) error {
 	}
 	var rows [][]string
 	for _, f := range d.Findings {
-		rows = append(rows, []string{f.Level.String(), i.secrets.shown(f.Server), quoteCell(f.Check), i.secrets.shown(f.Text)})
+		rows = append(rows, []string{f.Level.String(), i.secrets.Shown(f.Server), display.QuoteCell(f.Check), i.secrets.Shown(f.Text)})
 	}
 	colours := map[string]string{"ok": green, "warning": yellow, "bad": red}
-	for n, line := range align(rows) {
+	for n, line := range terminal.Align(rows) {
 		level := rows[n][0]
 		_, err := fmt.Fprintln(i.stdout, i.paint(colours[level], level)+line[len(level):])
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // Exit codes. They are part of the interface; "run" also passes on those of its command.
@@ -58,11 +59,11 @@ func signalled(sig os.Signal) error {
 func usage(format string, args ...any) error {
 	for n, arg := range args {
 		switch arg := arg.(type) {
-		case advice:
+		case display.Advice:
 		case string:
-			args[n] = hideTyped(arg)
+			args[n] = display.HideTyped(arg)
 		case error:
-			args[n] = advice(hideTyped(arg.Error()))
+			args[n] = display.Advice(display.HideTyped(arg.Error()))
 		}
 	}
 	return &exitError{code: exitUsage, err: fmt.Errorf(format+` (see "holdfast help")`, args...), advised: true}

@@ -4,6 +4,9 @@ import (
 	"errors"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/cron"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 // Placeholders that the parser or the completion treats specially.
@@ -50,41 +53,53 @@ take the lock on most of the servers, and other commands query each in turn.`,
 		name: "password-file", value: fileValue, summary: "read the password from a file",
 		details: `The first password found is used: in --url, in this file, in $REDIS_URL, in
 $REDISCLI_AUTH, in $VALKEYCLI_AUTH. Other users can see --url in the process list.`,
-		set: func(i *invocation, text string) (err error) { i.access.passwordFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.access.PasswordFile, err = input.ParsePath(text)
+			return err
+		},
 	}, {
 		name: "tls", summary: "use TLS whatever the URL says, as the next five flags also do",
-		set: func(i *invocation, text string) (err error) { i.access.tls, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.TLS, err = input.ParseBool(text); return err },
 	}, {
 		name: "cacert", value: fileValue, summary: "trust these CA certificates (PEM) in place of the system's",
-		set: func(i *invocation, text string) (err error) { i.access.caFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) { i.access.CAFile, err = input.ParsePath(text); return err },
 	}, {
 		name: "cert", value: fileValue, summary: "the client certificate (PEM)",
-		set: func(i *invocation, text string) (err error) { i.access.certFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.access.CertFile, err = input.ParsePath(text)
+			return err
+		},
 	}, {
 		name: "key", value: fileValue, summary: "the private key of --cert, unless that file contains it",
-		set: func(i *invocation, text string) (err error) { i.access.keyFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.access.KeyFile, err = input.ParsePath(text)
+			return err
+		},
 	}, {
 		name: "sni", value: "NAME", summary: "the server's name, for TLS and for checking its certificate (default: the URL's)",
-		set: func(i *invocation, text string) error { i.access.sni = text; return nil },
+		set: func(i *invocation, text string) error { i.access.SNI = text; return nil },
 	}, {
 		name: "insecure", summary: "do not check the server's certificate, so that anybody on the way can pose as it",
-		set: func(i *invocation, text string) (err error) { i.access.insecure, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.access.Insecure, err = input.ParseBool(text)
+			return err
+		},
 	}, {
 		name: "timeout", value: durationValue, summary: "how long to wait for a reply (default 5s)",
 		details: "If a command finds nothing, it searches for similar keys for at most half of this.",
-		set:     func(i *invocation, text string) (err error) { i.timeout, err = parseDuration(text); return err },
+		set:     func(i *invocation, text string) (err error) { i.timeout, err = input.ParseDuration(text); return err },
 	}, {
 		name: "json", summary: "print one JSON object per line",
 		details: `Durations are in milliseconds, and empty fields are omitted. A key or owner that is
 not UTF-8 is also given exactly, in key_base64 or owner_base64.`,
-		set: func(i *invocation, text string) (err error) { i.json, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.json, err = input.ParseBool(text); return err },
 	}}
 }
 
 func watchFlags() []flagSpec {
 	return []flagSpec{{
 		name: "every", value: durationValue, summary: "the time between polls (default 1s)",
-		set: func(i *invocation, text string) (err error) { i.every, err = parseDuration(text); return err },
+		set: func(i *invocation, text string) (err error) { i.every, err = input.ParseDuration(text); return err },
 	}}
 }
 
@@ -98,7 +113,7 @@ func breakFlags() []flagSpec {
 func doctorFlags() []flagSpec {
 	return []flagSpec{{
 		name: "fence", summary: "report it as bad if fencing tokens would not work",
-		set: func(i *invocation, text string) (err error) { i.fence, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.fence, err = input.ParseBool(text); return err },
 	}}
 }
 
@@ -110,12 +125,12 @@ whose records have expired, is not listed. Those of --tick expire after a day, o
 the period if that is longer. On a majority, most servers must reply, and the latest
 success that any of them has counts.`,
 		set: func(i *invocation, text string) (err error) {
-			i.maxAge, err = optional(parseDuration(text))
+			i.maxAge, err = input.Optional(input.ParseDuration(text))
 			return err
 		},
 	}, {
 		name: "scan", summary: "scan all keys, however many there are",
-		set: func(i *invocation, text string) (err error) { i.scan, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.scan, err = input.ParseBool(text); return err },
 	}}
 }
 
@@ -123,11 +138,11 @@ success that any of them has counts.`,
 func holderFlags() []flagSpec {
 	return []flagSpec{{
 		name: "ttl", value: durationValue, summary: "the lease: how long the lock stays if this host dies (default 30s)",
-		set: func(i *invocation, text string) (err error) { i.ttl, err = parseDuration(text); return err },
+		set: func(i *invocation, text string) (err error) { i.ttl, err = input.ParseDuration(text); return err },
 	}, {
 		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost",
 		details: "Default: 5s, or a third of the TTL if that is shorter.",
-		set:     func(i *invocation, text string) (err error) { i.grace, err = parseNonNegative(text); return err },
+		set:     func(i *invocation, text string) (err error) { i.grace, err = input.ParseNonNegative(text); return err },
 	}, {
 		name: "holder", value: "NAME", summary: "the name that others see as the holder",
 		details: "Default: the host name, the process ID and four hex digits.",
@@ -138,15 +153,15 @@ func holderFlags() []flagSpec {
 	}, {
 		name: "durable", summary: "for a majority: its servers lose nothing in a restart",
 		details: "That takes appendonly yes and appendfsync always.",
-		set:     func(i *invocation, text string) (err error) { i.durable, err = parseBool(text); return err },
+		set:     func(i *invocation, text string) (err error) { i.durable, err = input.ParseBool(text); return err },
 	}, {
 		name: "longest-ttl", value: durationValue, summary: "for a majority: the longest TTL that anybody uses on its servers",
-		set: func(i *invocation, text string) (err error) { i.longest, err = parseDuration(text); return err },
+		set: func(i *invocation, text string) (err error) { i.longest, err = input.ParseDuration(text); return err },
 	}, {
 		name: "node-timeout", value: durationValue, summary: "for a majority: how long one server may take to reply, connecting included",
 		details: "Default: 500ms, or a tenth of the TTL if that is shorter; up to three times that\nfor servers that are far away.",
 		set: func(i *invocation, text string) (err error) {
-			i.nodeTimeout, err = optional(parseDuration(text))
+			i.nodeTimeout, err = input.Optional(input.ParseDuration(text))
 			return err
 		},
 	}}
@@ -174,19 +189,22 @@ func leadFlags() []flagSpec {
 func runFlags() []flagSpec {
 	return append([]flagSpec{{
 		name: "wait", value: durationValue, summary: "how long to wait for the lock; 0 tries once (default: forever)",
-		set: func(i *invocation, text string) (err error) { i.wait, err = parseNonNegative(text); return err },
+		set: func(i *invocation, text string) (err error) { i.wait, err = input.ParseNonNegative(text); return err },
 	}, {
 		name: "conflict-exit-code", value: "N", summary: "the exit code if the lock is not acquired (default 75)",
-		set: func(i *invocation, text string) (err error) { i.conflict, err = parseExitCode(text); return err },
+		set: func(i *invocation, text string) (err error) { i.conflict, err = input.ParseExitCode(text); return err },
 	}, {
 		name: "quiet", summary: "print nothing if somebody else holds the lock, so that cron sends no mail",
-		set: func(i *invocation, text string) (err error) { i.quiet, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.quiet, err = input.ParseBool(text); return err },
 	}, {
 		name: "limit", value: "N", summary: "take one of N places (1 to 1000) instead of an exclusive lock",
-		set: func(i *invocation, text string) (err error) { i.limit, err = optional(parseNumber(text)); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.limit, err = input.Optional(input.ParseNumber(text))
+			return err
+		},
 	}, {
 		name: "shared", summary: "take a read lock, which other readers can hold at the same time",
-		set: func(i *invocation, text string) (err error) { i.shared, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.shared, err = input.ParseBool(text); return err },
 	}, {
 		name: "cron", value: "EXPR", summary: "run once per planned time, however many hosts start the job",
 		details: `EXPR has the five fields of crontab, or is a name such as @daily. A call belongs to
@@ -197,23 +215,26 @@ that were missed or found the lock held.`,
 		set: func(i *invocation, text string) error { i.cron = &text; return nil },
 	}, {
 		name: "tz", value: "ZONE", summary: "the time zone of --cron, such as Europe/Berlin (default: $CRON_TZ, or this host's)",
-		set: func(i *invocation, text string) (err error) { i.zone, err = parseZone(text); return err },
+		set: func(i *invocation, text string) (err error) { i.zone, err = cron.ParseZone(text); return err },
 	}, {
 		name: "tick", value: durationValue, summary: "run once per period, instead of --cron",
 		details: `A call belongs to the nearest multiple of the period, in UTC and by the server's
 clock, and takes the lock KEY:tick:TIME. The exit code is 75 at once if that tick is
 running or has succeeded. Runs of different ticks may overlap. Do not start the job
 halfway between two ticks, such as at 12:00 UTC with 1d. --wait waits only for the server.`,
-		set: func(i *invocation, text string) (err error) { i.tick, err = optional(parseDuration(text)); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.tick, err = input.Optional(input.ParseDuration(text))
+			return err
+		},
 	}, {
 		name: "min-hold", value: durationValue, summary: "keep the lock at least this long, even if the command exits sooner",
 		details: "--limit 20 --min-hold 1m allows 20 runs a minute.",
-		set:     func(i *invocation, text string) (err error) { i.minHold, err = parseDuration(text); return err },
+		set:     func(i *invocation, text string) (err error) { i.minHold, err = input.ParseDuration(text); return err },
 	}, {
 		name: "fence", summary: "get a fencing token with the lock",
 		details: `Tokens keep growing even if the server loses its data. On one server the counter
 expires after a week without a grant. Services that take the same lock with an older
 holdfast need fencing.ClockFloor, or their tokens then restart at 1.`,
-		set: func(i *invocation, text string) (err error) { i.fence, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) { i.fence, err = input.ParseBool(text); return err },
 	}}, holderFlags()...)
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // kindOf sums up the holders of a lock: all places that they have, and the smallest of their limits,
@@ -68,7 +69,7 @@ func holderRows(holders []holdfast.HolderInfo) [][]string {
 		if h.Token != 0 {
 			token = strconv.FormatInt(int64(h.Token), 10)
 		}
-		rows = append(rows, []string{listCell(slots), quoteCell(h.Owner), ttlText(h.TTL), token, listCell(told)})
+		rows = append(rows, []string{listCell(slots), display.QuoteCell(h.Owner), ttlText(h.TTL), token, listCell(told)})
 	}
 	return rows
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // inspectJSON is what inspect prints.
@@ -47,7 +49,7 @@ func inspect(ctx context.Context, i *invocation) error {
 			q = i.searchLock(ctx, s, info.Key)
 		}
 		if i.json {
-			line := newInspectJSON(s.name, info)
+			line := newInspectJSON(s.Name, info)
 			line.FullKey, line.Similar, line.Incomplete = i.prefix+info.Key, q.similar, q.incomplete
 			return i.printJSON(line)
 		}
@@ -69,18 +71,18 @@ func newInspectJSON(server string, info holdfast.LockInfo) inspectJSON {
 
 // printLock writes a lock and its waiters for readers. q is the search for a free lock.
 func (i *invocation) printLock(info holdfast.LockInfo, q *search) error {
-	rows := [][]string{{"KEY", quoteCell(info.Key)}}
+	rows := [][]string{{"KEY", display.QuoteCell(info.Key)}}
 	var told [][]string
 	switch kind := kindOf(info); {
 	case info.Free():
 		rows = append(rows, i.freeRows(q)...)
 	case kind.Exclusive():
-		rows = append(rows, []string{"HOLDER", quoteCell(info.Holder)}, []string{"OWNER", quoteCell(info.Owner)},
+		rows = append(rows, []string{"HOLDER", display.QuoteCell(info.Holder)}, []string{"OWNER", display.QuoteCell(info.Owner)},
 			[]string{"TTL", ttlText(info.TTL)})
 		told = details(info.Holders[0])
 	default:
 		rows = append(rows, []string{"HOLDERS", fmt.Sprintf("%d (%s)", len(info.Holders), kindText(kind))})
-		if err := cmp.Or(table(i.stdout, rows), table(i.stdout, holderRows(info.Holders))); err != nil {
+		if err := cmp.Or(terminal.Table(i.stdout, rows), terminal.Table(i.stdout, holderRows(info.Holders))); err != nil {
 			return err
 		}
 		rows = nil
@@ -89,10 +91,10 @@ func (i *invocation) printLock(info holdfast.LockInfo, q *search) error {
 		rows = append(rows, []string{"TOKEN", strconv.FormatInt(int64(info.Token), 10)})
 	}
 	rows = append(append(rows, told...), []string{"WAITERS", strconv.Itoa(len(info.Waiters))})
-	if err := table(i.stdout, rows); err != nil || len(info.Waiters) == 0 {
+	if err := terminal.Table(i.stdout, rows); err != nil || len(info.Waiters) == 0 {
 		return err
 	}
-	return table(i.stdout, waiterRows(info))
+	return terminal.Table(i.stdout, waiterRows(info))
 }
 
 // freeRows says where inspect has found no holder, and what may have been meant.
@@ -104,7 +106,7 @@ func (i *invocation) freeRows(q *search) [][]string {
 	case q.incomplete != "":
 		holder = i.paint(yellow, "nobody: the lock is free under this exact key")
 	}
-	rows := [][]string{{"CHECKED", quoteWord(q.prefix+q.text) + " " + q.server.place()}, {"HOLDER", holder}}
+	rows := [][]string{{"CHECKED", display.QuoteWord(q.prefix+q.text) + " " + q.server.place()}, {"HOLDER", holder}}
 	for _, text := range q.descriptions() {
 		rows = append(rows, []string{"SIMILAR", text})
 	}
@@ -123,9 +125,9 @@ func waiterRows(info holdfast.LockInfo) [][]string {
 	for n, w := range info.Waiters {
 		var holds []string
 		for _, key := range w.Holds {
-			holds = append(holds, quoteCell(key))
+			holds = append(holds, display.QuoteCell(key))
 		}
-		rows = append(rows, []string{strconv.Itoa(n + 1), quoteCell(w.Holder), short(w.Waited), listCell(holds), kindText(w.Kind)})
+		rows = append(rows, []string{strconv.Itoa(n + 1), display.QuoteCell(w.Holder), short(w.Waited), listCell(holds), kindText(w.Kind)})
 		exclusive = exclusive && w.Exclusive()
 	}
 	if exclusive {
@@ -142,13 +144,13 @@ func details(info holdfast.HolderInfo) (rows [][]string) {
 		rows = append(rows, []string{"SINCE", info.Since.Local().Format(time.RFC3339)})
 	}
 	if info.Host != "" {
-		rows = append(rows, []string{"HOST", quoteCell(info.Host)})
+		rows = append(rows, []string{"HOST", display.QuoteCell(info.Host)})
 	}
 	if info.PID != 0 {
 		rows = append(rows, []string{"PID", strconv.Itoa(info.PID)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(info.Labels)) {
-		rows = append(rows, []string{"LABEL", quoteCell(name) + "=" + quoteCell(info.Labels[name])})
+		rows = append(rows, []string{"LABEL", display.QuoteCell(name) + "=" + display.QuoteCell(info.Labels[name])})
 	}
 	return rows
 }

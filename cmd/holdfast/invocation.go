@@ -11,6 +11,10 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/cron"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 const (
@@ -38,13 +42,13 @@ type invocation struct {
 	argv     []string // what follows "--" of run and lead
 
 	urls    []string
-	targets []target // what urls mean
-	secrets secrets  // the passwords of the targets
+	targets []connect.Target // what urls mean
+	secrets display.Secrets  // the passwords of the targets
 	prefix  string
 	json    bool
 	timeout time.Duration
 
-	access accessFlags
+	access connect.AccessFlags
 
 	owner        string
 	ttl, longest time.Duration
@@ -168,7 +172,7 @@ func strayValue(previous *flagSpec, operand string) error {
 	case previous.value == "" && slices.Contains([]string{"true", "false"}, strings.ToLower(operand)):
 		return usage("--%[1]s %[2]s: write --%[1]s=%[2]s, or %[2]q would be one more KEY", previous.name, operand)
 	case previous.value == durationValue && previous.name != "max-age": // jobs are named "5min" too
-		if d, err := parseDuration(operand); err == nil && d > 0 {
+		if d, err := input.ParseDuration(operand); err == nil && d > 0 {
 			return usage("--%s: put a duration with spaces in quotes, or %q would be one more KEY", previous.name, operand)
 		}
 	}
@@ -183,7 +187,7 @@ func (i *invocation) check(dashes bool) error {
 		return usage("%s takes one KEY, then -- and the command", c.name)
 	case n > c.maxOperands:
 		return usage("%s: too many operands", c.name)
-	case n < c.minOperands && i.access.keyFile != "" && i.access.certFile == "":
+	case n < c.minOperands && i.access.KeyFile != "" && i.access.CertFile == "":
 		return usage("%s: the %s is missing: write it without --key, which is for TLS", c.name, c.operand)
 	case n < c.minOperands:
 		return usage("%s: the %s is missing", c.name, c.operand)
@@ -210,7 +214,7 @@ func (i *invocation) check(dashes bool) error {
 		if operand == "" {
 			return usage("%s: the %s is empty", c.name, c.operand)
 		}
-		if serverURL.MatchString(operand) {
+		if display.ServerURL.MatchString(operand) {
 			return usage("%s: the %s is the URL of a server: --url is missing before it", c.name, c.operand)
 		}
 	}
@@ -231,8 +235,8 @@ func (i *invocation) check(dashes bool) error {
 // It is valid, but names another lock than it seems to.
 func (i *invocation) warnOfWhiteSpace() {
 	warn := func(what, text string) {
-		if strings.TrimFunc(text, isBlank) != text {
-			i.warnf("warning: the %s %s starts or ends with an invisible character, which is part of the key", what, quoteCell(text))
+		if strings.TrimFunc(text, input.IsBlank) != text {
+			i.warnf("warning: the %s %s starts or ends with an invisible character, which is part of the key", what, display.QuoteCell(text))
 		}
 	}
 	warn("prefix", i.prefix)
@@ -255,7 +259,7 @@ func (i *invocation) resolveSchedule() error {
 	case i.tick != nil:
 		i.scheduled = holdfast.EachTick(*i.tick)
 	case i.cron != nil:
-		schedule, err := parseCron(*i.cron, i.zone)
+		schedule, err := cron.ParseCron(*i.cron, i.zone)
 		if err != nil {
 			return usage("--cron %q: %v", *i.cron, err)
 		}
@@ -271,25 +275,25 @@ func (i *invocation) resolveSchedule() error {
 
 // resolve makes targets of the URLs.
 func (i *invocation) resolve() error {
-	a, err := i.access.loadAccess(len(i.urls) == 0)
+	a, err := i.access.LoadAccess(len(i.urls) == 0)
 	if err != nil {
 		return usage("%v", err)
 	}
 	urls, place := i.urls, "URL %d"
 	if len(urls) == 0 {
 		urls, place = []string{os.Getenv("REDIS_URL")}, "$REDIS_URL"
-		if text, err := unquote(urls[0]); err == nil && text == "" {
+		if text, err := input.Unquote(urls[0]); err == nil && text == "" {
 			urls[0] = defaultURL
 		}
 	}
 	for n, raw := range urls {
-		t, err := parseTarget(raw, a)
+		t, err := connect.ParseTarget(raw, a)
 		if err != nil {
-			return usage("%s: %w", advice(strings.Replace(place, "%d", strconv.Itoa(n+1), 1)), err)
+			return usage("%s: %w", display.Advice(strings.Replace(place, "%d", strconv.Itoa(n+1), 1)), err)
 		}
 		i.targets = append(i.targets, t)
-		i.secrets.add(t.password)
-		i.secrets.add(t.sentinelPassword)
+		i.secrets.Add(t.Password)
+		i.secrets.Add(t.SentinelPassword)
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // jobJSON is a line of jobs.
@@ -83,7 +85,7 @@ func (i *invocation) checkMaxAge(all []holdfast.JobInfo) error {
 	var overdue []string
 	for _, job := range all {
 		if i.isOverdue(job) {
-			overdue = append(overdue, quoteWord(job.Key))
+			overdue = append(overdue, display.QuoteWord(job.Key))
 		}
 	}
 	if len(overdue) > 0 {
@@ -107,11 +109,11 @@ func (i *invocation) printJobs(s *server, all []holdfast.JobInfo) error {
 		for _, job := range all {
 			rows = append(rows, jobRow(job)[:len(rows[0])])
 		}
-		return table(i.stdout, rows)
+		return terminal.Table(i.stdout, rows)
 	}
 	for _, job := range all {
 		line := jobJSON{
-			Server: s.name, Key: job.Key, LastTick: job.LastTick.UTC(), Holder: job.Holder, Overdue: i.isOverdue(job),
+			Server: s.Name, Key: job.Key, LastTick: job.LastTick.UTC(), Holder: job.Holder, Overdue: i.isOverdue(job),
 			LastFailure: job.LastFailure.UTC(), exactJSON: newExactJSON(job.Key, ""),
 		}
 		if !job.LastTick.IsZero() {
@@ -133,12 +135,12 @@ func jobRow(job holdfast.JobInfo) []string {
 		age = short(-job.Age) + " in the future"
 	}
 	if job.Holder != "" {
-		holder = quoteCell(job.Holder)
+		holder = display.QuoteCell(job.Holder)
 	}
 	if !job.LastFailure.IsZero() {
 		failure = job.LastFailure.UTC().Format(time.RFC3339Nano)
 	}
-	return []string{quoteCell(job.Key), tick, age, holder, failure}
+	return []string{display.QuoteCell(job.Key), tick, age, holder, failure}
 }
 
 // forgetJSON is what forget prints.
@@ -160,9 +162,9 @@ func forget(ctx context.Context, i *invocation) error {
 		}
 		i.warnAll(before.notes())
 		if i.json {
-			return i.printJSON(forgetJSON{s.name, key, newExactJSON(key, "")})
+			return i.printJSON(forgetJSON{s.Name, key, newExactJSON(key, "")})
 		}
-		_, err := fmt.Fprintf(i.stdout, "%s has no success on record now\n", quoteWord(key))
+		_, err := fmt.Fprintf(i.stdout, "%s has no success on record now\n", display.QuoteWord(key))
 		return err
 	})
 }

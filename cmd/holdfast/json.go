@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // printJSON writes a value as a line.
@@ -15,7 +16,7 @@ func (i *invocation) printJSON(v any) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(i.stdout, escapeJSON(text))
+	_, err = fmt.Fprintln(i.stdout, display.EscapeJSON(text))
 	return err
 }
 

@@ -20,7 +20,7 @@ func (r *runner) lead(ctx context.Context) error {
 		case !runsAgain(s, status):
 			last = status
 			stop()
-		case !s.lost:
+		case !s.Lost:
 			r.i.warnf("the command has ended with exit status %d; standing for election again after a pause", exitCode(status))
 		}
 		return status

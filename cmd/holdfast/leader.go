@@ -9,6 +9,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 	"github.com/holdfast-go/holdfast/redlock"
 )
 
@@ -33,20 +35,20 @@ func leader(ctx context.Context, i *invocation) error {
 			i.warnAll(i.searchLock(ctx, s, key).notes())
 		}
 		if i.json && (err == nil || errors.Is(err, holdfast.ErrNotHeld)) {
-			lock := newLockJSON(s.name, holdfast.LockInfo{Key: key, Holder: l.Holder, Owner: l.Owner, TTL: -1})
+			lock := newLockJSON(s.Name, holdfast.LockInfo{Key: key, Holder: l.Holder, Owner: l.Owner, TTL: -1})
 			return errors.Join(err, i.printJSON(leaderJSON{lock, int64(l.Term), l.Announcement}))
 		}
 		if err != nil {
 			return err
 		}
-		rows := [][]string{{"KEY", quoteCell(key)}, {"HOLDER", quoteCell(l.Holder)}, {"OWNER", quoteCell(l.Owner)}}
+		rows := [][]string{{"KEY", display.QuoteCell(key)}, {"HOLDER", display.QuoteCell(l.Holder)}, {"OWNER", display.QuoteCell(l.Owner)}}
 		if l.Term != 0 {
 			rows = append(rows, []string{"TERM", strconv.FormatInt(int64(l.Term), 10)})
 		}
 		if l.Announcement != "" {
-			rows = append(rows, []string{"ANNOUNCES", quoteCell(l.Announcement)})
+			rows = append(rows, []string{"ANNOUNCES", display.QuoteCell(l.Announcement)})
 		}
-		return table(i.stdout, rows)
+		return terminal.Table(i.stdout, rows)
 	})
 }
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // listJSON is a line of ls.
@@ -52,13 +54,13 @@ func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Ti
 		rows := [][]string{{"KEY", "HOLDER", "TTL", "AGE", "WAITERS"}}
 		for _, info := range infos {
 			rows = append(rows, []string{
-				quoteCell(info.Key), holdersText(info, quoteCell), ttlText(info.TTL), ageText(info, now), strconv.Itoa(len(info.Waiters)),
+				display.QuoteCell(info.Key), holdersText(info, display.QuoteCell), ttlText(info.TTL), ageText(info, now), strconv.Itoa(len(info.Waiters)),
 			})
 		}
-		return table(i.stdout, rows)
+		return terminal.Table(i.stdout, rows)
 	}
 	for _, info := range infos {
-		line := listJSON{lockJSON: newLockJSON(s.name, info), Waiters: len(info.Waiters)}
+		line := listJSON{lockJSON: newLockJSON(s.Name, info), Waiters: len(info.Waiters)}
 		if age, known := ageOf(info, now); known {
 			line.Age, line.Exact = millis(age.Duration), age.exact
 		}

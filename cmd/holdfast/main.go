@@ -3,12 +3,9 @@
 // "holdfast help" describes them.
 //
 // commands.go and flags.go are the tables from which invocation.go parses the arguments, and from which the help and
-// the completion scripts are made. url.go and access.go describe the servers, and server.go connects. Each subcommand
-// has a file of its name; forget is in jobs.go. Below run.go and lead.go, runner.go waits for the lock, supervisor.go
-// watches it and the command, group_*.go signals its processes, and guard_*.go ends them if this
-// program is killed. cron.go and zone.go plan the times of --cron.
-// similar.go searches for the key that was meant, and explain.go for the cause of a failed
-// connection. Text from servers passes through secrets.go and text.go.
+// the completion scripts are made. server.go connects. Each subcommand has a file of its name; forget is in jobs.go.
+// Below run.go and lead.go, runner.go waits for the lock. similar.go searches for the key that was meant.
+// What knows nothing of locks is in the packages under internal. Text from servers passes through package display.
 package main
 
 import (
@@ -20,11 +17,14 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/child"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 func main() {
-	if isGuard() {
-		runGuard(os.Stdin, newInvocation(nil, nil, os.Stderr).warnf)
+	if child.IsGuard() {
+		child.RunGuard(os.Stdin, newInvocation(nil, nil, os.Stderr).warnf)
 		return
 	}
 	redis.SetLogger(silent{}) // what matters comes back as an error
@@ -44,16 +44,16 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return i.finish(i.help(i.command))
 	}
 	if err == nil {
-		chooseLogins(ctx, i.targets, i.timeout)
+		connect.ChooseLogins(ctx, i.targets, i.timeout)
 		for _, t := range i.targets {
-			i.secrets.add(t.password)
+			i.secrets.Add(t.Password)
 		}
 		err = i.command.do(ctx, i)
 	}
 	code := i.finish(err)
 	var own *exitError
 	if errors.As(err, &own) && own.interrupted {
-		interruptSelf()
+		child.InterruptSelf()
 	}
 	return code
 }
@@ -68,9 +68,9 @@ func (i *invocation) finish(err error) int {
 }
 
 // errorText returns the message of an error, without secrets.
-func (i *invocation) errorText(err error) advice {
+func (i *invocation) errorText(err error) display.Advice {
 	if own, ok := errors.AsType[*exitError](err); ok && own.advised {
-		return advice(message(err))
+		return display.Advice(message(err))
 	}
-	return advice(i.secrets.redact(message(err)))
+	return display.Advice(i.secrets.Redact(message(err)))
 }

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // Colours, as terminals know them.
@@ -17,12 +20,12 @@ const (
 // heading names the server that the next lines are about, if there are several.
 func (i *invocation) heading(name string) {
 	if !i.json && len(i.targets) > 1 {
-		fmt.Fprintln(i.stdout, i.paint(faint, "== "+quoteCell(name)))
+		fmt.Fprintln(i.stdout, i.paint(faint, "== "+display.QuoteCell(name)))
 	}
 }
 
 // terminal returns stdout if that is a terminal, else nil.
-func (i *invocation) terminal() *os.File { return asTerminal(i.stdout) }
+func (i *invocation) terminal() *os.File { return terminal.AsTerminal(i.stdout) }
 
 // paint colours a text, if the reader wants that.
 func (i *invocation) paint(colour, text string) string {
@@ -55,8 +58,8 @@ func short(d time.Duration) string {
 func (i *invocation) warnf(format string, args ...any) {
 	for n, arg := range args {
 		if text, ok := arg.(string); ok {
-			args[n] = i.secrets.redact(text)
+			args[n] = i.secrets.Redact(text)
 		}
 	}
-	fmt.Fprintf(i.stderr, "holdfast: %s\n", plainText(fmt.Sprintf(format, args...)))
+	fmt.Fprintf(i.stderr, "holdfast: %s\n", display.PlainText(fmt.Sprintf(format, args...)))
 }

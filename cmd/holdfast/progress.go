@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 const progressEvery = 500 * time.Millisecond
@@ -17,7 +19,7 @@ const progressEvery = 500 * time.Millisecond
 // showProgress shows on a terminal how far the scans of a server have come, until stop is called. It must be called
 // before the server's first command.
 func (i *invocation) showProgress(ctx context.Context, s *server) (stop func()) {
-	if asTerminal(i.stderr) == nil {
+	if terminal.AsTerminal(i.stderr) == nil {
 		return func() {}
 	}
 	counter := new(scanCounter)
@@ -68,7 +70,7 @@ func progressText(scanned, total int64) string {
 
 // keyCount returns how many keys the database has, or 0 if the server does not tell. Operators may run INFO, but not DBSIZE.
 func (s *server) keyCount(ctx context.Context) int64 {
-	line := regexp.MustCompile(fmt.Sprintf(`(?m)^db%d:keys=(\d+)`, s.db))
+	line := regexp.MustCompile(fmt.Sprintf(`(?m)^db%d:keys=(\d+)`, s.DB))
 	countOn := func(c redis.Cmdable) (n int64) {
 		if match := line.FindStringSubmatch(c.Info(ctx, "keyspace").Val()); match != nil {
 			n, _ = strconv.ParseInt(match[1], 10, 64)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/child"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // runCommand is the command run.
@@ -39,7 +41,7 @@ func (r *runner) runOnce(ctx context.Context) error {
 
 // runTick runs the command if its tick is due.
 func (r *runner) runTick(ctx context.Context) error {
-	var s *supervisor
+	var s *child.Supervisor
 	var status error
 	err := r.locker.Do(ctx, r.i.operands[0], func(held context.Context) error {
 		lock := holdfast.LockFrom(held)
@@ -87,7 +89,7 @@ func (h tickLog) Handle(_ context.Context, r slog.Record) error {
 	for a := range r.Attrs {
 		hasTick = hasTick || a.Key == "tick"
 		offSchedule = offSchedule || a.Key == "called"
-		value := quoteWord(a.Value.String())
+		value := display.QuoteWord(a.Value.String())
 		if a.Value.Kind() == slog.KindTime {
 			value = a.Value.Time().UTC().Format(time.RFC3339Nano)
 		}

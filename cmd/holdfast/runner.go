@@ -19,6 +19,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/child"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -40,14 +42,14 @@ type runner struct {
 	locker  *holdfast.Locker
 	clients []redis.UniversalClient
 	signals chan os.Signal
-	granted chan *supervisor // from supervise to await
-	ended   chan error       // and back: the command's exit status
+	granted chan *child.Supervisor // from supervise to await
+	ended   chan error             // and back: the command's exit status
 }
 
 // withRunner calls do, whose context ends if a signal comes while no command runs. do must release
 // what it takes: Close would wait for that.
 func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Context) error) (err error) {
-	r := &runner{i: i, signals: make(chan os.Signal, signalBuffer), granted: make(chan *supervisor), ended: make(chan error)}
+	r := &runner{i: i, signals: make(chan os.Signal, signalBuffer), granted: make(chan *child.Supervisor), ended: make(chan error)}
 	if r.path, err = exec.LookPath(i.argv[0]); err != nil {
 		return i.cannotRun(err)
 	}
@@ -58,8 +60,8 @@ func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Co
 	}
 	defer func() { _ = r.locker.Close() }() // the locks have been released before
 
-	catchSIGPIPE()
-	notifyUnlessIgnored(r.signals, terminatingSignals)
+	child.CatchSIGPIPE()
+	child.NotifyUnlessIgnored(r.signals, child.TerminatingSignals)
 	defer signal.Stop(r.signals)
 	return i.explain(ctx, r.await(ctx, do), i.targets...)
 }
@@ -75,16 +77,16 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 	}()
 	timer := time.NewTimer(silence)
 	defer timer.Stop()
-	told, notes := advice(""), make(chan advice, 1)
+	told, notes := display.Advice(""), make(chan display.Advice, 1)
 	for {
 		select {
 		case err := <-done:
 			return err
 		case s := <-r.granted:
-			notifyUnlessIgnored(r.signals, otherSignals)
+			child.NotifyUnlessIgnored(r.signals, child.OtherSignals)
 			status := r.run(s)
 			if exitCode(status) == exitNoCommand { // from the kernel, or from env in the #! line
-				if problem := shebangProblem(r.path); problem != "" {
+				if problem := child.ShebangProblem(r.path); problem != "" {
 					r.i.warnf("%s", problem)
 				}
 			}
@@ -92,7 +94,7 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 				return <-done
 			}
 		case sig := <-r.signals:
-			if slices.Contains(terminatingSignals, sig) {
+			if slices.Contains(child.TerminatingSignals, sig) {
 				cancel()
 				<-done
 				return signalled(sig)
@@ -111,12 +113,12 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 
 // supervise runs the command under locks, whose common context is held, and returns its exit status. It
 // returns no supervisor if held has ended before.
-func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supervisor, error) {
+func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*child.Supervisor, error) {
 	i := r.i
-	s := &supervisor{
-		argv: i.argv, env: environment(locks), stdin: i.stdin, stdout: i.stdout, stderr: i.stderr,
-		owner: locks[0].Owner(), held: held, leads: i.command.leads, signals: r.signals, grace: i.graceOf(), warnf: i.warnf,
-		onLoss: func() {
+	s := &child.Supervisor{
+		Argv: i.argv, Env: environment(locks), Stdin: i.stdin, Stdout: i.stdout, Stderr: i.stderr,
+		Owner: locks[0].Owner(), Held: held, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
+		OnLoss: func() {
 			i.warnf("%s; SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
 		},
 	}
@@ -129,28 +131,28 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supe
 }
 
 // run runs the command of s, and returns its exit status as an error.
-func (r *runner) run(s *supervisor) error {
-	ended, err := s.run(r.path)
+func (r *runner) run(s *child.Supervisor) error {
+	ended, err := s.Run(r.path)
 	switch {
 	case err != nil:
 		return r.i.cannotRun(err)
-	case s.lost:
+	case s.Lost:
 		return &exitError{code: exitLost}
-	case ended.err != nil:
-		return &exitError{code: exitFailed, err: ended.err}
-	case ended.signal != nil:
-		return signalled(ended.signal)
+	case ended.Err != nil:
+		return &exitError{code: exitFailed, err: ended.Err}
+	case ended.Signal != nil:
+		return signalled(ended.Signal)
 	}
-	return exitStatus(ended.code)
+	return exitStatus(ended.Code)
 }
 
 // runsAgain reports whether the command is a leader's, and is to run again after it has ended with status.
-func runsAgain(s *supervisor, status error) bool {
-	return s.leads && status != nil && !s.final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
+func runsAgain(s *child.Supervisor, status error) bool {
+	return s.Leads && status != nil && !s.Final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
 }
 
 // unreachable reports which servers do not reply, and with withCause also why.
-func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
+func (r *runner) unreachable(ctx context.Context, withCause bool) display.Advice {
 	var all []string
 	for n, c := range r.clients {
 		err := c.Ping(ctx).Err()
@@ -158,15 +160,15 @@ func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
 			continue
 		}
 		t := r.i.targets[n]
-		text := r.i.secrets.redact(fmt.Sprintf("%s: %v", t.name, err))
+		text := r.i.secrets.Redact(fmt.Sprintf("%s: %v", t.Name, err))
 		if withCause {
-			if cause := t.cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
+			if cause := t.Cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
 				text = fmt.Sprintf("%s (%s)", cause, text)
 			}
 		}
 		all = append(all, text)
 	}
-	return advice(strings.Join(all, "; "))
+	return display.Advice(strings.Join(all, "; "))
 }
 
 // lockerForRun makes the Locker. The clients are to be closed, also with an error.
@@ -195,7 +197,7 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 		opts = append(opts, holdfast.Shared())
 	}
 	for _, t := range i.targets {
-		clients = append(clients, t.open(i.timeout))
+		clients = append(clients, t.Open(i.timeout))
 	}
 	if len(clients) == 1 {
 		if i.fence {

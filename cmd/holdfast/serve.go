@@ -17,6 +17,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/gate"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 	"github.com/holdfast-go/holdfast/contrib/dashboard"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -44,18 +46,24 @@ type serveOptions struct {
 
 func serveFlags() []flagSpec {
 	return []flagSpec{{
-		name: "listen", value: "ADDR", summary: "the host and port of the page (default " + defaultListen + ")",
+		name: "listen", value: "ADDR", summary: "the host and port of the page (default " + gate.DefaultListen + ")",
 		set: func(i *invocation, text string) error { i.serve.listen = text; return nil },
 	}, {
 		name: "allow-break", summary: "let viewers break locks",
-		set: func(i *invocation, text string) (err error) { i.serve.canBreak, err = parseBool(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.serve.canBreak, err = input.ParseBool(text)
+			return err
+		},
 	}, {
 		name: "allow-host", value: "NAME", summary: "a host name under which viewers reach the page (repeatable)",
 		details: "localhost, IP addresses and the host of --listen are always allowed.",
 		set:     func(i *invocation, text string) error { i.serve.hosts = append(i.serve.hosts, text); return nil },
 	}, {
 		name: "page-password-file", value: fileValue, summary: "read the password of the page from a file",
-		set: func(i *invocation, text string) (err error) { i.serve.passwordFile, err = parsePath(text); return err },
+		set: func(i *invocation, text string) (err error) {
+			i.serve.passwordFile, err = input.ParsePath(text)
+			return err
+		},
 	}, {
 		name: "long-hold", value: durationValue, summary: "from when a hold or a wait counts as a problem (default 1m)",
 		set: func(i *invocation, text string) error { return i.serve.setLongHold(text) },
@@ -78,7 +86,7 @@ func (o *serveOptions) addJob(text string) error {
 	if at <= 0 {
 		return errors.New("must be a key and its maximum age, such as backup=25h")
 	}
-	maxAge, err := parseDuration(text[at+1:])
+	maxAge, err := input.ParseDuration(text[at+1:])
 	if err != nil {
 		return err
 	}
@@ -90,7 +98,7 @@ func (o *serveOptions) addJob(text string) error {
 }
 
 func (o *serveOptions) setLongHold(text string) error {
-	d, err := parseDuration(text)
+	d, err := input.ParseDuration(text)
 	if err != nil {
 		return err
 	}
@@ -112,19 +120,19 @@ func serve(ctx context.Context, i *invocation) error {
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 
-	listen := cmp.Or(i.serve.listen, defaultListen)
-	g, err := newGate(listen, i.serve.hosts, i.serve.passwordFile)
+	listen := cmp.Or(i.serve.listen, gate.DefaultListen)
+	g, err := gate.NewGate(listen, i.serve.hosts, i.serve.passwordFile)
 	if err != nil {
 		return usage("%v", err)
 	}
-	address, err := g.resolve(listen)
+	address, err := g.Resolve(listen)
 	if err != nil {
 		return usage("%v", err)
 	}
 
 	var clients []redis.UniversalClient
 	for _, t := range i.targets {
-		clients = append(clients, t.open(i.timeout))
+		clients = append(clients, t.Open(i.timeout))
 	}
 	defer closeAll(clients)
 	locker, err := pageLocker(clients, i.prefix)
@@ -143,7 +151,7 @@ func serve(ctx context.Context, i *invocation) error {
 	}
 	i.announcePage(listener.Addr())
 	return serveUntil(ctx, listener, &http.Server{
-		Handler:           g.protect(dashboard.New(locker, opts...)),
+		Handler:           g.Protect(dashboard.New(locker, opts...)),
 		ReadHeaderTimeout: 10 * time.Second,
 		ReadTimeout:       30 * time.Second,
 		WriteTimeout:      time.Minute,

@@ -11,19 +11,23 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // server is a target that can be queried.
 type server struct {
-	target
+	connect.Target
 	client redis.UniversalClient
 	locker *holdfast.Locker
 }
 
-func (i *invocation) connect(t target) (*server, error) { return openServer(t, i.prefix, i.timeout) }
+func (i *invocation) connect(t connect.Target) (*server, error) {
+	return openServer(t, i.prefix, i.timeout)
+}
 
-func openServer(t target, prefix string, timeout time.Duration) (*server, error) {
-	client := t.open(timeout)
+func openServer(t connect.Target, prefix string, timeout time.Duration) (*server, error) {
+	client := t.Open(timeout)
 	locker, err := holdfast.New(client, holdfast.WithPrefix(prefix))
 	if err != nil {
 		_ = client.Close() // nothing was sent
@@ -33,11 +37,13 @@ func openServer(t target, prefix string, timeout time.Duration) (*server, error)
 }
 
 // place says where a command has looked.
-func (s *server) place() string { return fmt.Sprintf("on %s, database %d", quoteWord(s.name), s.db) }
+func (s *server) place() string {
+	return fmt.Sprintf("on %s, database %d", display.QuoteWord(s.Name), s.DB)
+}
 
 // partialView returns a warning if the server is one member of a Cluster: a scan of it misses the others' locks.
 func (s *server) partialView(ctx context.Context) []string {
-	if s.kind != singleServer {
+	if s.Kind != connect.SingleServer {
 		return nil
 	}
 	hello := redis.NewMapStringInterfaceCmd(ctx, "hello") // needs no permission
@@ -45,7 +51,7 @@ func (s *server) partialView(ctx context.Context) []string {
 	if hello.Val()["mode"] != "cluster" {
 		return nil
 	}
-	return []string{"warning: " + s.name + " is only one member of a Cluster; to see all locks use the scheme redis+cluster"}
+	return []string{"warning: " + s.Name + " is only one member of a Cluster; to see all locks use the scheme redis+cluster"}
 }
 
 func (s *server) close() {
@@ -65,7 +71,7 @@ func (i *invocation) eachServer(ctx context.Context, do func(context.Context, *s
 			return err
 		}
 		if text := i.errorText(err); text != "" {
-			i.warnf("%s: %s", t.name, text)
+			i.warnf("%s: %s", t.Name, text)
 		}
 		worst = max(worst, exitCode(err))
 	}
@@ -75,25 +81,25 @@ func (i *invocation) eachServer(ctx context.Context, do func(context.Context, *s
 	return nil
 }
 
-func (i *invocation) withServer(ctx context.Context, t target, do func(context.Context, *server) error) error {
+func (i *invocation) withServer(ctx context.Context, t connect.Target, do func(context.Context, *server) error) error {
 	s, err := i.connect(t)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	i.heading(t.name)
+	i.heading(t.Name)
 	return i.explain(ctx, do(ctx, s), t)
 }
 
 // explain adds the cause to the error of an unavailable server, if it can find one. go-redis reports a wrong scheme
 // as a timeout or EOF, and a wrong name of a Sentinel's primary as "redis: nil".
-func (i *invocation) explain(ctx context.Context, err error, targets ...target) error {
+func (i *invocation) explain(ctx context.Context, err error, targets ...connect.Target) error {
 	if exitCode(err) != exitUnavailable || !errors.Is(err, holdfast.ErrUnavailable) {
 		return err
 	}
 	var causes []string
 	for _, t := range targets {
-		cause := string(t.cause(ctx, err, i.timeout, i.secrets))
+		cause := string(t.Cause(ctx, err, i.timeout, i.secrets))
 		if cause != "" && !slices.Contains(causes, cause) {
 			causes = append(causes, cause)
 		}
@@ -102,5 +108,5 @@ func (i *invocation) explain(ctx context.Context, err error, targets ...target) 
 		return err
 	}
 	text := fmt.Sprintf("%s (%s)", strings.Join(causes, "; "), i.errorText(err))
-	return &exitError{code: exitUnavailable, err: advice(text), advised: true}
+	return &exitError{code: exitUnavailable, err: display.Advice(text), advised: true}
 }

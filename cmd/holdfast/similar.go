@@ -15,6 +15,9 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 // A command that finds nothing may have been given the wrong prefix, key or database. Before it reports that all is
@@ -69,8 +72,8 @@ func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 	defer cancel()
 	var databases []*server
 	for _, db := range s.databases(ctx) {
-		t := s.target
-		t.db = db
+		t := s.Target
+		t.DB = db
 		opened, err := openServer(t, "", i.timeout)
 		if err != nil {
 			q.fail(ctx, db, err)
@@ -91,7 +94,7 @@ func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 				return q
 			}
 			if err != nil {
-				q.fail(ctx, db.db, err)
+				q.fail(ctx, db.DB, err)
 			}
 		}
 		if q.count > 0 {
@@ -101,7 +104,7 @@ func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 	if q.incomplete == "" && len(s.partialView(ctx)) > 0 {
 		q.incomplete = "covered only one member of a Cluster; use the scheme redis+cluster"
 	}
-	q.incomplete = i.secrets.shown(q.incomplete)
+	q.incomplete = i.secrets.Shown(q.incomplete)
 	return q
 }
 
@@ -119,7 +122,7 @@ func (q *search) guess(ctx context.Context, db *server) error {
 	if q.pattern {
 		return nil
 	}
-	for _, key := range guesses(q.prefix, q.text) {
+	for _, key := range input.Guesses(q.prefix, q.text) {
 		if key == "" || q.found {
 			continue
 		}
@@ -128,31 +131,31 @@ func (q *search) guess(ctx context.Context, db *server) error {
 			return err
 		}
 		if held {
-			q.add(similarKey{key, db.db, info.Holder})
+			q.add(similarKey{key, db.DB, info.Holder})
 		}
 	}
 	return nil
 }
 
 func (q *search) scanLocks(ctx context.Context, db *server) error {
-	like := resembling(cmp.Or(clean(q.text), q.text))
-	for info, err := range db.locker.List(ctx, like.glob) {
+	like := input.Resembling(cmp.Or(input.Clean(q.text), q.text))
+	for info, err := range db.locker.List(ctx, like.Glob) {
 		if err != nil || q.found {
 			return err
 		}
-		if like.matches(info.Key) {
-			q.add(similarKey{info.Key, db.db, info.Holder})
+		if like.Matches(info.Key) {
+			q.add(similarKey{info.Key, db.DB, info.Holder})
 		}
 	}
 	return nil
 }
 
 func (q *search) scanJobs(ctx context.Context, db *server) error {
-	like := resembling(cmp.Or(clean(q.text), q.text))
+	like := input.Resembling(cmp.Or(input.Clean(q.text), q.text))
 	all, err := db.locker.Jobs(ctx)
 	for _, job := range all {
-		if like.matches(job.Key) {
-			q.add(similarKey{job.Key, db.db, job.Holder})
+		if like.Matches(job.Key) {
+			q.add(similarKey{job.Key, db.DB, job.Holder})
 		}
 	}
 	return err
@@ -161,7 +164,7 @@ func (q *search) scanJobs(ctx context.Context, db *server) error {
 // add records a key that resembles the text.
 func (q *search) add(k similarKey) {
 	asTyped := k.FullKey == q.prefix+q.text || (q.pattern && q.text == "*" && strings.HasPrefix(k.FullKey, q.prefix))
-	if asTyped && k.DB == q.server.db {
+	if asTyped && k.DB == q.server.DB {
 		q.found = true
 	}
 	if slices.Contains(q.similar, k) {
@@ -177,7 +180,7 @@ func (q *search) add(k similarKey) {
 
 // distance ranks a key: it counts the parts of what was typed that the key lacks.
 func (q *search) distance(k similarKey) (n int) {
-	for _, same := range []bool{strings.HasSuffix(k.FullKey, clean(q.text)), strings.HasPrefix(k.FullKey, clean(q.prefix))} {
+	for _, same := range []bool{strings.HasSuffix(k.FullKey, input.Clean(q.text)), strings.HasPrefix(k.FullKey, input.Clean(q.prefix))} {
 		if !same {
 			n++
 		}
@@ -187,12 +190,12 @@ func (q *search) distance(k similarKey) (n int) {
 
 // describe names a similar key, and says how to reach it.
 func (q *search) describe(k similarKey) string {
-	text := quoteWord(k.FullKey)
-	if k.DB != q.server.db {
+	text := display.QuoteWord(k.FullKey)
+	if k.DB != q.server.DB {
 		text += " in database " + strconv.Itoa(k.DB)
 	}
 	if k.Holder != "" {
-		text += ", held by " + quoteWord(k.Holder)
+		text += ", held by " + display.QuoteWord(k.Holder)
 	}
 	prefix, sameKey := strings.CutSuffix(k.FullKey, q.text)
 	sameKey = sameKey && q.text != "*" // which stands for any key
@@ -203,9 +206,9 @@ func (q *search) describe(k similarKey) string {
 	case sameKey && prefix == "" && os.Getenv(prefixVariable) == "":
 		text += " (leave out --prefix)"
 	case sameKey:
-		text += " (use --prefix " + shellWord(prefix) + ")"
+		text += " (use --prefix " + display.ShellWord(prefix) + ")"
 	case samePrefix && q.prefix != "":
-		text += " (with this --prefix its KEY is " + shellWord(key) + ")"
+		text += " (with this --prefix its KEY is " + display.ShellWord(key) + ")"
 	}
 	return text
 }
@@ -227,7 +230,7 @@ func (q *search) notes() []string {
 	case q.count == 0 && q.incomplete == "":
 		return nil
 	case q.count == 0: // not even what was typed is known to be missing
-		return []string{fmt.Sprintf("the search for keys like %s %s", quoteWord(q.prefix+q.text), q.incomplete)}
+		return []string{fmt.Sprintf("the search for keys like %s %s", display.QuoteWord(q.prefix+q.text), q.incomplete)}
 	}
 	noun, relation := "held lock", "has the full key"
 	if q.jobs {
@@ -236,7 +239,7 @@ func (q *search) notes() []string {
 	if q.pattern {
 		relation = "matches the full pattern"
 	}
-	lines := []string{fmt.Sprintf("no %s %s %s %s", noun, relation, quoteWord(q.prefix+q.text), q.server.place())}
+	lines := []string{fmt.Sprintf("no %s %s %s %s", noun, relation, display.QuoteWord(q.prefix+q.text), q.server.place())}
 	for _, text := range q.descriptions() {
 		lines = append(lines, "did you mean "+text+"?")
 	}
@@ -259,8 +262,8 @@ var keyspaceLine = regexp.MustCompile(`(?m)^db(\d+):`)
 // databases returns the server's own database and the others that have keys. If the user may not list them, the only
 // other one is the default.
 func (s *server) databases(ctx context.Context) []int {
-	all := []int{s.db}
-	if s.kind == cluster {
+	all := []int{s.DB}
+	if s.Kind == connect.Cluster {
 		return all
 	}
 	info, err := s.client.Info(ctx, "keyspace").Result()
@@ -268,7 +271,7 @@ func (s *server) databases(ctx context.Context) []int {
 		return slices.Compact(append(all, 0))
 	}
 	for _, line := range keyspaceLine.FindAllStringSubmatch(info, -1) {
-		if db, err := strconv.Atoi(line[1]); err == nil && db != s.db {
+		if db, err := strconv.Atoi(line[1]); err == nil && db != s.DB {
 			all = append(all, db)
 		}
 	}

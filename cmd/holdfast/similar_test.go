@@ -12,6 +12,9 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -78,7 +81,7 @@ func TestNoFalseAllClear(t *testing.T) {
 		got := expect(t, words(url+" inspect --json "+mistake.typed), 0)
 		var line inspectJSON
 		must(t, json.Unmarshal([]byte(got.stdout), &line))
-		if line.Held || quoteWord(line.FullKey) != mistake.checked || !slices.Equal(line.Similar, []similarKey{{"lock:order:7", 0, "keeper"}}) {
+		if line.Held || display.QuoteWord(line.FullKey) != mistake.checked || !slices.Equal(line.Similar, []similarKey{{"lock:order:7", 0, "keeper"}}) {
 			t.Errorf("%q: %s", mistake.typed, got.stdout)
 		}
 	}
@@ -130,7 +133,7 @@ func TestNoFalseAllClearForJobs(t *testing.T) {
 	l, err := holdfast.New(server.Admin(), holdfast.WithPrefix("lock:"))
 	must(t, err)
 	defer l.Close()
-	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(day), holdfast.WithWait(patience)))
+	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(input.Day), holdfast.WithWait(patience)))
 	url := "--timeout 1m --url " + server.Addr() // a search that gives up prints other lines
 	for _, command := range []string{"jobs report", "jobs --prefix locks:", "jobs report\r --prefix lock:", "forget report"} {
 		expect(t, words(url+" "+command), 0, "no job ", "did you mean lock:report")
@@ -245,7 +248,7 @@ func TestWatchDropsTheBarFirst(t *testing.T) {
 		info.Holders = slices.Repeat([]holdfast.HolderInfo{{Kind: holdfast.Kind{Limit: 20, Places: 1}}}, 12)
 		w := &watcher{seen: map[lockID]holdfast.LockInfo{{key: key[:min(len(key), 3*len(name))]}: info}}
 		row := w.rows(80)[1]
-		if columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 places)  1s") || !strings.Contains(row, want) {
+		if terminal.Columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 places)  1s") || !strings.Contains(row, want) {
 			t.Errorf("%q lacks its figures, or %q", row, want)
 		}
 	}
@@ -260,7 +263,7 @@ func TestWatchKeepsFiguresOnNarrowTerminal(t *testing.T) {
 		}}
 		for width := 40; width < 130; width++ {
 			row := w.rows(width)[1]
-			if columns(row) > width || !strings.Contains(row, "  27.4s  12") || (strings.Contains(row, "...") && strings.HasSuffix(row, "]")) {
+			if terminal.Columns(row) > width || !strings.Contains(row, "  27.4s  12") || (strings.Contains(row, "...") && strings.HasSuffix(row, "]")) {
 				t.Errorf("%d columns: %q", width, row)
 			}
 		}

@@ -3,6 +3,9 @@ package main
 import (
 	"fmt"
 	"strings"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 // unknownCommand returns the usage error for a name that is no command.
@@ -13,8 +16,8 @@ func unknownCommand(name string) error {
 			meanings[word] = c.name
 		}
 	}
-	if meant := closest(name, meanings); meant != "" {
-		return usage("unknown command %q: did you mean %q?", name, advice(meant))
+	if meant := input.Closest(name, meanings); meant != "" {
+		return usage("unknown command %q: did you mean %q?", name, display.Advice(meant))
 	}
 	return usage("unknown command %q", name)
 }
@@ -38,7 +41,7 @@ func unknownFlag(name, next string, accepted []flagSpec) error {
 		}
 	}
 	if len(owners) > 0 {
-		return usage("--%s is only valid after the command %s", advice(name), advice(strings.Join(owners, " or ")))
+		return usage("--%s is only valid after the command %s", display.Advice(name), display.Advice(strings.Join(owners, " or ")))
 	}
 	meanings := map[string]string{"help": "help"}
 	for _, f := range accepted {
@@ -50,12 +53,12 @@ func unknownFlag(name, next string, accepted []flagSpec) error {
 			meanings[word] = meant
 		}
 	}
-	if isNumber(next) { // the port and the database of redis-cli
+	if input.IsNumber(next) { // the port and the database of redis-cli
 		meanings["p"], meanings["n"] = "url", "url"
 	}
 	hint := `; a key that starts with a dash goes after "--"`
-	if meant := closest(name, meanings); meant != "" {
+	if meant := input.Closest(name, meanings); meant != "" {
 		hint = fmt.Sprintf(": did you mean --%s?", meant)
 	}
-	return usage("unknown flag --%s%s", name, advice(hint))
+	return usage("unknown flag --%s%s", name, display.Advice(hint))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 )
 
 // surveyIfLarge returns a survey if a server has too many keys for a quick scan, and else nil.
@@ -58,5 +59,5 @@ func (i *invocation) notesOnPrefix(ctx context.Context, s *server) []string {
 	if len(locks) > 0 {
 		return nil
 	}
-	return []string{"no process holds a lock like " + quoteWord(i.prefix+"*") + " " + s.place() + "; if one should, check --prefix"}
+	return []string{"no process holds a lock like " + display.QuoteWord(i.prefix+"*") + " " + s.place() + "; if one should, check --prefix"}
 }

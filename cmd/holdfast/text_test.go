@@ -17,6 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // said is what a call of the program has written.
@@ -173,8 +174,8 @@ func TestWatchHasRoomForHolders(t *testing.T) {
 			w.seen[lockID{"s", name}] = holdfast.LockInfo{Key: name, Holder: "billing-3", Owner: "billing-3/1", TTL: 20 * time.Second}
 		}
 		for n, row := range w.rows(80) {
-			if columns(row) > 80 || n > 0 && !regexp.MustCompile(`  billing-3  20s +0$`).MatchString(row) {
-				t.Errorf("%d columns: %q", columns(row), row)
+			if terminal.Columns(row) > 80 || n > 0 && !regexp.MustCompile(`  billing-3  20s +0$`).MatchString(row) {
+				t.Errorf("%d columns: %q", terminal.Columns(row), row)
 			}
 		}
 	}

@@ -26,8 +26,8 @@ func TestURLInEnvironment(t *testing.T) {
 		t.Setenv("REDIS_URL", none)
 		i := newInvocation(nil, nil, nil)
 		must(t, i.parse([]string{"inspect", "k"}))
-		if i.targets[0].name != "localhost:6379" {
-			t.Errorf("%q: %s", none, i.targets[0].name)
+		if i.targets[0].Name != "localhost:6379" {
+			t.Errorf("%q: %s", none, i.targets[0].Name)
 		}
 	}
 }

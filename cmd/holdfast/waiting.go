@@ -5,13 +5,15 @@ import (
 	"fmt"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 // reportWait tells a user at a terminal for whom run or lead is about to wait.
 func (r *runner) reportWait(ctx context.Context) {
 	i := r.i
 	waits := i.wait != 0 && i.tick == nil && (i.cron == nil || i.wait > 0)
-	if !waits || i.quiet || asTerminal(i.stderr) == nil {
+	if !waits || i.quiet || terminal.AsTerminal(i.stderr) == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, i.timeout/2)
@@ -40,7 +42,7 @@ func (i *invocation) mustWait(info holdfast.LockInfo) bool {
 }
 
 func waitText(fullKey string, info holdfast.LockInfo) string {
-	text := fmt.Sprintf("waiting for %s, held by %s", quoteWord(fullKey), holdersText(info, quoteWord))
+	text := fmt.Sprintf("waiting for %s, held by %s", display.QuoteWord(fullKey), holdersText(info, display.QuoteWord))
 	if n := len(info.Waiters); n > 0 {
 		text += fmt.Sprintf(", with %d ahead in the queue", n)
 	}

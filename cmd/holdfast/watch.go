@@ -16,6 +16,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 )
 
 const (
@@ -81,7 +83,7 @@ func watch(ctx context.Context, i *invocation) error {
 		if first {
 			w.checkOperand(ctx, now)
 			if i.terminal() != nil && !i.json {
-				restore := quitOnKey(i.stdin, stop)
+				restore := terminal.QuitOnKey(i.stdin, stop)
 				defer restore()
 			}
 		} else if anyHeld(now) {
@@ -101,7 +103,7 @@ func watch(ctx context.Context, i *invocation) error {
 // checkOperand finds reasons to doubt the first look, of which now is the result.
 func (w *watcher) checkOperand(ctx context.Context, now map[lockID]holdfast.LockInfo) {
 	for _, s := range w.servers {
-		if w.failed[s.name] != "" {
+		if w.failed[s.Name] != "" {
 			continue
 		}
 		if !w.single {
@@ -132,16 +134,16 @@ func (w *watcher) look(ctx context.Context) (now map[lockID]holdfast.LockInfo, l
 		infos, err := w.lookAt(ctx, s)
 		if err != nil {
 			last = err
-			w.failed[s.name] = message(err)
+			w.failed[s.Name] = message(err)
 			for id, info := range w.seen {
-				if id.server == s.name {
+				if id.server == s.Name {
 					now[id] = info
 				}
 			}
 			continue
 		}
 		for _, info := range infos {
-			id := lockID{s.name, info.Key}
+			id := lockID{s.Name, info.Key}
 			now[id] = info
 			if m, holders := w.most[id], holdersID(info); m.holders != holders || m.ttl < info.TTL {
 				w.most[id] = longest{holders, info.TTL}
@@ -191,9 +193,9 @@ func (w *watcher) show(now map[lockID]holdfast.LockInfo, first bool) error {
 		w.i.warnAll(slices.Concat(w.warnings, w.notes))
 	}
 	for _, s := range w.servers {
-		if text := w.failed[s.name]; text != w.told[s.name] {
-			w.told[s.name] = text
-			w.i.warnf("%s: %s", s.name, cmp.Or(text, "it answers again"))
+		if text := w.failed[s.Name]; text != w.told[s.Name] {
+			w.told[s.Name] = text
+			w.i.warnf("%s: %s", s.Name, cmp.Or(text, "it answers again"))
 		}
 	}
 	for _, id := range w.ids(before, now) {
@@ -242,11 +244,11 @@ func (w *watcher) line(id lockID, info holdfast.LockInfo) error {
 	if len(w.servers) > 1 {
 		words = append(words, id.server)
 	}
-	words = append(words, quoteCell(id.key))
+	words = append(words, display.QuoteCell(id.key))
 	if info.Free() {
 		words = append(words, "is free")
 	} else {
-		words = append(words, "held by "+holdersText(info, quoteWord)+" for another "+ttlText(info.TTL))
+		words = append(words, "held by "+holdersText(info, display.QuoteWord)+" for another "+ttlText(info.TTL))
 	}
 	words = append(words, strconv.Itoa(len(info.Waiters))+" waiting")
 	_, err := fmt.Fprintln(w.i.stdout, strings.Join(words, "  "))
@@ -260,10 +262,10 @@ func (w *watcher) draw(f *os.File, first bool) error {
 		width, height = 80, 24
 	}
 	lines := append([]string{fmt.Sprintf("holdfast watch %s: %s, every %v",
-		elide(quoteCell(w.i.operands[0]), width/2), time.Now().Format(time.TimeOnly), w.i.every)}, w.rows(width)...)
+		terminal.Elide(display.QuoteCell(w.i.operands[0]), width/2), time.Now().Format(time.TimeOnly), w.i.every)}, w.rows(width)...)
 	for _, s := range w.servers {
-		if text := w.failed[s.name]; text != "" {
-			lines = slices.Insert(lines, 1, s.name+": "+w.i.secrets.shown(text))
+		if text := w.failed[s.Name]; text != "" {
+			lines = slices.Insert(lines, 1, s.Name+": "+w.i.secrets.Shown(text))
 		}
 	}
 	lines = slices.Insert(lines, 1, w.wrap(w.warnings, width)...)
@@ -279,7 +281,7 @@ func (w *watcher) draw(f *os.File, first bool) error {
 	}
 	b.WriteString(homeCursor)
 	for _, line := range lines {
-		b.WriteString(cut(line, width) + restOfLine + "\r\n")
+		b.WriteString(terminal.Cut(line, width) + restOfLine + "\r\n")
 	}
 	b.WriteString(restOfAll)
 	_, err = f.Write(b.Bytes())
@@ -289,8 +291,8 @@ func (w *watcher) draw(f *os.File, first bool) error {
 // wrap breaks messages into lines of at most width columns.
 func (w *watcher) wrap(messages []string, width int) (lines []string) {
 	for _, text := range messages {
-		for text = w.i.secrets.shown(text); text != ""; {
-			line := cmp.Or(cut(text, width), text)
+		for text = w.i.secrets.Shown(text); text != ""; {
+			line := cmp.Or(terminal.Cut(text, width), text)
 			lines, text = append(lines, line), text[len(line):]
 		}
 	}
@@ -304,9 +306,9 @@ func (w *watcher) rows(width int) []string {
 	rows := [][]string{{"SERVER", "KEY", "HOLDER", "TTL", "WAITERS"}}
 	for _, id := range ids {
 		info := w.seen[id]
-		row := []string{id.server, quoteCell(id.key), "-", "-", strconv.Itoa(len(info.Waiters))}
+		row := []string{id.server, display.QuoteCell(id.key), "-", "-", strconv.Itoa(len(info.Waiters))}
 		if !info.Free() {
-			row[2], row[3] = holdersText(info, quoteCell), ttlText(info.TTL)
+			row[2], row[3] = holdersText(info, display.QuoteCell), ttlText(info.TTL)
 		}
 		rows = append(rows, row)
 	}
@@ -315,23 +317,23 @@ func (w *watcher) rows(width int) []string {
 			rows[n] = row[1:]
 		}
 	}
-	const figures, barFrame = 2, between + len("[]")
+	const figures, barFrame = 2, terminal.Between + len("[]")
 	holder := len(rows[0]) - figures - 1
-	narrow(rows, holder+1, width)
+	terminal.Narrow(rows, holder+1, width)
 	for n, id := range ids {
 		if info := w.seen[id]; !info.Free() {
-			rows[n+1][holder] = holdersCell(info, columns(rows[n+1][holder]))
+			rows[n+1][holder] = holdersCell(info, terminal.Columns(rows[n+1][holder]))
 		}
 	}
-	lines := align(rows)
+	lines := terminal.Align(rows)
 	used := 0
 	for _, line := range lines {
-		used = max(used, columns(line))
+		used = max(used, terminal.Columns(line))
 	}
 	size := min(barWidth, width-used-barFrame)
 	for n, id := range ids {
 		if info := w.seen[id]; size >= minBar && !info.Free() {
-			lines[n+1] += strings.Repeat(" ", used-columns(lines[n+1])+between) + bar(info.TTL, w.most[id].ttl, size)
+			lines[n+1] += strings.Repeat(" ", used-terminal.Columns(lines[n+1])+terminal.Between) + bar(info.TTL, w.most[id].ttl, size)
 		}
 	}
 	return lines
@@ -339,15 +341,15 @@ func (w *watcher) rows(width int) []string {
 
 // holdersCell is holdersText in at most so many columns. It shortens only the name, or else omits the counts.
 func holdersCell(info holdfast.LockInfo, most int) string {
-	name, whole := quoteCell(info.Holder), holdersText(info, quoteCell)
+	name, whole := display.QuoteCell(info.Holder), holdersText(info, display.QuoteCell)
 	counts := whole[len(name):]
-	switch room := most - columns(counts); {
-	case columns(whole) <= most:
+	switch room := most - terminal.Columns(counts); {
+	case terminal.Columns(whole) <= most:
 		return whole
-	case room < minCell:
-		return elide(name, most)
+	case room < terminal.MinCell:
+		return terminal.Elide(name, most)
 	default:
-		return elide(name, room) + counts
+		return terminal.Elide(name, room) + counts
 	}
 }
 

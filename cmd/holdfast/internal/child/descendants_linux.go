@@ -1,0 +1,92 @@
+package child
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strconv"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// dieWithParent ends a command when the thread that has started it ends, as it does when this
+// process is killed. Nobody renews the lock then, but there is some time left to stop in.
+func dieWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGTERM }
+
+// becomeSubreaper makes this process the parent of all below it that lose their own. So all stay its descendants.
+func becomeSubreaper() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) } // since Linux 3.4
+
+// procStat is a process, as the kernel's table has it.
+type procStat struct {
+	pid, parent, group int
+	ended, running     bool
+	start              uint64 // in ticks since the machine has started
+}
+
+func readProcStat(pid int) (r procStat, ok bool) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) // before that: a name, which may be anything
+	if err != nil || len(fields) < 20 {
+		return r, false // it has gone meanwhile
+	}
+	number := func(n int) int { v, _ := strconv.Atoi(string(fields[n])); return v }
+	state := fields[0][0]
+	return procStat{pid, number(1), number(2), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
+}
+
+// isRunning reports whether a process is on a processor, or waits for one.
+func isRunning(pid int) bool {
+	r, _ := readProcStat(pid)
+	return r.running
+}
+
+// recordStart notes when the command has started. Children that are older are not its, but of the
+// program that has become this one by exec.
+func (g *group) recordStart() {
+	r, _ := readProcStat(g.cmd.Process.Pid)
+	g.start = r.start
+}
+
+// isChild reports whether a process is the command, or one that it has started and we have adopted.
+func (g *group) isChild(r procStat) bool {
+	return r.parent == os.Getpid() && r.start >= g.start && r.pid != g.guard.pid()
+}
+
+// descendants returns the command and all that it has started, and these in turn, without those that have
+// ended, parents first. sameGroup: only the command and who is in the process group that it began in.
+func (g *group) descendants(sameGroup bool) (pids []int) {
+	entries, err := os.ReadDir("/proc")
+	if err != nil {
+		return []int{g.cmd.Process.Pid}
+	}
+	isRoot := g.isChild
+	if g.guarded != nil {
+		isRoot = g.guarded.isRoot
+	}
+	children, first := map[int][]procStat{}, map[int]procStat{}
+	for _, entry := range entries {
+		if pid, err := strconv.Atoi(entry.Name()); err == nil {
+			if r, ok := readProcStat(pid); ok {
+				children[r.parent] = append(children[r.parent], r)
+				if isRoot(r) {
+					first[pid] = r
+				}
+			}
+		}
+	}
+	var all []procStat
+	for _, r := range first {
+		if _, ok := first[r.parent]; !ok { // else it comes with its parent
+			all = append(all, r)
+		}
+	}
+	for n := 0; n < len(all); n++ {
+		r := all[n]
+		all = append(all, children[r.pid]...)
+		if !r.ended && (!sameGroup || r.group == g.id || r.pid == g.cmd.Process.Pid) {
+			pids = append(pids, r.pid)
+		}
+	}
+	return pids
+}

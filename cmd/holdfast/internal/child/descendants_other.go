@@ -1,0 +1,24 @@
+//go:build unix && !linux
+
+package child
+
+import "syscall"
+
+// dieWithParent does nothing: this system cannot do it.
+func dieWithParent(*syscall.SysProcAttr) {}
+
+func becomeSubreaper() {}
+
+func (g *group) recordStart() {}
+
+// descendants returns what kill takes for the process group of the command. If that is ours, which others
+// share, it returns the command alone.
+func (g *group) descendants(bool) []int {
+	if pid := g.cmd.Process.Pid; g.id != pid {
+		return []int{pid}
+	}
+	return []int{-g.id}
+}
+
+// isRunning returns false: there is no table of processes that would tell.
+func isRunning(int) bool { return false }

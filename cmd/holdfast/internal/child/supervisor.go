@@ -1,0 +1,176 @@
+// Package child runs a command, forwards signals to it, and stops it with all that it has started.
+//
+// group_*.go signals its processes, and guard_*.go stops them if this program is killed.
+package child
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// pollInterval is how often it is looked whether what a command has started has ended.
+const pollInterval = 10 * time.Millisecond
+
+// Supervisor runs a command once, while locks are held.
+type Supervisor struct {
+	Argv, Env      []string
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+
+	Owner   string          // $HOLDFAST_OWNER in env, by which the guard knows the processes of the command
+	Held    context.Context // the command is stopped when it is canceled
+	OnLoss  func()          // called before that
+	Leads   bool            // what the command leaves running is stopped too
+	Signals <-chan os.Signal
+	Grace   time.Duration
+	Warnf   func(format string, args ...any)
+
+	guard     *guard
+	group     *group
+	suspended chan struct{}    // the terminal has stopped the command
+	done      chan Status      // how the command has ended
+	kill      <-chan time.Time // when the grace is over; nil: it may go on
+	over      bool             // the grace is over
+	Lost      bool
+	Final     bool // a signal has asked for the end, or the command cannot be started
+	refused   bool // it was told that somebody cannot be ended
+}
+
+// Status is how a command has ended.
+type Status struct {
+	Code   int
+	Signal os.Signal // that has ended it; nil: it has exited with code
+	Err    error     // why neither is known
+}
+
+// Run starts the command and returns when it has ended. The error says why it cannot be started.
+func (s *Supervisor) Run(path string) (Status, error) {
+	s.guard = newGuard(s.Stderr, s.Owner, s.Grace)
+	defer s.guard.stop()
+	err := s.start(path, s.Argv)
+	if errors.Is(err, syscall.ENOEXEC) && shell != "" { // a script that does not name its shell
+		err = s.start(shell, append([]string{shell, path}, s.Argv[1:]...))
+	}
+	if err != nil {
+		s.Final = true
+		return Status{}, err
+	}
+	defer s.group.close()
+	for len(s.Signals) > 0 { // they came before the command was there
+		s.group.pass(s.note(<-s.Signals))
+	}
+	lost := s.Held.Done()
+	for {
+		select {
+		case sig := <-s.Signals:
+			s.group.forward(s.note(sig))
+		case <-s.suspended:
+			if !s.Lost {
+				s.group.suspend()
+			}
+		case <-lost:
+			lost, s.Lost = nil, true
+			s.OnLoss()
+			s.terminate()
+		case <-s.kill:
+			s.over = true
+			s.end()
+		case ended := <-s.done:
+			if s.Lost {
+				s.awaitDescendants()
+				return ended, nil
+			}
+			if s.Leads { // what it has left would work beside the next leader
+				s.terminate()
+				s.awaitDescendants()
+			}
+			return ended, nil
+		}
+	}
+}
+
+// note remembers a signal that asks for the end, and returns it. SIGHUP often asks for a reload.
+func (s *Supervisor) note(sig os.Signal) os.Signal {
+	s.Final = s.Final || sig != syscall.SIGHUP && slices.Contains(TerminatingSignals, sig)
+	return sig
+}
+
+// terminate asks the command and all that it has started to end, and begins the grace.
+func (s *Supervisor) terminate() {
+	s.group.terminate()
+	s.kill = time.After(s.Grace)
+}
+
+// start starts the command.
+func (s *Supervisor) start(path string, argv []string) error {
+	cmd := exec.Command(path)
+	cmd.Args = argv
+	cmd.Env = s.Env
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Stdin, s.Stdout, s.Stderr // files, which it gets as they are
+	s.group = newGroup(cmd, s.guard)
+	s.suspended, s.done = make(chan struct{}), make(chan Status, 1)
+	started := make(chan error, 1)
+	go func() { // ends with the command
+		// The kernel ends the command with the thread that has started it, see newGroup. So that
+		// one must stay.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := s.group.launch()
+		if err == nil {
+			s.guard.protect(s.group)
+		}
+		started <- err
+		if err == nil {
+			s.done <- s.group.wait(s.suspended)
+		}
+	}()
+	return <-started
+}
+
+// awaitDescendants waits, when the command itself has ended, for what it has started, and ends that by force
+// when the grace is over.
+func (s *Supervisor) awaitDescendants() {
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for s.group.alive() {
+		if s.over {
+			s.end()
+		}
+		select {
+		case <-s.kill:
+			s.over = true
+		case sig := <-s.Signals:
+			if slices.Contains(TerminatingSignals, sig) {
+				s.group.forward(s.note(sig))
+			}
+		case <-ticker.C:
+		}
+	}
+	s.end()
+}
+
+// end ends all that is left by force, and tells of those where it cannot.
+func (s *Supervisor) end() {
+	if refused := s.group.kill(); len(refused) > 0 && !s.refused {
+		s.refused = true
+		s.Warnf("this user may not end process %v: it keeps running without the lock", refused)
+	}
+}
+
+// NotifyUnlessIgnored has signals sent to a channel, but not those that are ignored, as nohup has it: the command
+// will ignore them, too.
+func NotifyUnlessIgnored(to chan<- os.Signal, signals []os.Signal) {
+	for _, sig := range signals {
+		if !signal.Ignored(sig) {
+			signal.Notify(to, sig)
+		}
+	}
+}

@@ -1,0 +1,350 @@
+// Package connect turns URLs, passwords and TLS flags into Redis clients, and finds out why a server is unavailable.
+package connect
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
+)
+
+const (
+	redisPort    = "6379"
+	sentinelPort = "26379"
+)
+
+// Target is where a URL leads to.
+type Target struct {
+	Name    string // its addresses, without user and password
+	Kind    Topology
+	network string   // "tcp" or "unix"
+	addrs   []string // of the server, the Sentinels, or members of the Cluster
+	DB      int
+	tls     *tls.Config // nil: none
+	login
+
+	master                         string // the name that the Sentinels have for the primary
+	sentinelUser, SentinelPassword string
+
+	options *redis.Options // of a single server: what its URL sets after the "?"
+}
+
+// Topology is the kind of deployment that a URL names.
+type Topology int
+
+// The topologies.
+const (
+	SingleServer Topology = iota
+	SentinelSet
+	Cluster
+)
+
+// Open returns a new client, with limit for each timeout that the URL does not set.
+func (t Target) Open(limit time.Duration) redis.UniversalClient {
+	switch t.Kind {
+	case SentinelSet:
+		return redis.NewFailoverClient(&redis.FailoverOptions{
+			SentinelAddrs: slices.Clone(t.addrs), MasterName: t.master, SentinelUsername: t.sentinelUser, SentinelPassword: t.SentinelPassword,
+			Username: t.User, Password: t.Password, DB: t.DB, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
+			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: 1,
+		})
+	case Cluster:
+		return t.openCluster(limit)
+	}
+	o := *t.options
+	o.Username, o.Password, o.DB, o.TLSConfig = t.User, t.Password, t.DB, t.tls
+	o.DialTimeout, o.ReadTimeout, o.WriteTimeout = cmp.Or(o.DialTimeout, limit), cmp.Or(o.ReadTimeout, limit), cmp.Or(o.WriteTimeout, limit)
+	o.ContextTimeoutEnabled, o.DialerRetries, o.MaxRetries = true, 1, cmp.Or(o.MaxRetries, 1)
+	return redis.NewClient(&o)
+}
+
+// None of the errors quotes a part of the URL: what was meant as a password may be anywhere in
+// one that cannot be read.
+var (
+	errScheme   = display.Advice("it must begin with redis, rediss, redis+sentinel, redis+cluster or unix, followed by ://")
+	errAt       = display.Advice("it cannot be read: write % / ? # @ in a user or password as %25 %2F %3F %23 %40, or use --password-file")
+	errSlashes  = display.Advice("its scheme must be followed by ://, as in redis://host:port")
+	errEmpty    = display.Advice("it is empty: is the variable set that it comes from?")
+	errHosts    = display.Advice("its host and port cannot be read: redis://host:port")
+	errOneHost  = display.Advice("this scheme takes one host; see redis+sentinel:// and redis+cluster://")
+	errMaster   = display.Advice("the name of the master is missing: redis+sentinel://host:port,host:port/MASTER")
+	errPath     = display.Advice("its path cannot be read: redis://host:port/DATABASE, redis+sentinel://hosts/MASTER/DATABASE")
+	errDatabase = display.Advice("the database must be a number")
+	errUnixTLS  = display.Advice("a Unix socket does not use TLS: leave out --tls and the other TLS flags")
+	errQuery    = display.Advice("it has an option after ? that is unknown, or not for this scheme, or has a wrong value")
+)
+
+// parts are those of a URL.
+type parts struct {
+	login
+	rest  string   // what follows the user and password
+	hosts []string // with ports
+	path  []string
+	query url.Values
+}
+
+// schemes are those of other tools, and what they are here.
+var schemes = map[string]string{
+	"valkey": "redis", "valkeys": "rediss", "valkey+sentinel": "redis+sentinel", "valkey+cluster": "redis+cluster",
+	"redis+socket": "unix",
+}
+
+var (
+	schemeLike = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*$`)
+	noSlashes  = regexp.MustCompile(`(?i)^(redis|valkey)s?(\+[a-z]+)?(:[^0-9]|//)`) // "redis:6379" is a host
+	unixPath   = regexp.MustCompile(`(?i)^(unix:)?/[^/]`)
+)
+
+// splitScheme returns the scheme of a URL in lower case, and what is behind it. A host, or the path of a socket,
+// will do, as in other tools.
+func splitScheme(raw string) (scheme, rest string, err error) {
+	raw, err = input.Unquote(raw)
+	scheme, rest, found := strings.Cut(raw, "://")
+	switch {
+	case err != nil:
+		return "", "", err
+	case raw == "":
+		return "", "", errEmpty
+	case found && schemeLike.MatchString(scheme):
+		scheme = strings.ToLower(scheme)
+		if known, ok := schemes[scheme]; ok {
+			scheme = known
+		}
+		return scheme, rest, nil
+	case unixPath.MatchString(raw):
+		return "unix", raw[strings.IndexByte(raw, '/'):], nil
+	case noSlashes.MatchString(raw):
+		return "", "", errSlashes
+	}
+	return "redis", strings.TrimPrefix(raw, "//"), nil
+}
+
+// ParseTarget reads a URL, and completes it with a.
+func ParseTarget(raw string, a Access) (t Target, err error) {
+	scheme, rest, err := splitScheme(raw)
+	if err != nil {
+		return t, err
+	}
+	plain, secure := strings.CutPrefix(scheme, "rediss")
+	if !secure {
+		plain = strings.TrimPrefix(scheme, "redis")
+	}
+	switch {
+	case scheme == "unix":
+		return unixTarget(rest, a)
+	case scheme == plain:
+		return t, errScheme
+	}
+	p, err := split(rest)
+	if err != nil {
+		return t, err
+	}
+	p.login = a.complete(p.login)
+	secured := a.tlsConfig(secure)
+	switch plain {
+	case "":
+		return singleTarget(p, secured)
+	case "+sentinel":
+		return sentinelTarget(p, secured)
+	case "+cluster":
+		return clusterTarget(p, secured)
+	}
+	return t, errScheme
+}
+
+// split takes the part behind the scheme to pieces. url.Parse does not take several hosts.
+func split(rest string) (p parts, err error) {
+	end := strings.IndexAny(rest, "/?#")
+	if end < 0 {
+		end = len(rest)
+	}
+	authority, tail := rest[:end], rest[end:]
+	if strings.ContainsAny(tail, "@#") {
+		return p, errAt
+	}
+	if n := strings.LastIndexByte(authority, '@'); n >= 0 {
+		if err = p.credentials(authority[:n]); err != nil {
+			return p, err
+		}
+		authority = authority[n+1:]
+	}
+	p.rest = authority + tail
+	path, query, _ := strings.Cut(tail, "?")
+	if p.query, err = url.ParseQuery(query); err != nil {
+		return p, errQuery
+	}
+	for part := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
+		if part, err = url.PathUnescape(part); err != nil {
+			return p, errPath
+		}
+		if part != "" {
+			p.path = append(p.path, part)
+		}
+	}
+	p.hosts = strings.Split(authority, ",")
+	return p, nil
+}
+
+// credentials reads what is before the @. url.Parse would refuse much that passwords have.
+func (p *parts) credentials(text string) (err error) {
+	user, password, hasColon := strings.Cut(text, ":")
+	p.lone = !hasColon && text != ""
+	if p.User, err = url.PathUnescape(user); err == nil {
+		p.Password, err = url.PathUnescape(password)
+	}
+	if err != nil {
+		return errAt
+	}
+	return nil
+}
+
+// addresses gives each host a port.
+func (p *parts) addresses(port string) ([]string, error) {
+	for n, host := range p.hosts {
+		if bare := strings.Trim(host, "[]"); host == "" || !strings.Contains(bare, ":") || net.ParseIP(bare) != nil {
+			if host == "" {
+				bare = "localhost"
+			}
+			host = net.JoinHostPort(bare, port)
+		}
+		name, number, err := net.SplitHostPort(host)
+		value, bad := strconv.ParseUint(number, 10, 16)
+		if err != nil || bad != nil || value == 0 || strings.ContainsAny(name, " \t\r\n") {
+			return nil, errHosts
+		}
+		if p.hosts[n] = host; name == "" {
+			p.hosts[n] = net.JoinHostPort("localhost", number)
+		}
+	}
+	return p.hosts, nil
+}
+
+func singleTarget(p parts, secured *tls.Config) (t Target, err error) {
+	if len(p.hosts) > 1 {
+		return t, errOneHost
+	}
+	addrs, err := p.addresses(redisPort)
+	if err != nil {
+		return t, err
+	}
+	scheme := "redis://"
+	if secured != nil {
+		scheme = "rediss://"
+	}
+	o, err := redis.ParseURL(scheme + p.rest)
+	switch {
+	case err == nil:
+	case len(p.path) > 1:
+		return t, errPath
+	case len(p.path) == 1 && !input.IsNumber(p.path[0]):
+		return t, errDatabase
+	default:
+		return t, errQuery
+	}
+	if secured != nil {
+		secured.ServerName = cmp.Or(secured.ServerName, o.TLSConfig.ServerName)
+		secured.InsecureSkipVerify = secured.InsecureSkipVerify || o.TLSConfig.InsecureSkipVerify
+	}
+	return Target{Name: addrs[0], network: "tcp", addrs: addrs, DB: o.DB, tls: secured, login: p.login, options: o}, nil
+}
+
+func unixTarget(rest string, a Access) (t Target, err error) {
+	if a.tls != nil {
+		return t, errUnixTLS
+	}
+	var p parts
+	if before, path, found := strings.Cut(rest, "@/"); found && !strings.HasPrefix(rest, "/") {
+		if err = p.credentials(before); err != nil {
+			return t, err
+		}
+		rest = "/" + path
+	}
+	o, err := redis.ParseURL("unix://" + rest)
+	if err != nil {
+		return t, errPath
+	}
+	return Target{Name: o.Addr, network: "unix", addrs: []string{o.Addr}, DB: o.DB, login: a.complete(p.login), options: o}, nil
+}
+
+// dialTLS returns what connects to servers by TLS; nil, which is the way without, if secured is.
+//
+// A cluster and Sentinels may name servers by their addresses, for which few certificates are made.
+// Then the name in the URL will do.
+func dialTLS(secured *tls.Config, addrs []string) func(context.Context, string, string) (net.Conn, error) {
+	if secured == nil {
+		return nil
+	}
+	isName := func(addr string) bool {
+		host, _, _ := net.SplitHostPort(addr)
+		return net.ParseIP(host) == nil
+	}
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := (&tls.Dialer{Config: secured}).DialContext(ctx, network, addr)
+		n := slices.IndexFunc(addrs, isName)
+		if n < 0 || isName(addr) || secured.ServerName != "" || !errors.As(err, new(x509.HostnameError)) {
+			return conn, err
+		}
+		named := secured.Clone()
+		named.ServerName, _, _ = net.SplitHostPort(addrs[n])
+		return (&tls.Dialer{Config: named}).DialContext(ctx, network, addr)
+	}
+}
+
+func sentinelTarget(p parts, secured *tls.Config) (t Target, err error) {
+	addrs, err := p.addresses(sentinelPort)
+	if err != nil {
+		return t, err
+	}
+	t = Target{Kind: SentinelSet, network: "tcp", addrs: addrs, tls: secured, login: p.login}
+	database := p.query.Get("db")
+	switch len(p.path) {
+	case 0:
+		return t, errMaster
+	case 1:
+	case 2:
+		database = p.path[1]
+	default:
+		return t, errPath
+	}
+	if database != "" {
+		if t.DB, err = strconv.Atoi(database); err != nil || t.DB < 0 {
+			return t, errDatabase
+		}
+	}
+	t.master = p.path[0]
+	t.Name = strings.Join(addrs, ",") + "/" + t.master
+	t.sentinelUser, t.SentinelPassword = p.query.Get("sentinel_username"), p.query.Get("sentinel_password")
+	for _, known := range []string{"db", "sentinel_username", "sentinel_password"} {
+		p.query.Del(known)
+	}
+	if len(p.query) > 0 {
+		return t, errQuery
+	}
+	return t, nil
+}
+
+func clusterTarget(p parts, secured *tls.Config) (t Target, err error) {
+	addrs, err := p.addresses(redisPort)
+	switch {
+	case err != nil:
+		return t, err
+	case len(p.path) > 0:
+		return t, errPath
+	case len(p.query) > 0:
+		return t, errQuery
+	}
+	return Target{Name: strings.Join(addrs, ","), Kind: Cluster, network: "tcp", addrs: addrs, tls: secured, login: p.login}, nil
+}

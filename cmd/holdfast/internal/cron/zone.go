@@ -1,0 +1,105 @@
+package cron
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+	_ "time/tzdata" // containers often have none
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
+)
+
+// zoneWord matches the parts of a zone's name that begin with a capital letter.
+var zoneWord = regexp.MustCompile(`[a-z]+`)
+
+// ParseZone is [time.LoadLocation], except that it corrects the case of most names, and that an empty name, as of an
+// unset variable, does not mean UTC.
+func ParseZone(typed string) (*time.Location, error) {
+	name, err := input.Unquote(typed)
+	if err != nil {
+		return nil, err
+	}
+	if name == "" {
+		return nil, errors.New("the zone is empty")
+	}
+	capitalized := zoneWord.ReplaceAllStringFunc(strings.ToLower(strings.ReplaceAll(name, " ", "_")), func(word string) string {
+		if word == "us" || word == "utc" || word == "gmt" {
+			return strings.ToUpper(word)
+		}
+		return strings.ToUpper(word[:1]) + word[1:]
+	})
+	for _, spelling := range []string{name, capitalized, strings.ToUpper(name)} {
+		zone, err := time.LoadLocation(spelling)
+		if err == nil {
+			return zone, nil
+		}
+	}
+	for area := range strings.FieldsSeq("Europe America Asia Africa Australia Pacific Atlantic Indian") {
+		zone, err := time.LoadLocation(area + "/" + capitalized)
+		if err == nil {
+			return nil, fmt.Errorf("unknown time zone %q: did you mean %s?", name, zone)
+		}
+	}
+	return nil, fmt.Errorf("unknown time zone %q: write it as in the IANA database, such as America/Port-au-Prince", name)
+}
+
+// wallClockSchedule plans times of day as cron starts them when the clocks change: a time that is skipped at the
+// moment of the change, and one that is repeated only the first time.
+type wallClockSchedule struct {
+	*crontab
+	zone *time.Location
+}
+
+func (s wallClockSchedule) Next(t time.Time) time.Time {
+	for reading := t.Add(s.offset(t)); ; {
+		reading = s.nextReading(reading)
+		if reading.IsZero() {
+			return reading
+		}
+		if next := s.firstReaches(reading); next.After(t) {
+			return next
+		}
+	}
+}
+
+// firstReaches returns when the zone's clock first shows reading, or jumps past it.
+func (s wallClockSchedule) firstReaches(reading time.Time) time.Time {
+	before, after := s.offset(reading.Add(-input.Day)), s.offset(reading.Add(input.Day))
+	for _, offset := range []time.Duration{before, after} {
+		if at := reading.Add(-offset); s.offset(at) == offset {
+			return at
+		}
+	}
+	change, _ := reading.Add(-before).In(s.zone).ZoneBounds()
+	return change
+}
+
+func (s wallClockSchedule) offset(t time.Time) time.Duration {
+	_, seconds := t.In(s.zone).Zone()
+	return time.Duration(seconds) * time.Second
+}
+
+// realTimeSchedule plans each moment at which the zone's clock shows a time of the crontab: none in a skipped hour,
+// and two in a repeated one.
+type realTimeSchedule wallClockSchedule
+
+func (s realTimeSchedule) Next(t time.Time) time.Time {
+	for from := t.Add(time.Nanosecond); ; { // one period without a change of the clocks at a time
+		offset := wallClockSchedule(s).offset(from)
+		reading := s.nextReading(from.Add(offset - time.Nanosecond))
+		if reading.IsZero() {
+			return reading
+		}
+		next := reading.Add(-offset)
+		_, end := from.In(s.zone).ZoneBounds()
+		if !end.IsZero() && !end.After(from) { // on the last day of some leap years, which ZoneBounds cuts short
+			end = end.Add(input.Day)
+		}
+		if end.IsZero() || next.Before(end) {
+			return next
+		}
+		from = end
+	}
+}
