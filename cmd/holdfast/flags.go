@@ -48,7 +48,7 @@ take the lock on most of the servers, and other commands query each in turn.`,
 	}, {
 		name: "prefix", value: "PREFIX", summary: "the prefix that the services pass to WithPrefix",
 		details: "Default: $HOLDFAST_PREFIX. Keys are typed and shown without it. With another prefix\nthan the services', run takes another lock, and does not wait for them.",
-		set:     func(i *invocation, text string) error { i.prefix = text; return nil },
+		set:     func(i *invocation, text string) error { i.prefix, i.prefixGiven = text, true; return nil },
 	}, {
 		name: "password-file", value: fileValue, summary: "read the password from a file",
 		details: `The first password found is used: in --url, in this file, in $REDIS_URL, in

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
@@ -47,6 +48,8 @@ type invocation struct {
 	prefix  string
 	json    bool
 	timeout time.Duration
+
+	prefixGiven bool // by --prefix, and not by the environment
 
 	access connect.AccessFlags
 
@@ -95,6 +98,9 @@ func (i *invocation) parse(args []string) error {
 	var stray error
 	for len(args) > 0 {
 		arg := args[0]
+		if err := checkPasted(arg, flags); err != nil {
+			return err
+		}
 		switch {
 		case i.command == nil && (arg == "--version" || arg == "-version"):
 			i.command = commandOf("version")
@@ -149,7 +155,7 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 	case attached:
 	case f.value == "":
 		value = "true"
-	case len(rest) == 0:
+	case len(rest) == 0, strings.HasPrefix(rest[0], "--") && findFlag(flags, rest[0][2:]) != nil: // as after an unset variable
 		return nil, nil, usage("--%s needs a value: --%[1]s %s", f.name, f.value)
 	default:
 		value, rest = rest[0], rest[1:]
@@ -227,25 +233,48 @@ func (i *invocation) check(dashes bool) error {
 	if err := i.resolve(); err != nil {
 		return err
 	}
-	i.warnOfWhiteSpace()
+	return i.checkNames()
+}
+
+// checkNames looks for a prefix or key that is valid, but names another lock than it seems to. With a likely mistake, run
+// and lead would work beside the real holder, so they refuse it. Other commands only warn: they must reach any key.
+func (i *invocation) checkNames() error {
+	hasQuote := strings.Trim(i.prefix, `"'`) != i.prefix || input.InQuotes(i.prefix) // some env files keep them
+	if !i.prefixGiven && (hasQuote || input.HasBlankEnd(i.prefix)) {
+		return usage("$%s is %s: remove the quotes, spaces or invisible characters at its ends, such as the CR of a file written on Windows",
+			prefixVariable, display.QuoteCell(i.prefix))
+	}
+	for n, text := range append([]string{i.prefix}, i.operands...) {
+		what, bare := i.command.operand, text
+		if n == 0 {
+			what, bare = "prefix", strings.Trim(text, " ") // which may be its separator
+		}
+		doubt := doubtAbout(text)
+		isMistake := input.HasBlankEnd(bare) || (input.InQuotes(text) && text[0] >= utf8.RuneSelf) // no shell removes such quotes
+		switch {
+		case isMistake && i.command.runs:
+			return usage("the %s %s %s, and would name another lock", what, display.QuoteCell(text), doubt)
+		case doubt != "":
+			i.warnf("warning: the %s %s %s; that is part of the key", what, display.QuoteCell(text), doubt)
+		}
+	}
 	return nil
 }
 
-// warnOfWhiteSpace reports a prefix or key with white space at an end, such as the CR of a file written on Windows.
-// It is valid, but names another lock than it seems to.
-func (i *invocation) warnOfWhiteSpace() {
-	warn := func(what, text string) {
-		if strings.TrimFunc(text, input.IsBlank) != text {
-			i.warnf("warning: the %s %s starts or ends with an invisible character, which is part of the key", what, display.QuoteCell(text))
-		}
+// doubtAbout says how a prefix or key differs from what it looks like, or returns "".
+func doubtAbout(text string) string {
+	isForeign := func(r rune) bool { return r >= utf8.RuneSelf && !input.IsDash(r) } // other scripts have dashes of their own
+	switch {
+	case input.HasBlankEnd(text):
+		return "starts or ends with a space or an invisible character"
+	case input.InQuotes(text):
+		return "is in quotes"
+	case strings.ContainsFunc(text, func(r rune) bool { return !display.Visible(r) }):
+		return "has an invisible character"
+	case input.FalseDash(text) != "" && !strings.ContainsFunc(text, isForeign):
+		return "has " + input.FalseDash(text)
 	}
-	warn("prefix", i.prefix)
-	if strings.Trim(i.prefix, `"'`) != i.prefix && i.prefix == os.Getenv(prefixVariable) { // some env files keep them
-		i.warnf("warning: $%s contains quotes, which are part of the key: %s", prefixVariable, i.prefix)
-	}
-	for _, operand := range i.operands {
-		warn(i.command.operand, operand)
-	}
+	return ""
 }
 
 // resolveSchedule checks --tick, --cron and --tz, and sets i.scheduled.

@@ -237,8 +237,6 @@ func TestPrefixFromTheEnvironment(t *testing.T) {
 	expect(t, words("ls"), 0, "\norder:7 ", "!bare")
 	expect(t, words("inspect bare"), 0, "(use --prefix '')")
 	expect(t, words("ls * --prefix="), 0, "\nlock:order:7 ")
-	t.Setenv("HOLDFAST_PREFIX", `"lock:"`)
-	expect(t, words("ls"), 0, "$HOLDFAST_PREFIX contains quotes")
 }
 
 func TestWatchDropsTheBarFirst(t *testing.T) {

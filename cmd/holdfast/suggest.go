@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
@@ -61,4 +62,24 @@ func unknownFlag(name, next string, accepted []flagSpec) error {
 		hint = fmt.Sprintf(": did you mean --%s?", meant)
 	}
 	return usage("unknown flag --%s%s", name, display.Advice(hint))
+}
+
+// checkPasted returns an error if an argument was meant as a flag or as "--", but would not be read as that.
+func checkPasted(arg string, accepted []flagSpec) error {
+	name, _, _ := strings.Cut(arg, "=")
+	first, _ := utf8.DecodeRuneInString(strings.TrimLeftFunc(name, input.IsBlank))
+	if dash := input.FalseDash(name); dash != "" && input.IsDash(first) {
+		return usage("%q has %s, as when it is pasted from a document: type the dashes again", name, dash)
+	}
+	if strings.HasPrefix(arg, "-") {
+		return nil
+	}
+	for word := range strings.FieldsFuncSeq(arg, input.IsBlank) {
+		word, _, _ = strings.Cut(word, "=")
+		name := strings.TrimLeftFunc(word, input.IsDash)
+		if name != word && findFlag(accepted, name) != nil {
+			return usage("the flag --%s is not an argument of its own: type the space before it again, without quotes", name)
+		}
+	}
+	return nil
 }

@@ -93,7 +93,7 @@ var control = regexp.MustCompile("[\x00-\x09\x0b-\x1f\x7f-\u009f\u202a-\u202e\u2
 // A server repeats what it was asked for. That sets no title of a terminal, and makes no lines.
 func TestErrorsOfServersArePlain(t *testing.T) {
 	url := "redis://" + parrot(t)
-	const key = "\x1b]0;title\a\u202e\x1b[2K"
+	const key = "k\x1b]0;title\a\u202e\x1b[2K"
 	for _, args := range [][]string{
 		{"inspect", key}, {"inspect", key + strings.Repeat("x", 50<<10)}, {"ls", key + "*"}, {"watch", key}, {"deadlocks", "--prefix", key},
 		{"doctor", "--prefix", key}, {"break", key, "--owner", key}, {"run", key, "--wait", "0", "--", "true"}, {key}, {"ls", "--" + key},
@@ -108,7 +108,7 @@ func TestErrorsOfServersArePlain(t *testing.T) {
 				t.Errorf("%q: %d bytes with %q: %.200q", args, len(text), found, text)
 			}
 		}
-		if n := strings.Count(got.stderr, "\n"); n > 1 {
+		if n := strings.Count(got.stderr, "\n") - strings.Count(got.stderr, "holdfast: warning: the "); n > 1 {
 			t.Errorf("%q: %d lines: %q", args, n, got.stderr)
 		}
 	}

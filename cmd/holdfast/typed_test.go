@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/holdfast-go/holdfast"
@@ -67,5 +68,70 @@ func TestMustWait(t *testing.T) {
 		if got := test.asks.mustWait(info); got != test.want {
 			t.Errorf("%+v: %v", test, got)
 		}
+	}
+}
+
+// What is pasted from a document, or comes from a file written on Windows, must not name another lock.
+func TestPastedArgumentsAreRefused(t *testing.T) {
+	withoutServer(t)
+	for line, want := range map[string]string{
+		"run order:7 –prefix lock:":           "U+2013",
+		"run order:7 —prefix=lock:":           "U+2014",
+		"run order:7 −−prefix lock:":          "U+2212",
+		"run order:7 ‐‐shared":                "U+2010",
+		"run order:7 －－wait 0":                "U+FF0D",
+		"run order:7 ーーshared":                "U+30FC",
+		"run order:7 –prefx lock:":            "U+2013",
+		"run order:7 -–prefix lock:":          "U+2013",
+		"run order:7 --min‑hold 1s":           "U+2011",
+		"run order:7 — job":                   "U+2014",
+		"–prefix lock: run order:7":           "U+2013",
+		"inspect –json":                       "U+2013",
+		"run order:7 \u200b--prefix lock:":    "the flag --prefix",
+		"run order:7\u00a0--prefix=lock:":     "the flag --prefix",
+		"run order:7\t–shared":                "the flag --shared",
+		"run order:7 --prefix --wait 0":       "--prefix needs a value",
+		"run order:7 --prefix lock:\r":        `the prefix "lock:\r" starts or ends with`,
+		"run order:7 --prefix “lock:”":        "is in quotes",
+		"run order:7 \r":                      `the KEY "\r" starts or ends with`,
+		"run \ufefforder:7":                   "starts or ends with",
+		"run order:7\u2800":                   "starts or ends with",
+		"lead ‘scheduler’":                    "is in quotes",
+		"lead scheduler\u00a0 --prefix lock:": "starts or ends with",
+	} {
+		expect(t, words(line+" --timeout 100ms -- true"), exitUsage, want)
+	}
+}
+
+func TestUnusualKeysAreAccepted(t *testing.T) {
+	withoutServer(t)
+	for _, test := range []struct {
+		args    []string
+		warning string
+	}{
+		{[]string{"run", "ラーメン", "a - b", "ready❤\ufe0f", "--label", "range=1–2", "--", "echo", "–n"}, `the KEY "ready❤\ufe0f" has an invisible`},
+		{[]string{"run", "nightly‑backup", "--", "true"}, "U+2011"},
+		{[]string{"run", "order:\u200b7", "--", "true"}, "has an invisible character"},
+		{[]string{"run", "'order:7'", "--", "true"}, "is in quotes"},
+		{[]string{"run", "7", "--prefix", "order ", "--", "true"}, "starts or ends with"},
+		{[]string{"inspect", "--", "–key"}, "U+2013"},
+		{[]string{"break", "order:7\r", "--owner", "o"}, "starts or ends with"},
+	} {
+		var stderr strings.Builder
+		must(t, newInvocation(nil, nil, &stderr).parse(test.args))
+		if got := stderr.String(); !strings.Contains(got, test.warning) || strings.Count(got, "\n") != 1 {
+			t.Errorf("%q: %s", test.args, got)
+		}
+	}
+}
+
+func TestPrefixOfAnEnvFileIsRefused(t *testing.T) {
+	withoutServer(t)
+	for _, prefix := range []string{"lock:\r", "lock:\n", "lock: ", " lock:", "\ufefflock:", "\r", `"lock:"`, `'lock:`, "“lock:”"} {
+		t.Setenv(prefixVariable, prefix)
+		for _, line := range []string{"run order:7 --wait 0 -- true", "deadlocks --json"} {
+			expect(t, words(line), exitUsage, "$"+prefixVariable)
+		}
+		expect(t, words("deadlocks --prefix lock:"), exitUnavailable)
 	}
 }

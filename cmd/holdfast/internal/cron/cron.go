@@ -2,7 +2,6 @@
 package cron
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -52,12 +51,16 @@ func ParseCron(text string, zone *time.Location) (Schedule, error) {
 		if err != nil {
 			return nil, fmt.Errorf("$CRON_TZ: %w", err)
 		}
+	case zone == nil:
+		zone, err = localZone()
+		if err != nil {
+			return nil, fmt.Errorf("$TZ: %w", err)
+		}
 	}
 	c, err := parseCrontab(fields)
 	if err != nil {
 		return nil, err
 	}
-	zone = cmp.Or(zone, time.Local)
 	if c.minute.star || c.hour.star { // cron makes no adjustment for such a job when the clocks change
 		return realTimeSchedule{c, zone}, nil
 	}

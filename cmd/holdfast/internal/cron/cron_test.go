@@ -131,6 +131,18 @@ func TestCronAsTyped(t *testing.T) {
 	}
 }
 
+func TestZoneOfAnEnvFile(t *testing.T) {
+	t.Setenv("CRON_TZ", "")
+	for _, zone := range []string{"Asia/Kathmandu\r", `"Asia/Kathmandu"`, " Asia/Kathmandu"} {
+		t.Setenv("TZ", zone)
+		s, err := ParseCron("@daily", nil)
+		must(t, err)
+		if got := s.Next(time.Now()).UTC().Format("15:04"); got != "18:15" {
+			t.Errorf("TZ=%q: midnight is at %s UTC", zone, got)
+		}
+	}
+}
+
 // Any text is refused, or is a schedule that advances and on which calls at different times agree.
 func FuzzCron(f *testing.F) {
 	for _, seed := range []string{"@daily", "*/60 1-5/2,22-2 ? JAN-mar */7", "0 0 30 2 *", "CRON_TZ=Europe/Berlin */9 2 * 3,10 0", `"TZ="`, ""} {

@@ -3,6 +3,7 @@ package cron
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"time"
@@ -43,6 +44,16 @@ func ParseZone(typed string) (*time.Location, error) {
 		}
 	}
 	return nil, fmt.Errorf("unknown time zone %q: write it as in the IANA database, such as America/Port-au-Prince", name)
+}
+
+// localZone is [time.Local], except that it reads $TZ with the quotes or the CR of an env file. Package time would use UTC.
+func localZone() (*time.Location, error) {
+	env := os.Getenv("TZ")
+	name, err := input.Unquote(env)
+	if err == nil && (name == env || name == "") {
+		return time.Local, nil
+	}
+	return ParseZone(env)
 }
 
 // wallClockSchedule plans times of day as cron starts them when the clocks change: a time that is skipped at the

@@ -25,8 +25,8 @@ const (
 // blank is what is no space by name, and not seen either.
 var blank = &unicode.RangeTable{R16: []unicode.Range16{{Lo: 0x2800, Hi: 0x2800, Stride: 1}}}
 
-// visible reports whether a character is seen as it stands. The only blank that is, is the usual one.
-func visible(r rune) bool {
+// Visible reports whether a character is seen as it stands. The only blank that is, is the usual one.
+func Visible(r rune) bool {
 	return unicode.IsPrint(r) && !unicode.In(r, blank, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
@@ -52,7 +52,7 @@ func escaped(text string, r rune) string {
 	switch {
 	case r == utf8.RuneError && !strings.HasPrefix(text, string(utf8.RuneError)):
 		return `\x` + strconv.FormatUint(uint64(text[0]), 16)
-	case visible(r):
+	case Visible(r):
 		return string(r)
 	}
 	quoted := strconv.QuoteRuneToASCII(r)
@@ -109,7 +109,7 @@ func QuoteWord(text string) string {
 func EscapeJSON(text []byte) string {
 	var b strings.Builder
 	for _, r := range string(text) {
-		if visible(r) {
+		if Visible(r) {
 			b.WriteRune(r)
 			continue
 		}
@@ -131,7 +131,7 @@ func ShellWord(text string) string {
 	switch {
 	case plainWord.MatchString(text):
 		return text
-	case utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !visible(r) }):
+	case utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !Visible(r) }):
 		return ShellQuote(text)
 	}
 	quoted := strconv.Quote(text)
