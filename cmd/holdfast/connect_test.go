@@ -18,6 +18,9 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/text/encoding/unicode"
+
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -343,4 +346,83 @@ func silentAddr(t *testing.T) string {
 	must(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
 	return listener.Addr().String()
+}
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	must(t, err)
+	return string(content)
+}
+
+// A client that has been started with the old files connects with the new ones, and keeps those if the files vanish.
+func TestRenewedFiles(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, redistest.WithConfig("requirepass", "second-word"))
+	old, renewed, password := newTestCertificate(t), newTestCertificate(t), writeFile(t, "first-word")
+	addr, _ := renewed.secure(t, server.Addr())
+	i := newInvocation(nil, nil, nil)
+	must(t, i.parse(words("inspect k --timeout 1m --url "+addr+" --password-file "+password+old.flags())))
+	inspect := func(s *holdfast.Locker) error {
+		_, err := s.Inspect(t.Context(), "k")
+		return err
+	}
+	s, err := i.connect(i.targets[0])
+	must(t, err)
+	defer s.close()
+	if inspect(s.locker) == nil {
+		t.Fatal("the old files are accepted")
+	}
+
+	files := map[string]string{old.certFile: readFile(t, renewed.certFile), old.keyFile: readFile(t, renewed.keyFile), password: "second-word"}
+	for path, content := range files {
+		must(t, os.WriteFile(path, []byte(content), 0o600))
+	}
+	redistest.Eventually(t, patience, "the new files are used", func() bool { return inspect(s.locker) == nil })
+	if got := i.secrets.Redact("ERR 'second-word'"); strings.Contains(got, "second") {
+		t.Errorf("the new password is shown: %s", got)
+	}
+
+	for path := range files {
+		must(t, os.Remove(path))
+	}
+	later, err := i.connect(i.targets[0])
+	must(t, err)
+	defer later.close()
+	must(t, inspect(later.locker))
+}
+
+func TestPEMAsEditorsWriteIt(t *testing.T) {
+	t.Parallel()
+	c, other := newTestCertificate(t), newTestCertificate(t)
+	addr, _ := c.secure(t, redistest.Start(t).Addr())
+	cert, key := readFile(t, c.certFile), readFile(t, c.keyFile)
+	inUTF16 := func(order unicode.Endianness, bom unicode.BOMPolicy) string {
+		text, err := unicode.UTF16(order, bom).NewEncoder().String(strings.ReplaceAll(cert+key, "\n", "\r\n"))
+		must(t, err)
+		return text
+	}
+	for _, content := range []string{
+		"\ufeff" + cert + "\ufeff" + key,
+		inUTF16(unicode.LittleEndian, unicode.UseBOM),
+		inUTF16(unicode.BigEndian, unicode.UseBOM),
+		inUTF16(unicode.LittleEndian, unicode.IgnoreBOM),
+		strings.ReplaceAll(cert+key, "\n", "\r"),
+		"  " + strings.ReplaceAll(cert+key, "\n", " \n  "),
+		strings.TrimSpace(cert) + key,
+	} {
+		file := writeFile(t, content)
+		expect(t, words("inspect k --url "+addr+" --cacert "+file+" --cert "+file), exitOK)
+	}
+	bundle := writeFile(t, readFile(t, other.certFile)+"\ufeff"+cert)
+	expect(t, words("inspect k --url "+addr+c.flags()+" --cacert "+bundle), exitOK)
+
+	der, _ := pem.Decode([]byte(key))
+	for content, want := range map[string]string{
+		strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE"):                 "the key is encrypted",
+		strings.Replace(key, "-----\n", "-----\nProc-Type: 4,ENCRYPTED\n\n", 1): "the key is encrypted",
+		string(der.Bytes): "if it is DER",
+	} {
+		expect(t, words("inspect k --url "+addr+c.flags()+" --key "+writeFile(t, content)), exitUsage, want)
+	}
 }

@@ -44,7 +44,7 @@ type invocation struct {
 
 	urls    []string
 	targets []connect.Target // what urls mean
-	secrets display.Secrets  // the passwords of the targets
+	secrets *display.Secrets // the passwords of the targets
 	prefix  string
 	json    bool
 	timeout time.Duration
@@ -82,7 +82,7 @@ type invocation struct {
 func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {
 	return &invocation{
 		stdin: stdin, stdout: stdout, stderr: stderr, timeout: defaultTimeout, ttl: defaultTTL, wait: -1, grace: -1,
-		conflict: exitNotAcquired, every: defaultEvery, prefix: os.Getenv(prefixVariable),
+		conflict: exitNotAcquired, every: defaultEvery, prefix: os.Getenv(prefixVariable), secrets: new(display.Secrets),
 	}
 }
 
@@ -304,7 +304,7 @@ func (i *invocation) resolveSchedule() error {
 
 // resolve makes targets of the URLs.
 func (i *invocation) resolve() error {
-	a, err := i.access.LoadAccess(len(i.urls) == 0)
+	a, err := i.access.LoadAccess(len(i.urls) == 0, i.secrets)
 	if err != nil {
 		return usage("%v", err)
 	}

@@ -124,7 +124,7 @@ func TestMistakenArguments(t *testing.T) {
 	t.Parallel()
 	expect(t, words("run backup rsync -a src dst"), 2, "then -- and the command", "!password")
 	expect(t, words("run --key backup -- true"), 2, "without --key")
-	expect(t, words("ls * --cert go.mod --key BEGIN-PRIVATE-KEY"), 2, "the key's file", "!PRIVATE")
+	expect(t, words("ls * --cert "+newTestCertificate(t).certFile+" --key BEGIN-PRIVATE-KEY"), 2, "the key's file", "!PRIVATE")
 }
 
 func TestNoFalseAllClearForJobs(t *testing.T) {

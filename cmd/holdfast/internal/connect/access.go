@@ -1,19 +1,16 @@
 package connect
 
 import (
-	"bytes"
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
+	"net"
 	"os"
 	"slices"
 	"strings"
-
-	"golang.org/x/text/encoding/unicode"
 
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
@@ -28,8 +25,6 @@ const (
 
 // passwordVariables are those of redis-cli and valkey-cli. The first one that is set counts.
 var passwordVariables = []string{"REDISCLI_AUTH", "VALKEYCLI_AUTH"}
-
-const byteOrderMark = "\ufeff"
 
 // AccessFlags are the flags that describe an [Access].
 type AccessFlags struct {
@@ -46,6 +41,14 @@ type Access struct {
 	known     []string       // the passwords of all variables and the file
 	overrides bool           // the password replaces one in the URL
 	tls       *tls.Config    // nil: the URL decides whether to use TLS
+	files     files
+}
+
+// files return what the files of the flags contain now. Each is nil without its flag.
+type files struct {
+	password    func() string
+	roots       func() *x509.CertPool
+	certificate func() tls.Certificate
 }
 
 // login is the user and the password for one target.
@@ -95,52 +98,85 @@ func (a Access) tlsConfig(secureScheme bool) *tls.Config {
 	return a.tls.Clone()
 }
 
-// LoadAccess reads the password and the certificates.
-func (f AccessFlags) LoadAccess(urlFromEnv bool) (a Access, err error) {
+// LoadAccess reads the password and the certificates. Passwords that the file has later are added to secrets.
+func (f AccessFlags) LoadAccess(urlFromEnv bool, secrets *display.Secrets) (a Access, err error) {
 	for _, name := range slices.Backward(passwordVariables) {
-		if password := trimLine(os.Getenv(name)); password != "" {
+		if password := TrimLine(os.Getenv(name)); password != "" {
 			a.password, a.source, a.known = password, display.Advice("$"+name), append(a.known, password)
 		}
 	}
 	if f.PasswordFile != "" {
 		a.source, a.overrides = fromFile, urlFromEnv // a flag beats $REDIS_URL
-		a.password, err = ReadPassword(f.PasswordFile)
+		current, err := PasswordFile(f.PasswordFile)
 		if err != nil {
 			return a, fmt.Errorf("--password-file: %w", err)
 		}
+		a.files.password = func() string {
+			password := current()
+			secrets.Add(password)
+			return password
+		}
+		a.password = current()
 		a.known = append(a.known, a.password)
 	}
-	a.tls, err = f.loadTLS()
+	err = a.loadTLS(f)
 	return a, err
 }
 
-// ReadPassword returns the only line of a file. Its errors omit the path, which may be a password typed in its place.
-func ReadPassword(path string) (string, error) {
-	data, err := readSmallFile(path)
-	if err != nil {
-		return "", err
+// loadTLS sets what the TLS flags describe, if any is given.
+func (a *Access) loadTLS(f AccessFlags) (err error) {
+	if !f.TLS && !f.Insecure && f.SNI == "" && f.CAFile == "" && f.CertFile == "" && f.KeyFile == "" {
+		return nil
 	}
-	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) { // as PowerShell writes
-		data, err = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().Bytes(data)
+	a.tls = &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.SNI, InsecureSkipVerify: f.Insecure}
+	if f.CAFile != "" {
+		a.files.roots, err = reloading(func() (*x509.CertPool, error) { return loadRoots(f.CAFile) }, f.CAFile)
 		if err != nil {
-			return "", err
+			return fmt.Errorf("--cacert %.80q: %w", f.CAFile, err)
 		}
 	}
-	password := trimLine(string(data))
 	switch {
-	case password == "":
-		return "", errors.New("the file is empty")
-	case strings.Contains(password, "\n") && strings.Contains(password, "\x00"):
-		return "", errors.New("the file seems to be UTF-16: save it as UTF-8")
-	case strings.Contains(password, "\n"):
-		return "", errors.New("the file has more than one line")
+	case f.CertFile != "":
+		keyFile := cmp.Or(f.KeyFile, f.CertFile)
+		a.files.certificate, err = reloading(func() (tls.Certificate, error) { return loadKeyPair(f.CertFile, keyFile) }, f.CertFile, keyFile)
+		if err != nil {
+			return fmt.Errorf("cannot load the client certificate from --cert and --key: %w", err)
+		}
+	case f.KeyFile != "":
+		return errors.New("--key is the private key of a client certificate, and needs --cert")
 	}
-	return password, nil
+	return nil
 }
 
-// trimLine removes what editors put around the only line of a file.
-func trimLine(text string) string {
-	return strings.TrimRight(strings.TrimPrefix(text, byteOrderMark), "\r\n")
+// credentials returns the user and the password for a new connection. Clients get the first ones in their options
+// too, where the library looks for what to hide in its errors.
+func (t Target) credentials() (user, password string) {
+	if t.source == fromFile {
+		return t.User, t.files.password()
+	}
+	return t.User, t.Password
+}
+
+// currentTLS returns a copy of the TLS configuration with the current certificates, or nil if the target uses no TLS.
+func (t Target) currentTLS() *tls.Config {
+	config := t.tls.Clone()
+	if t.files.roots != nil {
+		config.RootCAs = t.files.roots()
+	}
+	if t.files.certificate != nil {
+		config.Certificates = []tls.Certificate{t.files.certificate()}
+	}
+	return config
+}
+
+// dialer is [dialTLS] with the certificates that are current at each call.
+func (t Target) dialer() func(context.Context, string, string) (net.Conn, error) {
+	if t.tls == nil {
+		return nil
+	}
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		return dialTLS(t.currentTLS(), t.addrs)(ctx, network, addr)
+	}
 }
 
 // oddity names what is probably not meant as a part of the password, but may be. It returns "" if there is nothing.
@@ -155,64 +191,4 @@ func (l login) oddity() display.Advice {
 		return "is in quotes, which were sent as a part of it"
 	}
 	return ""
-}
-
-// readSmallFile is [os.ReadFile] with a size limit, and without the path in its errors.
-func readSmallFile(path string) (data []byte, err error) {
-	const maxSize = 8 << 20
-	f, err := os.Open(path)
-	if err == nil {
-		defer func() { _ = f.Close() }() // it was only read
-		data, err = io.ReadAll(io.LimitReader(f, maxSize+1))
-	}
-	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
-		return nil, pathErr.Err
-	}
-	if len(data) > maxSize {
-		return nil, errors.New("the file is too large")
-	}
-	return data, err
-}
-
-// loadTLS returns the configuration that the TLS flags describe, or nil if none is given.
-func (f AccessFlags) loadTLS() (*tls.Config, error) {
-	if !f.TLS && !f.Insecure && f.SNI == "" && f.CAFile == "" && f.CertFile == "" && f.KeyFile == "" {
-		return nil, nil
-	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.SNI, InsecureSkipVerify: f.Insecure}
-	if f.CAFile != "" {
-		pem, err := readSmallFile(f.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("--cacert %.80q: %w", f.CAFile, err)
-		}
-		config.RootCAs = x509.NewCertPool()
-		found := config.RootCAs.AppendCertsFromPEM(pem)
-		if !found {
-			return nil, fmt.Errorf("--cacert %q: the file has no certificate in PEM format", f.CAFile)
-		}
-	}
-	switch {
-	case f.CertFile != "":
-		pair, err := loadKeyPair(f.CertFile, cmp.Or(f.KeyFile, f.CertFile))
-		if err != nil {
-			return nil, fmt.Errorf("cannot load the client certificate from --cert and --key: %w", err)
-		}
-		config.Certificates = []tls.Certificate{pair}
-	case f.KeyFile != "":
-		return nil, errors.New("--key is the private key of a client certificate, and needs --cert")
-	}
-	return config, nil
-}
-
-// loadKeyPair is [tls.LoadX509KeyPair] without the paths in its errors: people pass the key itself by mistake.
-func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, err := readSmallFile(certFile)
-	if err != nil {
-		return tls.Certificate{}, fmt.Errorf("the certificate's file: %w", err)
-	}
-	key, err := readSmallFile(keyFile)
-	if err != nil {
-		return tls.Certificate{}, fmt.Errorf("the key's file: %w", err)
-	}
-	return tls.X509KeyPair(cert, key)
 }

@@ -24,7 +24,7 @@ import (
 const maxProbe = time.Second
 
 // Cause returns why a target has failed with err and what to do about it, or "" if it does not know.
-func (t Target) Cause(ctx context.Context, err error, limit time.Duration, s display.Secrets) display.Advice {
+func (t Target) Cause(ctx context.Context, err error, limit time.Duration, s *display.Secrets) display.Advice {
 	ctx, cancel := context.WithTimeout(ctx, min(limit, maxProbe))
 	defer cancel()
 	if t.Kind == SentinelSet {
@@ -46,6 +46,7 @@ func (t Target) Cause(ctx context.Context, err error, limit time.Duration, s dis
 
 // causeInReply explains a server's error reply.
 func (t Target) causeInReply(err error) display.Advice {
+	t.User, t.Password = t.credentials()
 	switch text := err.Error(); {
 	case strings.Contains(text, "NOAUTH") && t.Password == "":
 		return "the server requires a password: use $REDISCLI_AUTH, --password-file or redis://:password@host"
@@ -90,7 +91,7 @@ func (t Target) probeTLS(ctx context.Context, addr string) display.Advice {
 		return ""
 	}
 
-	config := cmp.Or(t.tls.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})
+	config := cmp.Or(t.currentTLS(), &tls.Config{MinVersion: tls.VersionTLS12})
 	wantsCertificate, certificates := false, config.Certificates
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		wantsCertificate = true
@@ -136,9 +137,9 @@ func explainNames(c *x509.Certificate) display.Advice {
 }
 
 // ProbeForSentinel finds out whether the first address of a target that is no Sentinel set is that of a Sentinel.
-func (t Target) ProbeForSentinel(ctx context.Context, s display.Secrets) display.Advice {
+func (t Target) ProbeForSentinel(ctx context.Context, s *display.Secrets) display.Advice {
 	sentinel := redis.NewSentinelClient(&redis.Options{
-		Network: t.network, Addr: t.addrs[0], Username: t.User, Password: t.Password, Dialer: dialTLS(t.tls, t.addrs),
+		Network: t.network, Addr: t.addrs[0], CredentialsProvider: t.credentials, Dialer: t.dialer(),
 		ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: -1,
 	})
 	defer func() { _ = sentinel.Close() }() // it has only read
@@ -173,13 +174,13 @@ func ping(ctx context.Context, conn net.Conn) error {
 }
 
 // probeSentinels asks the Sentinels for the primary, until one replies.
-func (t Target) probeSentinels(ctx context.Context, s display.Secrets) display.Advice {
+func (t Target) probeSentinels(ctx context.Context, s *display.Secrets) display.Advice {
 	for _, addr := range t.addrs {
 		if cause := t.probeTLS(ctx, addr); cause != "" {
 			return cause
 		}
 		sentinel := redis.NewSentinelClient(&redis.Options{
-			Addr: addr, Username: t.sentinelUser, Password: t.SentinelPassword, Dialer: dialTLS(t.tls, t.addrs),
+			Addr: addr, Username: t.sentinelUser, Password: t.SentinelPassword, Dialer: t.dialer(),
 			ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: -1,
 		})
 		defer func() { _ = sentinel.Close() }() // it has only read

@@ -15,7 +15,8 @@ const layoutPatience = 250 * time.Millisecond
 // openCluster returns a client of a Cluster, with limit for each timeout.
 func (t Target) openCluster(limit time.Duration) *redis.ClusterClient {
 	client := redis.NewClusterClient(&redis.ClusterOptions{
-		Addrs: slices.Clone(t.addrs), Username: t.User, Password: t.Password, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
+		Addrs: slices.Clone(t.addrs), Username: t.User, Password: t.Password, CredentialsProvider: t.credentials,
+		TLSConfig: t.tls, Dialer: t.dialer(),
 		DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1,
 	})
 	client.OnNewNode(func(node *redis.Client) {
@@ -75,7 +76,7 @@ func (h layoutHook) firstReply(ctx context.Context, cmd redis.Cmder, member redi
 	}
 	for _, addr := range h.others {
 		t := h.target
-		t.Kind, t.options = SingleServer, &redis.Options{Addr: addr, Dialer: dialTLS(t.tls, t.addrs)}
+		t.Kind, t.options = SingleServer, &redis.Options{Addr: addr}
 		other := t.Open(h.limit)
 		defer func() { _ = other.Close() }() // it has only read
 		send(other.Process)

@@ -35,6 +35,7 @@ type Target struct {
 	DB      int
 	tls     *tls.Config // nil: none
 	login
+	files files
 
 	master                         string // the name that the Sentinels have for the primary
 	sentinelUser, SentinelPassword string
@@ -58,7 +59,8 @@ func (t Target) Open(limit time.Duration) redis.UniversalClient {
 	case SentinelSet:
 		return redis.NewFailoverClient(&redis.FailoverOptions{
 			SentinelAddrs: slices.Clone(t.addrs), MasterName: t.master, SentinelUsername: t.sentinelUser, SentinelPassword: t.SentinelPassword,
-			Username: t.User, Password: t.Password, DB: t.DB, TLSConfig: t.tls, Dialer: dialTLS(t.tls, t.addrs),
+			Username: t.User, Password: t.Password, CredentialsProvider: t.credentials,
+			DB: t.DB, TLSConfig: t.tls, Dialer: t.dialer(),
 			DialTimeout: limit, ReadTimeout: limit, WriteTimeout: limit, ContextTimeoutEnabled: true, DialerRetries: 1, MaxRetries: 1,
 		})
 	case Cluster:
@@ -66,6 +68,7 @@ func (t Target) Open(limit time.Duration) redis.UniversalClient {
 	}
 	o := *t.options
 	o.Username, o.Password, o.DB, o.TLSConfig = t.User, t.Password, t.DB, t.tls
+	o.CredentialsProvider, o.Dialer = t.credentials, t.dialer()
 	o.DialTimeout, o.ReadTimeout, o.WriteTimeout = cmp.Or(o.DialTimeout, limit), cmp.Or(o.ReadTimeout, limit), cmp.Or(o.WriteTimeout, limit)
 	o.ContextTimeoutEnabled, o.DialerRetries, o.MaxRetries = true, 1, cmp.Or(o.MaxRetries, 1)
 	return redis.NewClient(&o)
@@ -133,7 +136,13 @@ func splitScheme(raw string) (scheme, rest string, err error) {
 }
 
 // ParseTarget reads a URL, and completes it with a.
-func ParseTarget(raw string, a Access) (t Target, err error) {
+func ParseTarget(raw string, a Access) (Target, error) {
+	t, err := parseURL(raw, a)
+	t.files = a.files
+	return t, err
+}
+
+func parseURL(raw string, a Access) (t Target, err error) {
 	scheme, rest, err := splitScheme(raw)
 	if err != nil {
 		return t, err
@@ -279,14 +288,11 @@ func unixTarget(rest string, a Access) (t Target, err error) {
 	return Target{Name: o.Addr, network: "unix", addrs: []string{o.Addr}, DB: o.DB, login: a.complete(p.login), options: o}, nil
 }
 
-// dialTLS returns what connects to servers by TLS; nil, which is the way without, if secured is.
+// dialTLS returns what connects to servers by TLS.
 //
 // A cluster and Sentinels may name servers by their addresses, for which few certificates are made.
 // Then the name in the URL will do.
 func dialTLS(secured *tls.Config, addrs []string) func(context.Context, string, string) (net.Conn, error) {
-	if secured == nil {
-		return nil
-	}
 	isName := func(addr string) bool {
 		host, _, _ := net.SplitHostPort(addr)
 		return net.ParseIP(host) == nil

@@ -31,7 +31,7 @@ func TestPasswords(t *testing.T) {
 			continue
 		}
 		client, _ := parsed.Open(time.Second).(*redis.Client)
-		if got := client.Options().Password; got != test.password {
+		if _, got := client.Options().CredentialsProvider(); got != test.password {
 			t.Errorf("%s: password %q", test.url, got)
 		}
 		_ = client.Close() // it has sent nothing

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"unicode"
 	"unicode/utf8"
 )
@@ -20,11 +21,17 @@ const (
 	minPart = 4
 )
 
-// Secrets are the passwords of the servers, in all forms in which they may come back.
-type Secrets []string
+// Secrets are the passwords of the servers, in all forms in which they may come back. It is safe for
+// concurrent use.
+type Secrets struct {
+	mu    sync.Mutex
+	forms []string // the longest first
+}
 
 // Add adds a password.
 func (s *Secrets) Add(password string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	quoted := strconv.Quote(password)
 	for _, form := range []string{
 		password,
@@ -33,16 +40,18 @@ func (s *Secrets) Add(password string) {
 		escape(password), // as the library's errors do
 		escape(strings.Join(strings.Fields(password), " ")), // and the findings of doctor
 	} {
-		if strings.TrimSpace(form) != "" && !slices.Contains(*s, form) {
-			*s = append(*s, form)
+		if strings.TrimSpace(form) != "" && !slices.Contains(s.forms, form) {
+			s.forms = append(s.forms, form)
 		}
 	}
-	slices.SortFunc(*s, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
+	slices.SortFunc(s.forms, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 }
 
 // hide takes the passwords out of a text.
-func (s Secrets) hide(text string) string {
-	for _, secret := range s {
+func (s *Secrets) hide(text string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, secret := range s.forms {
 		text = hideOne(text, secret)
 	}
 	return text
@@ -113,7 +122,7 @@ func HideTyped(text string) string {
 }
 
 // Redact takes all secrets out of a text of others.
-func (s Secrets) Redact(text string) string { return hideURLs(s.hide(text)) }
+func (s *Secrets) Redact(text string) string { return hideURLs(s.hide(text)) }
 
 // Shown is how a text of others appears in a message.
-func (s Secrets) Shown(text string) string { return PlainText(s.Redact(text)) }
+func (s *Secrets) Shown(text string) string { return PlainText(s.Redact(text)) }

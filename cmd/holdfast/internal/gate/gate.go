@@ -23,20 +23,23 @@ const DefaultListen = "127.0.0.1:8379"
 
 // Gate decides who may see the page of serve.
 type Gate struct {
-	hosts    []string // the allowed names, as hostName returns them
-	password string   // "": none is asked for
+	hosts    []string      // the allowed names, as hostName returns them
+	password func() string // the current one; nil: none is asked for
 }
 
 // NewGate returns the gate for a page on listen, which is also reached under hosts. passwordFile may be empty.
 func NewGate(listen string, hosts []string, passwordFile string) (*Gate, error) {
-	g := &Gate{password: strings.TrimRight(os.Getenv(pagePasswordVariable), "\r\n")}
+	g := new(Gate)
+	if password := connect.TrimLine(os.Getenv(pagePasswordVariable)); password != "" {
+		g.password = func() string { return password }
+	}
 	for _, host := range append([]string{"localhost", listen}, hosts...) {
 		if name := hostName(host); name != "" {
 			g.hosts = append(g.hosts, name)
 		}
 	}
 	if passwordFile != "" {
-		password, err := connect.ReadPassword(passwordFile)
+		password, err := connect.PasswordFile(passwordFile)
 		if err != nil {
 			return nil, fmt.Errorf("--page-password-file: %w", err)
 		}
@@ -51,7 +54,7 @@ func (g *Gate) Resolve(listen string) (*net.TCPAddr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--listen takes HOST:PORT, such as %s: %w", DefaultListen, err)
 	}
-	if !address.IP.IsLoopback() && g.password == "" {
+	if !address.IP.IsLoopback() && g.password == nil {
 		return nil, fmt.Errorf("--listen %s is open to other machines: give --page-password-file or $"+pagePasswordVariable+
 			", or listen on 127.0.0.1", listen)
 	}
@@ -64,7 +67,7 @@ func (g *Gate) Protect(next http.Handler) http.Handler {
 		switch {
 		case !g.allowsHost(r.Host):
 			http.Error(w, "This host name is not allowed. If it is yours, start holdfast serve with --allow-host.", http.StatusForbidden)
-		case g.password == "" && isProxied(r):
+		case g.password == nil && isProxied(r):
 			http.Error(w, "Behind a proxy the page needs a password: start holdfast serve with --page-password-file.", http.StatusForbidden)
 		case !g.hasPassword(r):
 			w.Header().Set("WWW-Authenticate", `Basic realm="holdfast", charset="UTF-8"`)
@@ -95,10 +98,10 @@ func hostName(host string) string {
 }
 
 func (g *Gate) hasPassword(r *http.Request) bool {
-	if g.password == "" {
+	if g.password == nil {
 		return true
 	}
 	_, password, _ := r.BasicAuth()
-	got, want := sha256.Sum256([]byte(password)), sha256.Sum256([]byte(g.password)) // hides the length too
+	got, want := sha256.Sum256([]byte(password)), sha256.Sum256([]byte(g.password())) // hides the length too
 	return subtle.ConstantTimeCompare(got[:], want[:]) == 1
 }

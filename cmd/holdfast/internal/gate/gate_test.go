@@ -3,6 +3,8 @@ package gate
 import (
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"testing"
 )
 
@@ -14,7 +16,7 @@ func TestServeRefusesAPublicAddressWithoutAPassword(t *testing.T) {
 		if refused := err != nil; refused != public {
 			t.Errorf("%s without a password: %v", listen, err)
 		}
-		_, err = (&Gate{password: "secret"}).Resolve(listen)
+		_, err = withPassword(t, "secret").Resolve(listen)
 		must(t, err)
 	}
 }
@@ -22,7 +24,7 @@ func TestServeRefusesAPublicAddressWithoutAPassword(t *testing.T) {
 func TestServeRefusesForeignHostNames(t *testing.T) {
 	g, err := NewGate("Ops.test:80", []string{"locks.test:443"}, "")
 	must(t, err)
-	g.password = ""
+	g.password = nil
 	for host, allowed := range map[string]bool{
 		"localhost:8379": true, "LOCALHOST.": true, "127.0.0.1:1": true, "[::1]:8379": true, "ops.test": true, "locks.test": true,
 		"": false, "foreign.test": false, "localhost.foreign.test": false, "127.0.0.1.foreign.test:8379": false,
@@ -37,12 +39,11 @@ func TestServeRefusesForeignHostNames(t *testing.T) {
 }
 
 func TestServeBehindAProxyNeedsAPassword(t *testing.T) {
-	t.Parallel()
 	for password, want := range map[string]int{"": http.StatusForbidden, "sesame": http.StatusNotFound} {
 		r, reply := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/", nil), httptest.NewRecorder()
 		r.Header.Set("X-Forwarded-For", "192.0.2.1")
 		r.SetBasicAuth("", password)
-		(&Gate{password: password}).Protect(http.NotFoundHandler()).ServeHTTP(reply, r)
+		withPassword(t, password).Protect(http.NotFoundHandler()).ServeHTTP(reply, r)
 		if reply.Code != want {
 			t.Errorf("password %q: status %d", password, reply.Code)
 		}
@@ -53,5 +54,37 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func withPassword(t *testing.T, password string) *Gate {
+	t.Setenv(pagePasswordVariable, password)
+	g, err := NewGate(DefaultListen, nil, "")
+	must(t, err)
+	return g
+}
+
+func admits(g *Gate, password string) bool {
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	r.SetBasicAuth("", password)
+	return g.hasPassword(r)
+}
+
+func TestPasswordOfAnEnvFile(t *testing.T) {
+	if !admits(withPassword(t, "\ufeffsesame\r"), "sesame") {
+		t.Error("the password is refused")
+	}
+}
+
+func TestRenewedPassword(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(file, []byte("first"), 0o600))
+	g, err := NewGate(DefaultListen, nil, file)
+	must(t, err)
+	for _, content := range []string{"second", ""} { // an empty file must not open the page
+		must(t, os.WriteFile(file, []byte(content), 0o600))
+		if !admits(g, "second") || admits(g, "first") || admits(g, "") {
+			t.Errorf("after the file became %q, the password is %q", content, g.password())
+		}
 	}
 }
