@@ -60,7 +60,8 @@ A free lock can have similar (a list of full_key, db, holder) and search_incompl
 const helpWatch = `Shows who holds the locks, what is left of each lease, and how many callers wait, until Ctrl-C.
 On a terminal it draws a table, and q quits; a bar compares the lease with the longest seen. Otherwise it
 prints a line whenever the holders or the number of waiters change. It misses a lock that is taken
-and released between two polls. Each poll queries each lock, so do not watch thousands.
+and released between two polls. For a pattern it polls less often if it would take more than 5 % of the
+server's time. Beyond 100,000 keys it asks the running processes for their locks, and scans slowly.
 `
 
 const fieldsWatch = `the fields of ls except the age, and time (RFC 3339); one line for each change`

@@ -65,7 +65,7 @@ func (i *invocation) searchJob(ctx context.Context, s *server, key string) *sear
 }
 
 // search runs q for at most half the timeout. It tries a few likely keys in each database, which is fast on a
-// server of any size, and scans only if none of them is held.
+// server of any size, and scans a small one if none of them is held.
 func (i *invocation) search(ctx context.Context, s *server, q *search) *search {
 	q.server, q.prefix, q.limit = s, i.prefix, i.timeout/2
 	ctx, cancel := context.WithTimeout(ctx, q.limit)
@@ -139,6 +139,9 @@ func (q *search) guess(ctx context.Context, db *server) error {
 
 func (q *search) scanLocks(ctx context.Context, db *server) error {
 	like := input.Resembling(cmp.Or(input.Clean(q.text), q.text))
+	if db.keyCount(ctx) > maxQuickScan {
+		return q.askProcesses(ctx, db, like)
+	}
 	for info, err := range db.locker.List(ctx, like.Glob) {
 		if err != nil || q.found {
 			return err
@@ -150,7 +153,45 @@ func (q *search) scanLocks(ctx context.Context, db *server) error {
 	return nil
 }
 
+// askProcesses is scanLocks for a database that is too large to scan for a guess.
+func (q *search) askProcesses(ctx context.Context, db *server, like input.Resemblance) error {
+	survey, err := db.locker.Survey()
+	if err != nil {
+		return err
+	}
+	locks, err := survey.Locks(ctx)
+	for _, info := range locks {
+		if like.Matches(info.Key) {
+			q.add(similarKey{info.Key, db.DB, info.Holder})
+		}
+	}
+	if err == nil {
+		q.incomplete = cmp.Or(q.incomplete, fmt.Sprintf("only asked the running processes, because database %d has many keys; ls scans all", db.DB))
+	}
+	return err
+}
+
+// guessJobs is scanJobs for a database that is too large to scan for a guess.
+func (q *search) guessJobs(ctx context.Context, db *server) error {
+	q.incomplete = cmp.Or(q.incomplete, fmt.Sprintf("left out most of database %d, which has many keys; jobs --scan --prefix= lists all", db.DB))
+	survey, err := db.locker.Survey()
+	if err != nil || q.pattern {
+		return err
+	}
+	keys := slices.DeleteFunc(input.Guesses(q.prefix, q.text), func(key string) bool { return key == "" })
+	all, err := survey.Jobs(ctx, nil, keys...)
+	for _, job := range all {
+		if job != (holdfast.JobInfo{Key: job.Key}) {
+			q.add(similarKey{job.Key, db.DB, job.Holder})
+		}
+	}
+	return err
+}
+
 func (q *search) scanJobs(ctx context.Context, db *server) error {
+	if db.keyCount(ctx) > maxQuickScan {
+		return q.guessJobs(ctx, db)
+	}
 	like := input.Resembling(cmp.Or(input.Clean(q.text), q.text))
 	all, err := db.locker.Jobs(ctx)
 	for _, job := range all {

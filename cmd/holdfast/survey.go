@@ -1,15 +1,21 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
+
+// maxQuickScan is how many keys a server may have for a scan that the user has not asked for.
+const maxQuickScan = 100_000
 
 // surveyIfLarge returns a survey if a server has too many keys for a quick scan, and else nil.
 func (s *server) surveyIfLarge(ctx context.Context) (*holdfast.Survey, error) {
-	const quickSteps = 10 // of 10,000 keys
+	const quickSteps = maxQuickScan / 10_000
 	survey, err := s.locker.Survey()
 	if err != nil {
 		return nil, err
@@ -60,4 +66,93 @@ func (i *invocation) notesOnPrefix(ctx context.Context, s *server) []string {
 		return nil
 	}
 	return []string{"no process holds a lock like " + display.QuoteWord(i.prefix+"*") + " " + s.place() + "; if one should, check --prefix"}
+}
+
+// A poller rests restFactor times as long as a read has cost the server, so that it takes about 3 % of the server's time.
+const (
+	restFactor = 30
+
+	// costPerKey is more than a server spends on one key, whether it scans it or reads it as a lock. It keeps the
+	// latency of the network out of the cost.
+	costPerKey = 10 * time.Microsecond
+)
+
+// poller reads the locks that match a pattern again and again. It scans a small server for each read, and surveys a large one.
+type poller struct {
+	server  *server
+	pattern string
+	survey  *holdfast.Survey // nil: the server is small
+
+	locks   []holdfast.LockInfo // of the latest read
+	readDue time.Time
+	scanDue time.Time // for the next step of the survey's scan
+
+	scanErr, readErr error // of the survey
+}
+
+func newPoller(ctx context.Context, s *server, pattern string) *poller {
+	survey, _ := s.surveyIfLarge(ctx) // the first poll reports an error
+	return &poller{server: s, pattern: pattern, survey: survey}
+}
+
+// poll returns the held locks. While the server is left to rest, it repeats the latest ones.
+func (p *poller) poll(ctx context.Context) ([]holdfast.LockInfo, error) {
+	if time.Now().Before(p.readDue) {
+		return p.locks, nil
+	}
+	read := p.readByScan
+	if p.survey != nil {
+		read = p.readBySurvey
+	}
+	locks, cost, err := read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p.locks, p.readDue = locks, time.Now().Add(restFactor*cost)
+	return locks, nil
+}
+
+// incomplete returns why the latest read may have missed locks that are neither short nor new, or nil.
+func (p *poller) incomplete() error { return cmp.Or(p.readErr, p.scanErr) }
+
+func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cost time.Duration, err error) {
+	started := time.Now()
+	locks, err = p.server.held(ctx, p.pattern)
+	if err != nil {
+		return nil, 0, err
+	}
+	cost = time.Since(started)
+	if keys := p.server.keyCount(ctx); keys > 0 {
+		cost = min(cost, time.Duration(keys)*costPerKey)
+	}
+	return locks, cost, nil
+}
+
+func (p *poller) readBySurvey(ctx context.Context) (locks []holdfast.LockInfo, cost time.Duration, err error) {
+	const maxStepCost = 250 * time.Millisecond // a longer step has waited for a stall
+	if started := time.Now(); !started.Before(p.scanDue) {
+		_, p.scanErr = p.survey.Scan(ctx)
+		p.scanDue = time.Now().Add(2 * restFactor * min(time.Since(started), maxStepCost)) // the reads get the other half
+	}
+	var all []holdfast.LockInfo
+	all, p.readErr = p.survey.Locks(ctx)
+	found := make(map[string]bool)
+	for _, info := range all {
+		if input.Matches(p.pattern, info.Key) {
+			locks, found[info.Key] = append(locks, info), true
+		}
+	}
+	for _, earlier := range p.locks {
+		if p.readErr == nil || found[earlier.Key] {
+			continue
+		}
+		info, err := p.server.locker.Inspect(ctx, earlier.Key) // a lock that was missed must not look free
+		if err != nil {
+			return nil, 0, err
+		}
+		if !info.Free() {
+			locks = append(locks, info)
+		}
+	}
+	return locks, time.Duration(len(all)) * costPerKey, nil
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -38,6 +40,83 @@ func TestCommandsOnALargeServer(t *testing.T) {
 	check("jobs --prefix lock: --max-age 1h", true, "export")
 	check("jobs --prefix old:", true, "backup", "!--scan")
 	check("deadlocks --prefix lock:", false, "no deadlocks", "check --prefix")
+	check("forget gone --prefix lock:", false, "left out most of database 0")
+	check("jobs lock:export --prefix lock:", false, "did you mean lock:export")
+
+	holdLock(t, client, "lock:order:7")
+	holdLock(t, client, "lock:stock:7")
+	redistest.Eventually(t, patience, "the holder answers", func() bool {
+		_, got := call(t, words("inspect order:7 --url "+server.Addr())...)
+		return strings.Contains(got.stdout, "lock:order:7, held by keeper")
+	})
+	check("inspect order:8", false, "under this exact key")
+
+	s := openTestServer(t, server, "lock:")
+	server.ResetStats()
+	p := newPoller(ctx, s, "order:*")
+	redistest.Eventually(t, patience, "watch finds the lock", func() bool {
+		locks, err := p.poll(ctx)
+		return err == nil && len(locks) == 1 && locks[0].Key == "order:7"
+	})
+	p.readDue, p.scanDue = time.Time{}, time.Time{}
+	expectRest(t, server, p, &p.scanDue)
+	if scans := server.CommandStats()["scan"]; scans != 1 {
+		t.Errorf("%d calls of SCAN in one poll", scans)
+	}
+
+	// A lock that the survey misses does not look free.
+	redistest.NeedVersion(t, 6, 0)
+	must(t, client.Set(ctx, "lock:order:9", servedOwner, time.Hour).Err())
+	must(t, client.Do(ctx, "acl", "setuser", "default", "-publish").Err())
+	p.locks, p.readDue, p.scanDue = []holdfast.LockInfo{{Key: "order:9"}, {Key: "order:10"}}, time.Time{}, time.Now().Add(time.Hour)
+	locks, err := p.poll(ctx)
+	must(t, err)
+	if p.incomplete() == nil || len(locks) != 2 || sorted(locks)[1].Key != "order:9" {
+		t.Errorf("%+v, %v", locks, p.incomplete())
+	}
+}
+
+func openTestServer(t *testing.T, on *redistest.Server, prefix string) *server {
+	t.Helper()
+	target, err := connect.ParseTarget(on.Addr(), connect.Access{})
+	must(t, err)
+	s, err := openServer(target, prefix, patience)
+	must(t, err)
+	t.Cleanup(s.close)
+	return s
+}
+
+// expectRest polls once. The server's time in SCAN must be at most 5 % of the time until due.
+func expectRest(t *testing.T, server *redistest.Server, p *poller, due *time.Time) {
+	t.Helper()
+	server.ResetStats()
+	started := time.Now()
+	_, err := p.poll(t.Context())
+	must(t, err)
+	match := regexp.MustCompile(`cmdstat_scan:calls=\d+,usec=(\d+)`).FindStringSubmatch(server.Admin().Info(t.Context(), "commandstats").Val())
+	spent, err := time.ParseDuration(match[1] + "us")
+	must(t, err)
+	const stall = 100 * time.Millisecond // of a busy machine, which does not count in full
+	if rest := due.Sub(started); rest < 20*min(spent, stall) {
+		t.Errorf("a rest of %v after %v in SCAN", rest, spent)
+	}
+}
+
+func TestWatchRestsAfterAScan(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	client := server.Client(func(o *redis.Options) { o.ReadTimeout = patience })
+	must(t, client.Eval(t.Context(), `for i = 1, 30000 do redis.call('SET', i, 'x') end return 1`, nil).Err())
+	holdLock(t, client, "order:7")
+	p := newPoller(t.Context(), openTestServer(t, server, ""), "order:*")
+	expectRest(t, server, p, &p.readDue)
+
+	server.ResetStats()
+	p.readDue = time.Now().Add(time.Hour)
+	locks, err := p.poll(t.Context())
+	if scans := server.CommandStats()["scan"]; err != nil || len(locks) != 1 || scans != 0 {
+		t.Errorf("during the rest: %+v, %v, %d calls of SCAN", locks, err, scans)
+	}
 }
 
 // cancelingWriter cancels a context with its first write.

@@ -36,7 +36,8 @@ type lockID struct{ server, key string }
 type watcher struct {
 	i       *invocation
 	servers []*server
-	single  bool // one key, no pattern
+	single  bool                // one key, no pattern
+	pollers map[*server]*poller // for a pattern
 
 	seen   map[lockID]holdfast.LockInfo // at the last look
 	failed map[string]string            // why a server could not be asked at the last look
@@ -60,7 +61,7 @@ func watch(ctx context.Context, i *invocation) error {
 	w := &watcher{
 		i: i, single: !strings.ContainsAny(i.operands[0], `*?[\`),
 		seen: map[lockID]holdfast.LockInfo{}, failed: map[string]string{}, told: map[string]string{},
-		most: map[lockID]longest{},
+		most: map[lockID]longest{}, pollers: map[*server]*poller{},
 	}
 	for _, t := range i.targets {
 		s, err := i.connect(t)
@@ -69,6 +70,9 @@ func watch(ctx context.Context, i *invocation) error {
 		}
 		defer s.close()
 		w.servers = append(w.servers, s)
+		if !w.single {
+			w.pollers[s] = newPoller(ctx, s, i.operands[0])
+		}
 	}
 	ticker := time.NewTicker(i.every)
 	defer ticker.Stop()
@@ -108,6 +112,10 @@ func (w *watcher) checkOperand(ctx context.Context, now map[lockID]holdfast.Lock
 		}
 		if !w.single {
 			w.warnings = append(w.warnings, s.partialView(ctx)...)
+		}
+		if !w.single && w.pollers[s].survey != nil {
+			w.warnings = append(w.warnings, s.Name+" has many keys, so watch asks the running processes for their locks. It may miss "+
+				"those shorter than a second, and finds those of dead holders, older versions and majorities only by a slow scan")
 		}
 		if !anyHeld(now) {
 			q := w.i.search(ctx, s, &search{text: w.i.operands[0], pattern: !w.single})
@@ -159,27 +167,21 @@ func (w *watcher) look(ctx context.Context) (now map[lockID]holdfast.LockInfo, l
 }
 
 func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, error) {
-	what := w.i.operands[0]
-	infos := []holdfast.LockInfo{{Key: what}}
 	if !w.single {
-		var err error
-		if infos, err = s.held(ctx, what); err != nil {
-			return nil, err
-		}
+		return w.pollers[s].poll(ctx)
 	}
-	var all []holdfast.LockInfo
-	for _, info := range infos {
-		limited, cancel := context.WithTimeout(ctx, w.i.timeout)
-		info, err := s.locker.Inspect(limited, info.Key)
-		cancel()
-		if err != nil {
-			return nil, err
-		}
-		if w.single || !info.Free() {
-			all = append(all, info)
-		}
+	ctx, cancel := context.WithTimeout(ctx, w.i.timeout)
+	defer cancel()
+	info, err := s.locker.Inspect(ctx, w.i.operands[0])
+	return []holdfast.LockInfo{info}, err
+}
+
+// trouble says why the last look at a server has failed or is incomplete, or returns "".
+func (w *watcher) trouble(s *server) string {
+	if w.failed[s.Name] == "" && !w.single && w.pollers[s].incomplete() != nil {
+		return "some locks may be missing: " + message(w.pollers[s].incomplete())
 	}
-	return all, nil
+	return w.failed[s.Name]
 }
 
 // show tells of what was seen.
@@ -193,7 +195,7 @@ func (w *watcher) show(now map[lockID]holdfast.LockInfo, first bool) error {
 		w.i.warnAll(slices.Concat(w.warnings, w.notes))
 	}
 	for _, s := range w.servers {
-		if text := w.failed[s.Name]; text != w.told[s.Name] {
+		if text := w.trouble(s); text != w.told[s.Name] {
 			w.told[s.Name] = text
 			w.i.warnf("%s: %s", s.Name, cmp.Or(text, "it answers again"))
 		}
@@ -264,7 +266,7 @@ func (w *watcher) draw(f *os.File, first bool) error {
 	lines := append([]string{fmt.Sprintf("holdfast watch %s: %s, every %v",
 		terminal.Elide(display.QuoteCell(w.i.operands[0]), width/2), time.Now().Format(time.TimeOnly), w.i.every)}, w.rows(width)...)
 	for _, s := range w.servers {
-		if text := w.failed[s.Name]; text != "" {
+		if text := w.trouble(s); text != "" {
 			lines = slices.Insert(lines, 1, s.Name+": "+w.i.secrets.Shown(text))
 		}
 	}

@@ -37,3 +37,22 @@ func FuzzResembling(f *testing.F) {
 		}
 	})
 }
+
+func TestMatches(t *testing.T) {
+	for _, test := range []struct {
+		pattern, key string
+		want         bool
+	}{
+		{"order:*", "order:eu/7", true},
+		{"order:?", "order:/", true},
+		{"order:[^1-6]", "order:7", true},
+		{`a\*`, "a*", true},
+		{"a[1]", "a[1]", true},
+		{"order:*", "lock:order:7", false},
+		{"a[", "a", false},
+	} {
+		if got := Matches(test.pattern, test.key); got != test.want {
+			t.Errorf("%+v: %v", test, got)
+		}
+	}
+}

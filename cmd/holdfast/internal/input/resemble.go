@@ -1,6 +1,7 @@
 package input
 
 import (
+	"path"
 	"regexp"
 	"strings"
 	"unicode"
@@ -79,4 +80,11 @@ func Guesses(prefix, key string) []string {
 	prefix, key = Clean(prefix), Clean(key)
 	_, withoutFirstPart, _ := strings.Cut(key, ":")
 	return []string{typed, prefix + key, key, prefix + ":" + key, prefix + strings.TrimPrefix(key, ":"), withoutFirstPart}
+}
+
+// Matches reports whether key matches a Redis pattern, or is the pattern itself.
+func Matches(pattern, key string) bool {
+	hideSlashes := func(s string) string { return strings.ReplaceAll(s, "/", "\x00") } // no wildcard of package path matches one
+	matched, _ := path.Match(hideSlashes(pattern), hideSlashes(key))                   // a malformed pattern matches nothing
+	return matched || pattern == key
 }
