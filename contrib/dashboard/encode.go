@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -42,14 +43,34 @@ const maxText = 1024
 // printable returns s, or s as a Go string literal if it could be mistaken for another text.
 func printable(s string) string {
 	if len(s) > maxText {
-		return fmt.Sprintf("%q… (%d bytes)", s[:maxText], len(s))
+		return fmt.Sprintf("%s… (%d bytes)", quote(s[:maxText]), len(s))
 	}
 	ambiguous := !utf8.ValidString(s) || s != strings.TrimSpace(s) || strings.HasPrefix(s, `"`) ||
-		strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsPrint(r) })
+		strings.Contains(s, "  ") || strings.ContainsFunc(s, isInvisible)
 	if ambiguous {
-		return strconv.Quote(s)
+		return quote(s)
 	}
 	return s
+}
+
+// quote is [strconv.Quote], but also escapes the printable characters that are invisible, and the runs of spaces that a
+// browser collapses.
+func quote(s string) string {
+	var b strings.Builder
+	for _, r := range strings.ReplaceAll(strconv.Quote(s), "  ", `\x20\x20`) {
+		if isInvisible(r) {
+			b.WriteString(strings.Trim(strconv.QuoteRuneToASCII(r), "'"))
+		} else {
+			b.WriteRune(r)
+		}
+	}
+	return b.String()
+}
+
+// isInvisible follows the rule of the library's errors and of the command; a test compares them.
+func isInvisible(r rune) bool {
+	const brailleBlank = '\u2800'
+	return !unicode.IsPrint(r) || r == brailleBlank || unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
 // first returns at most n elements from the start of s.

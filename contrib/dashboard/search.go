@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"context"
+	"fmt"
 	"path"
 	"regexp"
 	"slices"
@@ -11,11 +12,18 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
+// The bounds of a filter. Each of its words is compared with each lock.
+const (
+	maxFilterWords = 16
+	maxFilterBytes = 1024
+)
+
 // matches are the locks that pass a viewer's filter.
 type matches struct {
 	Filter string `json:"filter"`
 	Locks  []lock `json:"locks,omitempty"` // at most maxLocks; one with exactly that key first
 	Count  int    `json:"count"`
+	Error  string `json:"error,omitempty"` // why the filter was tried only as a key
 }
 
 // lookup is a lock that was read by its key, whether or not the reading has it.
@@ -36,6 +44,10 @@ func (h *handler) search(ctx context.Context, s *state, filter string) *matches 
 	}
 	exact, words := m.Locks, strings.Fields(text)
 	m.Count = len(exact)
+	if len(words) > maxFilterWords || len(text) > maxFilterBytes {
+		m.Error = fmt.Sprintf("The filter is too long: it may have %d words and %d bytes, unless it is a whole key.", maxFilterWords, maxFilterBytes)
+		return m
+	}
 	for _, l := range s.all {
 		isExact := slices.ContainsFunc(exact, func(e lock) bool { return e.Key == l.Key })
 		if isExact || !l.matchesAll(words, prefix) {

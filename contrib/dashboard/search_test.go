@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,6 +56,19 @@ func TestFilterSearchesAllLocks(t *testing.T) {
 		}
 		require.Equal(w, "batch", lookUpOn(w, page, "order:4711").Lock.Holders[0].Name)
 		require.Equal(w, &lookup{Key: nameOf("free")}, lookUpOn(w, page, "free"))
+	})
+}
+
+func TestLongFilterIsRefused(t *testing.T) {
+	inWorld(t, func(w world) {
+		wordy := strings.Repeat("a ", maxFilterWords) + "a"
+		w.hold(w.process("batch"), wordy)
+		page := New(w.locker)
+		for filter, count := range map[string]int{strings.Repeat("a ", 10_000): 0, strings.Repeat("*", 10_000): 0, wordy: 1} {
+			m := viewWith(w, page, url.Values{"filter": {filter}}).Matches
+			require.Contains(w, m.Error, "too long")
+			require.Equal(w, count, m.Count)
+		}
 	})
 }
 

@@ -8,6 +8,7 @@ function knownLocks({ locks, matches, opened }) {
 
 function lockCountInWords({ locks, omitted, complete, matches }) {
   const total = `${complete ? "" : "at least "}${(locks.length + omitted).toLocaleString("en")}`;
+  if (matches?.error) return total;
   if (matches) {
     const shown = matches.count > (matches.locks?.length ?? 0) ? `; the first ${matches.locks.length} are shown` : "";
     return `${matches.count.toLocaleString("en")} matching, of ${total}${shown}`;
@@ -22,7 +23,7 @@ function lockTableView(state) {
     !state.complete && note("This list is incomplete: a lock that is not in it may still be held. Type its key to read it directly."),
     state.matches && state.omitted > 0 && note(`Labels and hosts are searched only in the first ${state.locks.length} locks.`),
   ];
-  if (locks.length === 0) return [note(state.matches ? "No lock matches the filter." : "No lock was found."), caveat];
+  if (locks.length === 0) return [note(state.matches ? state.matches.error ?? "No lock matches the filter." : "No lock was found."), caveat];
   const headings = ["Key", "Holder", "Kind", "Age", "Lease left", "Waiters"];
   return [
     html("table", {},

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -148,6 +149,12 @@ func TestNoFalseAllClear(t *testing.T) {
 	b.fill("#filter", "ACME")
 	b.awaitCount("tbody tr", 1)
 	b.await("tbody", "web-1")
+
+	b.fill("#filter", strings.Repeat("web ", 10_000))
+	b.await("#lock-table", "The filter is too long")
+	s.hold("web-3", "order\ufe0f")
+	b.fill("#filter", "")
+	b.await("tbody", `"order\ufe0f"`)
 }
 
 func TestJobsThatFailOrAreOverdue(t *testing.T) {
