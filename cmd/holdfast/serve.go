@@ -68,8 +68,8 @@ func serveFlags() []flagSpec {
 		name: "long-hold", value: durationValue, summary: "from when a hold or a wait counts as a problem (default 1m)",
 		set: func(i *invocation, text string) error { return i.serve.setLongHold(text) },
 	}, {
-		name: "leader", value: "KEY", summary: "show this key as a leader's (repeatable)",
-		details: "Needed only on a majority, and for leaders that run an older holdfast.",
+		name: "leader", value: "KEY", summary: "flag this key whenever nobody leads it (repeatable)",
+		details: "Without it the page misses only a leader that it has seen within the last hour, and it\nsees none while nobody views it, on a majority, or of an older holdfast.",
 		set: func(i *invocation, text string) error {
 			i.serve.page = append(i.serve.page, dashboard.WithLeaders(text))
 			return nil

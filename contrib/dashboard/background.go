@@ -26,7 +26,6 @@ var errPending = errors.New("no outcome yet")
 // them. It is not safe for concurrent use.
 type background[T any] struct {
 	every time.Duration // the least time between calls
-	bad   func(T) bool  // optional: whether a value is checked again as soon as a failure is
 	scans bool          // a call goes through all keys
 
 	latest   outcome[T]
@@ -82,11 +81,7 @@ func (b *background[T]) run(call func(context.Context) (T, error)) outcome[T] {
 	if !b.scans {
 		rest = min(rest, maxRest)
 	}
-	if failed := err != nil || (b.bad != nil && b.bad(value)); failed {
-		rest = max(rest, min(b.every, maxRest))
-	} else {
-		rest = max(rest, b.every)
-	}
+	rest = max(rest, b.every)
 	return outcome[T]{result: result[T]{value, err}, at: started, took: took, due: started.Add(took + rest)}
 }
 

@@ -45,14 +45,13 @@ func TestWhenCallsAreRepeated(t *testing.T) {
 		scans bool
 		want  time.Duration
 	}{
-		"good":             {func(context.Context) (bool, error) { return false, nil }, false, time.Minute},
-		"bad":              {func(context.Context) (bool, error) { return true, nil }, false, maxRest},
-		"failed":           {func(context.Context) (bool, error) { return false, io.EOF }, false, maxRest},
+		"good":             {func(context.Context) (bool, error) { return false, nil }, false, diagnoseEvery},
+		"failed":           {func(context.Context) (bool, error) { return false, io.EOF }, false, diagnoseEvery},
 		"timed out":        {hang, false, maxRest},
 		"a scan timed out": {hang, true, restFactor * backgroundTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := background[bool]{scans: c.scans, every: time.Minute, bad: func(bad bool) bool { return bad }}
+			b := background[bool]{scans: c.scans, every: diagnoseEvery}
 			got := b.run(c.call)
 			require.Equal(t, c.want, got.due.Sub(got.at)-got.took, name)
 		})

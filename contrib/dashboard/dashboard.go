@@ -57,9 +57,9 @@ func WithLongQueue(n int) Option {
 	return optionFunc(func(c *config) { c.longQueue = n })
 }
 
-// WithLeaders names keys of [holdfast.Locker.Lead]. On one Redis the page finds leaders by itself; the other
-// stores do not mark them. A key that is named is a problem whenever nobody leads it; another only for an hour after
-// the page has seen its leader.
+// WithLeaders names keys of [holdfast.Locker.Lead]. A key that is named is a problem whenever nobody leads it.
+// On one Redis the page also finds other leaders while it is viewed, and misses them for an hour after it has last
+// seen them. It cannot miss one that it has never seen.
 func WithLeaders(keys ...string) Option {
 	return optionFunc(func(c *config) { c.leaders = append(c.leaders, keys...) })
 }

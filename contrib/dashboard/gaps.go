@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/holdfast-go/holdfast"
 )
 
 // gap is something that the page does not show.
@@ -157,8 +159,7 @@ func deadlockGaps(found *reading) []gap {
 }
 
 func leaderGaps(found *reading) []gap {
-	// The only store that marks leaders, one Redis, is also the only one that has a diagnosis.
-	if unsupported(found.diagnosis.err) && len(found.leaders) == 0 {
+	if !found.oneRedis && len(found.leaders) == 0 {
 		return []gap{{Text: "This store does not mark leaders. Name their keys with dashboard.WithLeaders, or holdfast serve --leader."}}
 	}
 	return nil
@@ -182,8 +183,55 @@ func jobGaps(found *reading) (gaps []gap) {
 }
 
 func diagnosisGaps(found *reading) []gap {
-	if unsupported(found.diagnosis.err) {
+	switch err := found.diagnosis.err; {
+	case unsupported(err) && found.oneRedis:
+		return []gap{blind("The server checks cannot run with this client, so evictions and failovers go unnoticed. Run holdfast doctor.")}
+	case unsupported(err):
 		return []gap{{Text: "The page runs server checks only on one Redis. For a majority, run holdfast doctor."}}
+	case slices.Contains(unknownChecks(found), "memory"):
+		return []gap{blind("The server does not report its memory policy, so it may evict locks. The server checks say why.")}
 	}
 	return nil
+}
+
+// unknownChecks returns the names of the server checks that could not be made.
+func unknownChecks(found *reading) (checks []string) {
+	if found.diagnosis.err != nil {
+		return nil
+	}
+	for _, f := range found.diagnosis.value.Findings {
+		unknown := f.Check == checkFailover || strings.Contains(strings.ToLower(f.Text), "not known")
+		if unknown && f.Level == holdfast.DiagnosisWarning {
+			checks = append(checks, f.Check)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(checks)))
+}
+
+// coverageOf words what a reading has checked, if none of its gaps is blind, and what it has not checked in any case.
+func coverageOf(found *reading) (checked, unchecked []string) {
+	checked = []string{"deadlocks", "queues", "holds"}
+	if len(found.leaders) > 0 {
+		checked = append(checked, "the leaders below")
+	}
+	if found.oneRedis {
+		unchecked = append(unchecked, "leaders that this page has not seen lead, unless named with --leader or WithLeaders")
+	} else {
+		unchecked = append(unchecked, "leaders that are not named with --leader or WithLeaders")
+	}
+	if unsupported(found.jobs.err) {
+		unchecked = append(unchecked, "jobs")
+	} else {
+		checked = append(checked, "failures of jobs")
+		unchecked = append(unchecked, "late jobs that are not named with --job or WithJobs")
+	}
+	switch unknown := unknownChecks(found); {
+	case found.diagnosis.err != nil:
+		unchecked = append(unchecked, "the server's settings and failovers")
+	case len(unknown) > 0:
+		unchecked = append(unchecked, "the server's "+strings.Join(unknown, ", "))
+	default:
+		checked = append(checked, "the server's settings and failovers")
+	}
+	return checked, unchecked
 }

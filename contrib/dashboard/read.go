@@ -25,8 +25,9 @@ const (
 	// outageMemory is for how long the page mentions an outage that it has seen.
 	outageMemory = time.Minute
 
-	// diagnoseEvery is long because Diagnose opens connections and writes probe keys.
-	diagnoseEvery = 5 * time.Minute
+	// diagnoseEvery is how late a new primary may be shown. It is longer than minRest because Diagnose opens connections
+	// and writes probe keys.
+	diagnoseEvery = 10 * time.Second
 
 	// probeKey is read to learn whether the store replies.
 	probeKey = "dashboard"
@@ -42,7 +43,7 @@ type reader struct {
 	leaders    seenLeaders
 	lastRead   map[part]time.Time
 	lastOutage time.Time
-	servers    []string // as of the latest diagnosis
+	servers    seenPrimaries
 	jobs       background[[]holdfast.JobInfo]
 	diagnosis  background[*holdfast.Diagnosis]
 }
@@ -50,7 +51,6 @@ type reader struct {
 func newReader(locker *holdfast.Locker, cfg config) *reader {
 	r := &reader{locker: locker, config: cfg, scanner: newScanner(locker), leaders: make(seenLeaders), lastRead: make(map[part]time.Time)}
 	r.diagnosis.every = diagnoseEvery
-	r.diagnosis.bad = func(d *holdfast.Diagnosis) bool { return d.Err() != nil }
 	return r
 }
 
@@ -66,6 +66,7 @@ func unsupported(err error) bool { return errors.Is(err, holdfast.ErrInvalid) }
 // reading is one look at the store. Each part may have failed by itself. It is not changed once it is in a state.
 type reading struct {
 	started     time.Time
+	oneRedis    bool               // the store is one Redis, not a majority or another store
 	afterOutage bool               // within outageMemory
 	lastRead    map[part]time.Time // when each part was last read without an error
 
@@ -76,12 +77,13 @@ type reading struct {
 	leaderErr  error // the first
 	jobs       outcome[[]holdfast.JobInfo]
 	diagnosis  outcome[*holdfast.Diagnosis]
+	primaries  []newPrimary
 	inspectErr error // the first; such a lock has only what List returns
 }
 
 // read returns the current state of the store.
 func (r *reader) read() *state {
-	found := &reading{started: time.Now(), afterOutage: time.Since(r.lastOutage) < outageMemory}
+	found := &reading{started: time.Now(), oneRedis: r.scanner != nil, afterOutage: time.Since(r.lastOutage) < outageMemory}
 	found.listing = r.findLocks()
 	rest := r.restAfter(found)
 	if err := r.outage(found.listing); err != nil {
@@ -95,9 +97,13 @@ func (r *reader) read() *state {
 
 	r.jobs.scans = r.scanner == nil && !unsupported(found.listErr)
 	found.jobs, found.diagnosis = r.jobs.get(r.jobsCall(found.listing)), r.diagnosis.get(r.locker.Diagnose)
+	if found.diagnosis.err == nil {
+		r.servers = r.servers.next(found.diagnosis)
+		found.primaries = r.servers.recent(found.diagnosis)
+	}
 	r.noteSuccesses(found)
 	s := newState(found, r.history, r.config)
-	s.Prefix, s.Servers, s.Took = printable(r.locker.Prefix()), r.servers, toMillis(took)
+	s.Prefix, s.Servers, s.Took = printable(r.locker.Prefix()), slices.Sorted(maps.Keys(r.servers)), toMillis(took)
 	s.expires = time.Now().Add(rest)
 	return s
 }
@@ -155,7 +161,7 @@ func (r *reader) unavailable(err error) *state {
 	r.jobs.forget()
 	r.diagnosis.forget()
 	s := unavailableState(r.locker.Prefix(), err, r.lastRead[partStore])
-	s.Servers = r.servers
+	s.Servers = slices.Sorted(maps.Keys(r.servers))
 	return s
 }
 
@@ -210,14 +216,6 @@ func (r *reader) noteSuccesses(found *reading) {
 	note(partJobs, found.jobs.at, found.jobs.err)
 	note(partChecks, found.diagnosis.at, found.diagnosis.err)
 	found.lastRead = maps.Clone(r.lastRead)
-
-	if found.diagnosis.err == nil {
-		r.servers = nil
-		for _, f := range found.diagnosis.value.Findings {
-			r.servers = append(r.servers, f.Server)
-		}
-		r.servers = slices.Compact(r.servers) // findings are sorted by server
-	}
 }
 
 // callEach calls fn once for each distinct key, a few at a time.

@@ -161,8 +161,19 @@ func inMiniredis(t *testing.T, hook redistest.Hook, test func(t *testing.T, lock
 		memredis.Miniredis(t, network, address)
 		client := memredis.Client(t, network, address)
 		client.AddHook(hook)
+		client.AddHook(redistest.Hook(reportMemoryPolicy))
 		test(t, newLocker(t, client))
 	})
+}
+
+// reportMemoryPolicy replies for miniredis, which has no CONFIG.
+func reportMemoryPolicy(cmds []redis.Cmder, send func() error) error {
+	get, ok := cmds[0].(*redis.MapStringStringCmd)
+	if !ok || !slices.Contains(get.Args(), "maxmemory-policy") {
+		return send()
+	}
+	get.SetVal(map[string]string{"maxmemory-policy": "noeviction"})
+	return nil
 }
 
 func TestCostToRedis(t *testing.T) {
@@ -190,14 +201,14 @@ func TestCostToRedis(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		require.EqualValues(t, 3, scans.Load())
-		require.EqualValues(t, 1, diagnoses.Load())
+		require.EqualValues(t, 3, diagnoses.Load())
 
 		commands.Store(0)
 		time.Sleep(time.Hour)
 		require.Zero(t, commands.Load(), "after the last viewer")
 		view(t, page)
 		time.Sleep(time.Minute)
-		require.EqualValues(t, 2, diagnoses.Load())
+		require.EqualValues(t, 4, diagnoses.Load())
 	})
 }
 

@@ -41,7 +41,11 @@ type state struct {
 	Complete bool   `json:"complete"` // no lock that has been held for a while is missing from the counts
 	Gaps     []gap  `json:"gaps,omitempty"`
 
+	Checked   []string `json:"checked,omitempty"`   // what an all-clear covers
+	Unchecked []string `json:"unchecked,omitempty"` // and what it does not
+
 	Counts    map[problem]int `json:"counts,omitempty"`
+	Primaries []newPrimary    `json:"primaries,omitempty"`
 	Deadlocks []deadlock      `json:"deadlocks,omitempty"`
 	Groups    []group         `json:"groups,omitempty"`
 	Locks     []lock          `json:"locks,omitempty"` // the oldest first; if some are omitted, those with the most waiters
@@ -81,12 +85,14 @@ func newState(found *reading, h history, cfg config) *state {
 		Gaps:      slices.Concat(gapsOf(found), ageGaps(locks)),
 		Counts:    countProblems(found, locks, jobs),
 		Deadlocks: deadlocksOf(found, h.now),
+		Primaries: found.primaries,
 		Groups:    first(groupsOf(locks), maxGroups),
 		Locks:     first(locks, maxLocks),
 		Omitted:   max(0, len(locks)-maxLocks),
 		Leaders:   leadersOf(found),
 		Jobs:      first(jobs, maxJobs),
 	}
+	s.Checked, s.Unchecked = coverageOf(found)
 	s.Waits, s.OmittedWaits = waitsOf(found, locks)
 	if found.jobs.err == nil {
 		s.JobsAgo = toMillis(time.Since(found.jobs.at))

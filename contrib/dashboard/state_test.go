@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -355,4 +356,28 @@ func TestLossAndReturnOfAQuorum(t *testing.T) {
 		time.Sleep(minRest)
 		require.Len(w, view(w, page).Jobs, 1)
 	})
+}
+
+func TestSaysWhatItHasNotChecked(t *testing.T) {
+	const all = "the server's settings and failovers"
+	warning := func(check, text string) outcome[*holdfast.Diagnosis] {
+		return diagnosed(holdfast.Finding{Check: check, Level: holdfast.DiagnosisWarning, Text: text})
+	}
+	noDiagnosis := outcome[*holdfast.Diagnosis]{result: result[*holdfast.Diagnosis]{err: holdfast.ErrInvalid}}
+	for name, test := range map[string]struct {
+		found     reading
+		unchecked string // "": the server is checked
+		blind     bool
+	}{
+		"a known warning":            {reading{oneRedis: true, diagnosis: warning("persistence", "It keeps nothing on disk.")}, "", false},
+		"a client without diagnosis": {reading{oneRedis: true, diagnosis: noDiagnosis}, all, true},
+		"another store":              {reading{diagnosis: noDiagnosis}, all, false},
+		"an unknown memory policy":   {reading{oneRedis: true, diagnosis: warning("memory", "Not known: CONFIG is refused.")}, "the server's memory", true},
+		"no record of failovers":     {reading{oneRedis: true, diagnosis: warning("failover", "The options have WithGrace(0).")}, "the server's failover", false},
+	} {
+		checked, unchecked := coverageOf(&test.found)
+		require.Equal(t, test.unchecked == "", slices.Contains(checked, all), name)
+		require.Equal(t, test.unchecked != "", slices.Contains(unchecked, test.unchecked), name)
+		require.Equal(t, test.blind, (&state{Gaps: diagnosisGaps(&test.found)}).blindSpots() != "", name)
+	}
 }

@@ -42,7 +42,9 @@ async function refresh() {
 async function fetchState(signal) {
   const response = await fetch(endpoint(`state&${new URLSearchParams({ filter: byId("filter").value, lock: openedID() })}`), { signal });
   if (!response.ok) throw new Error(`Status ${response.status}`);
-  const empty = { servers: [], counts: {}, groups: [], gaps: [], deadlocks: [], locks: [], waits: [], leaders: [], jobs: [], findings: [] };
+  const empty = {
+    servers: [], counts: {}, groups: [], gaps: [], primaries: [], deadlocks: [], locks: [], waits: [], leaders: [], jobs: [], findings: [],
+  };
   return { ...empty, ...await response.json() };
 }
 

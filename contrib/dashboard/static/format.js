@@ -36,8 +36,8 @@ function ageElement(age) {
   return html("span", { title: bound?.why }, bound && html("span", { class: "muted" }, bound.sign), formatDuration(age.value));
 }
 
-function plural(n, noun) {
-  return `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+function plural(n, noun, several = `${noun}s`) {
+  return `${n.toLocaleString("en")} ${n === 1 ? noun : several}`;
 }
 
 /** Shortens a text in the middle, because keys and holders mostly differ at their ends. */

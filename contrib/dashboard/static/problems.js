@@ -11,6 +11,8 @@ const youngDeadlock = 4000;
 const problemKinds = {
   deadlock: { label: "deadlock", level: "bad" },
   failedCheck: { label: "failed server check", level: "bad" },
+  lossyPrimary: { label: "new primary that has lost locks", several: "new primaries that have lost locks", level: "bad" },
+  newPrimary: { label: "new primary", several: "new primaries", level: "warning" },
   failingJob: {
     label: "failing job",
     level: "warning",
@@ -49,10 +51,22 @@ const problemKinds = {
 
 const failedChecks = (state) => state.findings.filter((finding) => finding.level === "bad");
 const missingLeaders = (state) => state.leaders.filter((leader) => !leader.holder);
+const lossyPrimaries = (state) => state.primaries.filter((primary) => primary.lost > 0);
+const otherPrimaries = (state) => state.primaries.filter((primary) => primary.lost === 0);
+
+function problemsInWords(kind, count) {
+  return plural(count, problemKinds[kind].label, problemKinds[kind].several);
+}
 
 /** Returns how many problems of each kind there are, by the names of problemKinds. */
 function countsOf(state) {
-  return { ...state.counts, failedCheck: failedChecks(state).length, missingLeader: missingLeaders(state).length };
+  return {
+    ...state.counts,
+    failedCheck: failedChecks(state).length,
+    lossyPrimary: lossyPrimaries(state).length,
+    newPrimary: otherPrimaries(state).length,
+    missingLeader: missingLeaders(state).length,
+  };
 }
 
 /** Returns the cards of a state, the worst first. A card stands for count problems of one kind. */
@@ -60,12 +74,21 @@ function problemsOf(state) {
   const deadlocks = state.deadlocks.map((deadlock) => ({ kind: "deadlock", count: 1, body: deadlockBody(deadlock, state.canBreak) }));
   const checks = listCard("failedCheck", state, failedChecks(state), (finding) =>
     `${finding.server}, ${finding.check}: ${finding.text} (checked ${formatAgo(state.checkedAgo)})`);
+  const lossy = listCard("lossyPrimary", state, lossyPrimaries(state), describePrimary);
+  const primaries = listCard("newPrimary", state, otherPrimaries(state), describePrimary);
   const leaders = listCard("missingLeader", state, missingLeaders(state), (leader) => ["Nobody leads ", lockLink(leader.key), "."]);
   const jobs = [...Map.groupBy(state.jobs.filter((job) => job.problem), (job) => job.problem)].map(([kind, all]) =>
     listCard(kind, state, all, (job) => [html("code", {}, job.key.text), " ", problemKinds[kind].describeJob(job)]));
   const awaited = state.groups.filter((group) => group.waiters > 0).map(groupCard);
   const others = state.groups.filter((group) => group.waiters === 0).map(groupCard);
-  return [deadlocks, awaited, checks, leaders, jobs, others].flat(2);
+  return [deadlocks, awaited, checks, lossy, primaries, leaders, jobs, others].flat(2);
+}
+
+function describePrimary({ server, ago, counted, kept, lost }) {
+  const facts = counted
+    ? ` became the primary ${formatAgo(ago)}. Locks kept: ${kept}, lost: ${lost}, as running holders have reported.`
+    : ` was first seen as the primary ${formatAgo(ago)}. How many locks were kept or lost is not known.`;
+  return [html("code", {}, server), facts];
 }
 
 /** Returns one card for all problems of a kind, or none. */
@@ -98,23 +121,24 @@ function verdictOf(state, isCurrent) {
   const counts = countsOf(state);
   const kinds = Object.keys(problemKinds).filter((kind) => counts[kind] > 0);
   if (kinds.length > 0) {
-    const title = kinds.map((kind) => plural(counts[kind], problemKinds[kind].label)).join(", ");
+    const title = kinds.map((kind) => problemsInWords(kind, counts[kind])).join(", ");
     return { level: problemKinds[kinds[0]].level, title: state.complete || !state.canList ? title : `At least ${title}` };
   }
-  if (!isCurrent) return { level: "unknown", title: "No problem seen, but the reading is old" };
+  const unchecked = `Not checked: ${state.unchecked.join("; ")}.`;
+  if (!isCurrent) return { level: "unknown", title: "No problem seen, but the reading is old", unchecked };
   if (state.gaps.some((gap) => gap.blind)) {
-    return { level: "unknown", title: "No problem seen, but this page does not see everything" };
+    return { level: "unknown", title: "No problem seen, but this page does not see everything", unchecked };
   }
   if (state.locks.length === 0) {
     const title = state.prefix ? `No lock with the prefix “${state.prefix}” is held` : "No lock is held";
-    return { level: "unknown", title, text: "If you expected some, check the server, the database and the prefix." };
+    return { level: "unknown", title, text: "If you expected some, check the server, the database and the prefix.", unchecked };
   }
-  const untimed = state.jobs.some((job) => !job.maxAge) ? " A job is checked for lateness only if it is named with a maximum age." : "";
-  return { level: "ok", title: "Nothing looks wrong", text: `No deadlock, long queue, long hold, missing leader or failing job.${untimed}` };
+  return { level: "ok", title: "Nothing looks wrong in what was checked", text: `Checked: ${state.checked.join(", ")}.`, unchecked };
 }
 
-function verdictView({ level, title, text, error }) {
-  return html("div", { class: `verdict ${level}` }, html("h1", {}, title), text && html("p", { title: error }, text));
+function verdictView({ level, title, text, error, unchecked }) {
+  return html("div", { class: `verdict ${level}` },
+    html("h1", {}, title), text && html("p", { title: error }, text), unchecked && html("p", {}, unchecked));
 }
 
 function gapsView(gaps) {
@@ -128,7 +152,7 @@ function problemsView(problems, state) {
   return html("div", { class: "problems" },
     cards.map(({ kind, count, body }) => {
       const { label, level } = problemKinds[kind];
-      return html("article", { class: `problem ${level}` }, html("h2", {}, count > 1 ? plural(count, label) : label), body);
+      return html("article", { class: `problem ${level}` }, html("h2", {}, count > 1 ? problemsInWords(kind, count) : label), body);
     }),
     omitted > 0 && note(`And ${plural(omitted, "more problem")}, marked below.`));
 }

@@ -1,0 +1,84 @@
+package dashboard
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// For how long a new primary is shown: one that is known to have lost no lock, and any other.
+const (
+	cleanFailoverMemory = 10 * time.Minute
+	failoverMemory      = time.Hour
+)
+
+// checkFailover is the check of [holdfast.Diagnose] that reports a new primary.
+const checkFailover = "failover"
+
+// unrecordedChange is what that check says of a new primary that no Locker has reached yet.
+const unrecordedChange = "This server has replaced another primary"
+
+// recordedChange matches what it says afterwards.
+var recordedChange = regexp.MustCompile(`replaced another primary at \S+, (\S+) ago\..* Locks kept: (\d+), lost: (\d+)`)
+
+// newPrimary is a server that has recently replaced another, or has restarted.
+type newPrimary struct {
+	Server  string `json:"server"`
+	Ago     millis `json:"ago"`
+	Counted bool   `json:"counted"` // the server has a record; else Kept and Lost are not known, and Ago counts from when the page noticed
+	Kept    int    `json:"kept"`
+	Lost    int    `json:"lost"`
+}
+
+// seenPrimaries has the servers of the latest diagnosis, and when the page noticed that each is new. That is zero for one
+// that was there from the start.
+type seenPrimaries map[string]time.Time
+
+// next returns the servers of a later diagnosis. A change of address shows a new primary even if that has no record.
+func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
+	hadAddress := slices.ContainsFunc(slices.Collect(maps.Keys(seen)), isAddress)
+	next := make(seenPrimaries)
+	for _, f := range d.value.Findings {
+		noticed, known := seen[f.Server]
+		moved := !known && hadAddress && isAddress(f.Server)
+		if noticed.IsZero() && (moved || strings.Contains(f.Text, unrecordedChange)) {
+			noticed = d.at
+		}
+		next[f.Server] = cmp.Or(next[f.Server], noticed)
+	}
+	return next
+}
+
+// isAddress reports whether a diagnosis has named a server by its address. It cannot always do that behind Sentinels.
+func isAddress(server string) bool { return strings.Contains(server, ":") }
+
+// recent returns the new primaries of the diagnosis that seen was made from.
+func (seen seenPrimaries) recent(d outcome[*holdfast.Diagnosis]) (primaries []newPrimary) {
+	for _, f := range d.value.Findings {
+		if f.Check != checkFailover {
+			continue
+		}
+		p, began := newPrimary{Server: f.Server}, seen[f.Server]
+		if match := recordedChange.FindStringSubmatch(f.Text); match != nil {
+			ago, _ := time.ParseDuration(match[1]) // by the server's clock; 0 errs on the safe side
+			p.Kept, _ = strconv.Atoi(match[2])
+			p.Lost, _ = strconv.Atoi(match[3])
+			p.Counted, began = true, d.at.Add(-ago)
+		}
+		memory := failoverMemory
+		if p.Counted && p.Lost == 0 {
+			memory = cleanFailoverMemory
+		}
+		if time.Since(began) < memory {
+			p.Ago = toMillis(time.Since(began))
+			primaries = append(primaries, p)
+		}
+	}
+	return primaries
+}

@@ -1,0 +1,102 @@
+package browser
+
+import (
+	"context"
+	"errors"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/rueidis"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/contrib/dashboard"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+	rueidisstore "github.com/holdfast-go/holdfast/store/rueidis"
+)
+
+func newLocker(t *testing.T, client redis.UniversalClient) *holdfast.Locker {
+	locker, err := holdfast.New(client, quiet)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = locker.Close() })
+	return locker
+}
+
+func hold(t *testing.T, locker *holdfast.Locker, key string) *holdfast.Lock {
+	lock, err := locker.Acquire(t.Context(), key, holdfast.WithTTL(time.Hour), holdfast.WithWait(patience))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = lock.Release() })
+	return lock
+}
+
+// openPage shows the page of a Locker.
+func (b *tab) openPage(locker *holdfast.Locker) {
+	page := httptest.NewServer(dashboard.New(locker, dashboard.WithLongHold(time.Hour)))
+	b.t.Cleanup(page.Close)
+	b.open(page.URL)
+}
+
+func TestFailoverThatLosesALock(t *testing.T) {
+	t.Parallel()
+	b, set, ctx := newTab(t), redistest.StartSentinel(t), t.Context()
+	service := newLocker(t, set.Client())
+	hold(t, service, "kept")
+	lost := hold(t, service, "lost")
+	b.openPage(newLocker(t, set.Client()))
+	b.await(".verdict.ok", "the server's settings and failovers")
+	b.await("#scope", set.Primary.Addr())
+
+	replica := set.Replica.Admin()
+	require.Eventually(t, func() bool { return replica.Exists(ctx, "lost").Val() == 1 }, patience, 10*time.Millisecond)
+	require.NoError(t, replica.ConfigSet(ctx, "slave-read-only", "no").Err())
+	require.NoError(t, replica.Set(ctx, "lost", "another holder", time.Hour).Err())
+	set.Primary.Kill()
+	set.WaitFailover(patience)
+
+	b.await(".verdict.bad", "1 new primary that has lost locks")
+	b.await(".problem", set.Replica.Addr()+" became the primary")
+	b.await(".problem", "Locks kept: 1, lost: 1")
+	b.await("#scope", set.Replica.Addr())
+	b.saveScreenshots("failover-")
+	require.ErrorIs(t, lost.Err(), holdfast.ErrLost)
+}
+
+// The page either finds the policy, or says that it cannot.
+func TestEvictionIsNotGreenWithAnotherClient(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	server := redistest.Start(t, redistest.WithConfig("maxmemory", "100mb", "maxmemory-policy", "allkeys-lru"))
+	client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{server.Addr()}, DisableCache: true})
+	require.NoError(t, err)
+	t.Cleanup(client.Close)
+	locker, err := rueidisstore.New(client, quiet)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = locker.Close() })
+	hold(t, locker, "order")
+	b.openPage(locker)
+
+	b.await("tbody", "order")
+	_, err = locker.Diagnose(t.Context())
+	if errors.Is(err, holdfast.ErrInvalid) {
+		b.await(".gaps", "The server checks cannot run with this client")
+	} else {
+		b.await(".problem", "allkeys-lru")
+	}
+	b.awaitCount(".verdict.ok", 0)
+}
+
+func TestLeaderThatStoppedEarlierIsNotClaimed(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	locker := newLocker(t, redistest.Start(t).Client())
+	ctx, stop := context.WithCancel(t.Context())
+	_ = locker.Lead(ctx, "scheduler", func(context.Context) error { stop(); return nil }) // returns because of stop
+	hold(t, locker, "order")
+	b.openPage(locker)
+
+	b.await(".verdict.ok", "Checked: deadlocks, queues, holds, failures of jobs,")
+	b.await(".verdict.ok", "Not checked: leaders that this page has not seen lead")
+	b.saveScreenshots("unchecked-")
+}
