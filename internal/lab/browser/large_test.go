@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -121,7 +122,9 @@ func TestLargeServer(t *testing.T) {
 	if *measure > 0 {
 		t.Logf("shown after %v; the server's time in commands: %.1f %% without the page, %.1f %% with it", shown.Round(10*time.Millisecond), 100*idle, 100*busy)
 		t.Log(run(b, chromedp.Evaluate[[]string](`page.state.gaps.map((gap) => gap.text)`)))
-		timeCommands(t, r.url)
+		b.open("about:blank")
+		r.measureCommands(t)
+		b.open(page.URL)
 	}
 	b.await("h1", "1 long queue, 4,999 long holds")
 	b.await(".problem", "And 999 more of worker-0")
@@ -145,15 +148,23 @@ func TestLargeServer(t *testing.T) {
 	b.saveScreenshots("broken-")
 }
 
-// timeCommands logs how long the commands take that look for deadlocks and jobs.
-func timeCommands(t *testing.T, url string) {
+// measureCommands logs how long the commands take that may scan, and what watch costs.
+func (r largeRedis) measureCommands(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "holdfast")
 	output, err := exec.Command("go", "build", "-o", program, "github.com/holdfast-go/holdfast/cmd/holdfast").CombinedOutput()
 	require.NoError(t, err, "%s", output)
-	for _, command := range []string{"deadlocks", "jobs", "ls"} {
+	flags := []string{"--url", r.url, "--prefix", "lock:"}
+	for _, command := range []string{"deadlocks", "jobs", "ls", "inspect free"} {
 		started := time.Now()
-		output, err := exec.Command(program, command, "--url", url, "--prefix", "lock:").CombinedOutput()
+		output, err := exec.Command(program, append(strings.Fields(command), flags...)...).CombinedOutput()
 		require.NoError(t, err, "%s", output)
 		t.Logf("holdfast %s: %v", command, time.Since(started).Round(10*time.Millisecond))
 	}
+	busy := r.busyShare(t, func() {
+		ctx, cancel := context.WithTimeout(t.Context(), *measure)
+		defer cancel()
+		output, _ := exec.CommandContext(ctx, program, append([]string{"watch", "order:*"}, flags...)...).Output() // until it is killed
+		require.Contains(t, string(output), "order:4711")
+	})
+	t.Logf("the server's time in commands with holdfast watch: %.1f %%", 100*busy)
 }
