@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	Between = 2 // columns between cells
+	// Between is the number of columns between cells.
+	Between = 2
 
 	// maxCell is how far one cell moves the next ones of all rows. Those of its own row come behind a
 	// longer one.
