@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"strings"
 	"testing"
 
@@ -99,7 +100,10 @@ func TestPastedArgumentsAreRefused(t *testing.T) {
 		"lead ‘scheduler’":                    "is in quotes",
 		"lead scheduler\u00a0 --prefix lock:": "starts or ends with",
 	} {
-		expect(t, words(line+" --timeout 100ms -- true"), exitUsage, want)
+		err := newInvocation(nil, nil, io.Discard).parse(words(line + " -- true")) // if accepted, it would wait for the server
+		if exitCode(err) != exitUsage || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %q", line, err, want)
+		}
 	}
 }
 
