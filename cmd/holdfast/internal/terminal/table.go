@@ -18,7 +18,8 @@ const (
 	// longer one.
 	maxCell = 60
 
-	MinCell = 6 // columns that Narrow leaves
+	// MinCell is the number of columns that Narrow leaves.
+	MinCell = 6
 )
 
 // Columns is how many columns of a terminal a text takes.
