@@ -18,6 +18,9 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/text/encoding/unicode"
+
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -59,6 +62,7 @@ func runInChild(t *testing.T, line string) string {
 
 func TestPasswordSources(t *testing.T) {
 	file := writeFile(t, "filed\r\n")
+	variables := []string{"REDISCLI_AUTH", "VALKEYCLI_AUTH"}
 	forms := []string{"redis://%host", "redis+sentinel://%host/main", "rediss+cluster://%a,b", "unix://%/socket"}
 	for _, test := range []struct {
 		userInfo, variable string
@@ -82,8 +86,8 @@ func TestPasswordSources(t *testing.T) {
 	} {
 		for n, form := range forms {
 			url := strings.Replace(form, "%", test.userInfo, 1)
-			t.Setenv(passwordVariables[n%2], test.variable)
-			t.Setenv(passwordVariables[1-n%2], "")
+			t.Setenv(variables[n%2], test.variable)
+			t.Setenv(variables[1-n%2], "")
 			t.Setenv("REDIS_URL", "\ufeff"+url+"\r")
 			args := []string{"inspect", "k"}
 			if !test.inEnv {
@@ -95,8 +99,8 @@ func TestPasswordSources(t *testing.T) {
 			i := newInvocation(nil, nil, nil)
 			must(t, i.parse(args))
 			for _, got := range i.targets {
-				if got.user != test.user || got.password != test.password || i.hide(test.password) != hidden {
-					t.Errorf("%s, %+v: %+v", url, test, got.login)
+				if got.User != test.user || got.Password != test.password || i.secrets.Redact(test.password) != "***" {
+					t.Errorf("%s, %+v: %+v", url, test, got)
 				}
 			}
 		}
@@ -214,9 +218,10 @@ func (c testCertificate) flags() string {
 // redis-server is built with TLS.
 func (c testCertificate) secure(t *testing.T, backend string) (addr, port string) {
 	t.Helper()
-	config, err := (&invocation{caFile: c.certFile, certFile: c.certFile, keyFile: c.keyFile}).loadTLS()
+	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	must(t, err)
-	config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, config.RootCAs
+	config := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: x509.NewCertPool()}
+	config.ClientCAs.AddCert(pair.Leaf)
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
 	must(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
@@ -341,4 +346,83 @@ func silentAddr(t *testing.T) string {
 	must(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
 	return listener.Addr().String()
+}
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	must(t, err)
+	return string(content)
+}
+
+// A client that has been started with the old files connects with the new ones, and keeps those if the files vanish.
+func TestRenewedFiles(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, redistest.WithConfig("requirepass", "second-word"))
+	old, renewed, password := newTestCertificate(t), newTestCertificate(t), writeFile(t, "first-word")
+	addr, _ := renewed.secure(t, server.Addr())
+	i := newInvocation(nil, nil, nil)
+	must(t, i.parse(words("inspect k --timeout 1m --url "+addr+" --password-file "+password+old.flags())))
+	inspect := func(s *holdfast.Locker) error {
+		_, err := s.Inspect(t.Context(), "k")
+		return err
+	}
+	s, err := i.connect(i.targets[0])
+	must(t, err)
+	defer s.close()
+	if inspect(s.locker) == nil {
+		t.Fatal("the old files are accepted")
+	}
+
+	files := map[string]string{old.certFile: readFile(t, renewed.certFile), old.keyFile: readFile(t, renewed.keyFile), password: "second-word"}
+	for path, content := range files {
+		must(t, os.WriteFile(path, []byte(content), 0o600))
+	}
+	redistest.Eventually(t, patience, "the new files are used", func() bool { return inspect(s.locker) == nil })
+	if got := i.secrets.Redact("ERR 'second-word'"); strings.Contains(got, "second") {
+		t.Errorf("the new password is shown: %s", got)
+	}
+
+	for path := range files {
+		must(t, os.Remove(path))
+	}
+	later, err := i.connect(i.targets[0])
+	must(t, err)
+	defer later.close()
+	must(t, inspect(later.locker))
+}
+
+func TestPEMAsEditorsWriteIt(t *testing.T) {
+	t.Parallel()
+	c, other := newTestCertificate(t), newTestCertificate(t)
+	addr, _ := c.secure(t, redistest.Start(t).Addr())
+	cert, key := readFile(t, c.certFile), readFile(t, c.keyFile)
+	inUTF16 := func(order unicode.Endianness, bom unicode.BOMPolicy) string {
+		text, err := unicode.UTF16(order, bom).NewEncoder().String(strings.ReplaceAll(cert+key, "\n", "\r\n"))
+		must(t, err)
+		return text
+	}
+	for _, content := range []string{
+		"\ufeff" + cert + "\ufeff" + key,
+		inUTF16(unicode.LittleEndian, unicode.UseBOM),
+		inUTF16(unicode.BigEndian, unicode.UseBOM),
+		inUTF16(unicode.LittleEndian, unicode.IgnoreBOM),
+		strings.ReplaceAll(cert+key, "\n", "\r"),
+		"  " + strings.ReplaceAll(cert+key, "\n", " \n  "),
+		strings.TrimSpace(cert) + key,
+	} {
+		file := writeFile(t, content)
+		expect(t, words("inspect k --url "+addr+" --cacert "+file+" --cert "+file), exitOK)
+	}
+	bundle := writeFile(t, readFile(t, other.certFile)+"\ufeff"+cert)
+	expect(t, words("inspect k --url "+addr+c.flags()+" --cacert "+bundle), exitOK)
+
+	der, _ := pem.Decode([]byte(key))
+	for content, want := range map[string]string{
+		strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE"):                 "the key is encrypted",
+		strings.Replace(key, "-----\n", "-----\nProc-Type: 4,ENCRYPTED\n\n", 1): "the key is encrypted",
+		string(der.Bytes): "if it is DER",
+	} {
+		expect(t, words("inspect k --url "+addr+c.flags()+" --key "+writeFile(t, content)), exitUsage, want)
+	}
 }

@@ -9,9 +9,13 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
+	"unicode/utf8"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/cron"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 const (
@@ -39,16 +43,15 @@ type invocation struct {
 	argv     []string // what follows "--" of run and lead
 
 	urls    []string
-	targets []target // what urls mean
-	secrets secrets  // the passwords of the targets
+	targets []connect.Target // what urls mean
+	secrets *display.Secrets // the passwords of the targets
 	prefix  string
 	json    bool
 	timeout time.Duration
 
-	passwordFile              string
-	tls, insecure             bool
-	sni                       string
-	caFile, certFile, keyFile string
+	prefixGiven bool // by --prefix, and not by the environment
+
+	access connect.AccessFlags
 
 	owner        string
 	ttl, longest time.Duration
@@ -79,7 +82,7 @@ type invocation struct {
 func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {
 	return &invocation{
 		stdin: stdin, stdout: stdout, stderr: stderr, timeout: defaultTimeout, ttl: defaultTTL, wait: -1, grace: -1,
-		conflict: exitNotAcquired, every: defaultEvery, prefix: os.Getenv(prefixVariable),
+		conflict: exitNotAcquired, every: defaultEvery, prefix: os.Getenv(prefixVariable), secrets: new(display.Secrets),
 	}
 }
 
@@ -95,6 +98,9 @@ func (i *invocation) parse(args []string) error {
 	var stray error
 	for len(args) > 0 {
 		arg := args[0]
+		if err := checkPasted(arg, flags); err != nil {
+			return err
+		}
 		switch {
 		case i.command == nil && (arg == "--version" || arg == "-version"):
 			i.command = commandOf("version")
@@ -149,7 +155,7 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 	case attached:
 	case f.value == "":
 		value = "true"
-	case len(rest) == 0:
+	case len(rest) == 0, strings.HasPrefix(rest[0], "--") && findFlag(flags, rest[0][2:]) != nil: // as after an unset variable
 		return nil, nil, usage("--%s needs a value: --%[1]s %s", f.name, f.value)
 	default:
 		value, rest = rest[0], rest[1:]
@@ -172,7 +178,7 @@ func strayValue(previous *flagSpec, operand string) error {
 	case previous.value == "" && slices.Contains([]string{"true", "false"}, strings.ToLower(operand)):
 		return usage("--%[1]s %[2]s: write --%[1]s=%[2]s, or %[2]q would be one more KEY", previous.name, operand)
 	case previous.value == durationValue && previous.name != "max-age": // jobs are named "5min" too
-		if d, err := parseDuration(operand); err == nil && d > 0 {
+		if d, err := input.ParseDuration(operand); err == nil && d > 0 {
 			return usage("--%s: put a duration with spaces in quotes, or %q would be one more KEY", previous.name, operand)
 		}
 	}
@@ -187,7 +193,7 @@ func (i *invocation) check(dashes bool) error {
 		return usage("%s takes one KEY, then -- and the command", c.name)
 	case n > c.maxOperands:
 		return usage("%s: too many operands", c.name)
-	case n < c.minOperands && i.keyFile != "" && i.certFile == "":
+	case n < c.minOperands && i.access.KeyFile != "" && i.access.CertFile == "":
 		return usage("%s: the %s is missing: write it without --key, which is for TLS", c.name, c.operand)
 	case n < c.minOperands:
 		return usage("%s: the %s is missing", c.name, c.operand)
@@ -214,7 +220,7 @@ func (i *invocation) check(dashes bool) error {
 		if operand == "" {
 			return usage("%s: the %s is empty", c.name, c.operand)
 		}
-		if serverURL.MatchString(operand) {
+		if display.ServerURL.MatchString(operand) {
 			return usage("%s: the %s is the URL of a server: --url is missing before it", c.name, c.operand)
 		}
 	}
@@ -227,29 +233,49 @@ func (i *invocation) check(dashes bool) error {
 	if err := i.resolve(); err != nil {
 		return err
 	}
-	i.warnOfWhiteSpace()
+	return i.checkNames()
+}
+
+// checkNames looks for a prefix or key that is valid, but names another lock than it seems to. With a likely mistake, run
+// and lead would work beside the real holder, so they refuse it. Other commands only warn: they must reach any key.
+func (i *invocation) checkNames() error {
+	hasQuote := strings.Trim(i.prefix, `"'`) != i.prefix || input.InQuotes(i.prefix) // some env files keep them
+	if !i.prefixGiven && (hasQuote || input.HasBlankEnd(i.prefix)) {
+		return usage("$%s is %s: remove the quotes, spaces or invisible characters at its ends, such as the CR of a file written on Windows",
+			prefixVariable, display.QuoteCell(i.prefix))
+	}
+	for n, text := range append([]string{i.prefix}, i.operands...) {
+		what, bare := i.command.operand, text
+		if n == 0 {
+			what, bare = "prefix", strings.Trim(text, " ") // which may be its separator
+		}
+		doubt := doubtAbout(text)
+		isMistake := input.HasBlankEnd(bare) || (input.InQuotes(text) && text[0] >= utf8.RuneSelf) // no shell removes such quotes
+		switch {
+		case isMistake && i.command.runs:
+			return usage("the %s %s %s, and would name another lock", what, display.QuoteCell(text), doubt)
+		case doubt != "":
+			i.warnf("warning: the %s %s %s; that is part of the key", what, display.QuoteCell(text), doubt)
+		}
+	}
 	return nil
 }
 
-// warnOfWhiteSpace reports a prefix or key with white space at an end, such as the CR of a file written on Windows.
-// It is valid, but names another lock than it seems to.
-func (i *invocation) warnOfWhiteSpace() {
-	warn := func(what, text string) {
-		if strings.TrimFunc(text, isBlank) != text {
-			i.warnf("warning: the %s %s starts or ends with an invisible character, which is part of the key", what, quoteCell(text))
-		}
+// doubtAbout says how a prefix or key differs from what it looks like, or returns "".
+func doubtAbout(text string) string {
+	isForeign := func(r rune) bool { return r >= utf8.RuneSelf && !input.IsDash(r) } // other scripts have dashes of their own
+	switch {
+	case input.HasBlankEnd(text):
+		return "starts or ends with a space or an invisible character"
+	case input.InQuotes(text):
+		return "is in quotes"
+	case strings.ContainsFunc(text, func(r rune) bool { return !display.Visible(r) }):
+		return "has an invisible character"
+	case input.FalseDash(text) != "" && !strings.ContainsFunc(text, isForeign):
+		return "has " + input.FalseDash(text)
 	}
-	warn("prefix", i.prefix)
-	if strings.Trim(i.prefix, `"'`) != i.prefix && i.prefix == os.Getenv(prefixVariable) { // some env files keep them
-		i.warnf("warning: $%s contains quotes, which are part of the key: %s", prefixVariable, i.prefix)
-	}
-	for _, operand := range i.operands {
-		warn(i.command.operand, operand)
-	}
+	return ""
 }
-
-// isBlank reports whether r is white space or has no width, as a byte order mark.
-func isBlank(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
 
 // resolveSchedule checks --tick, --cron and --tz, and sets i.scheduled.
 func (i *invocation) resolveSchedule() error {
@@ -262,7 +288,7 @@ func (i *invocation) resolveSchedule() error {
 	case i.tick != nil:
 		i.scheduled = holdfast.EachTick(*i.tick)
 	case i.cron != nil:
-		schedule, err := parseCron(*i.cron, i.zone)
+		schedule, err := cron.ParseCron(*i.cron, i.zone)
 		if err != nil {
 			return usage("--cron %q: %v", *i.cron, err)
 		}
@@ -278,25 +304,25 @@ func (i *invocation) resolveSchedule() error {
 
 // resolve makes targets of the URLs.
 func (i *invocation) resolve() error {
-	a, err := i.loadAccess()
+	a, err := i.access.LoadAccess(len(i.urls) == 0, i.secrets)
 	if err != nil {
-		return err
+		return usage("%v", err)
 	}
 	urls, place := i.urls, "URL %d"
 	if len(urls) == 0 {
 		urls, place = []string{os.Getenv("REDIS_URL")}, "$REDIS_URL"
-		if text, err := unquote(urls[0]); err == nil && text == "" {
+		if text, err := input.Unquote(urls[0]); err == nil && text == "" {
 			urls[0] = defaultURL
 		}
 	}
 	for n, raw := range urls {
-		t, err := parseTarget(raw, a)
+		t, err := connect.ParseTarget(raw, a)
 		if err != nil {
-			return usage("%s: %w", advice(strings.Replace(place, "%d", strconv.Itoa(n+1), 1)), err)
+			return usage("%s: %w", display.Advice(strings.Replace(place, "%d", strconv.Itoa(n+1), 1)), err)
 		}
 		i.targets = append(i.targets, t)
-		i.secrets.add(t.password)
-		i.secrets.add(t.sentinelPassword)
+		i.secrets.Add(t.Password)
+		i.secrets.Add(t.SentinelPassword)
 	}
 	return nil
 }

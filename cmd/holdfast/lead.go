@@ -17,10 +17,10 @@ func (r *runner) lead(ctx context.Context) error {
 		s, status := r.supervise(held, holdfast.LockFrom(held))
 		switch {
 		case s == nil:
-		case !s.runsAgain(status):
+		case !runsAgain(s, status):
 			last = status
 			stop()
-		case !s.lost:
+		case !s.Lost:
 			r.i.warnf("the command has ended with exit status %d; standing for election again after a pause", exitCode(status))
 		}
 		return status

@@ -9,13 +9,18 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/child"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -37,14 +42,14 @@ type runner struct {
 	locker  *holdfast.Locker
 	clients []redis.UniversalClient
 	signals chan os.Signal
-	granted chan *supervisor // from supervise to await
-	ended   chan error       // and back: the command's exit status
+	granted chan *child.Supervisor // from supervise to await
+	ended   chan error             // and back: the command's exit status
 }
 
 // withRunner calls do, whose context ends if a signal comes while no command runs. do must release
 // what it takes: Close would wait for that.
 func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Context) error) (err error) {
-	r := &runner{i: i, signals: make(chan os.Signal, signalBuffer), granted: make(chan *supervisor), ended: make(chan error)}
+	r := &runner{i: i, signals: make(chan os.Signal, signalBuffer), granted: make(chan *child.Supervisor), ended: make(chan error)}
 	if r.path, err = exec.LookPath(i.argv[0]); err != nil {
 		return i.cannotRun(err)
 	}
@@ -55,8 +60,8 @@ func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Co
 	}
 	defer func() { _ = r.locker.Close() }() // the locks have been released before
 
-	catchSIGPIPE()
-	notifyUnlessIgnored(r.signals, terminatingSignals)
+	child.CatchSIGPIPE()
+	child.NotifyUnlessIgnored(r.signals, child.TerminatingSignals)
 	defer signal.Stop(r.signals)
 	return i.explain(ctx, r.await(ctx, do), i.targets...)
 }
@@ -72,24 +77,24 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 	}()
 	timer := time.NewTimer(silence)
 	defer timer.Stop()
-	told, notes := advice(""), make(chan advice, 1)
+	told, notes := display.Advice(""), make(chan display.Advice, 1)
 	for {
 		select {
 		case err := <-done:
 			return err
 		case s := <-r.granted:
-			notifyUnlessIgnored(r.signals, otherSignals)
-			status := s.run(r.path)
+			child.NotifyUnlessIgnored(r.signals, child.OtherSignals)
+			status := r.run(s)
 			if exitCode(status) == exitNoCommand { // from the kernel, or from env in the #! line
-				if problem := shebangProblem(r.path); problem != "" {
+				if problem := child.ShebangProblem(r.path); problem != "" {
 					r.i.warnf("%s", problem)
 				}
 			}
-			if r.ended <- status; !s.runsAgain(status) {
+			if r.ended <- status; !runsAgain(s, status) {
 				return <-done
 			}
 		case sig := <-r.signals:
-			if slices.Contains(terminatingSignals, sig) {
+			if slices.Contains(child.TerminatingSignals, sig) {
 				cancel()
 				<-done
 				return signalled(sig)
@@ -108,8 +113,15 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 
 // supervise runs the command under locks, whose common context is held, and returns its exit status. It
 // returns no supervisor if held has ended before.
-func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supervisor, error) {
-	s := &supervisor{i: r.i, held: held, locks: locks, signals: r.signals, grace: r.i.graceOf()}
+func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*child.Supervisor, error) {
+	i := r.i
+	s := &child.Supervisor{
+		Argv: i.argv, Env: environment(locks), Stdin: i.stdin, Stdout: i.stdout, Stderr: i.stderr,
+		Owner: locks[0].Owner(), Held: held, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
+		OnLoss: func() {
+			i.warnf("%s; SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
+		},
+	}
 	select {
 	case r.granted <- s:
 		return s, <-r.ended
@@ -118,8 +130,29 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*supe
 	}
 }
 
+// run runs the command of s, and returns its exit status as an error.
+func (r *runner) run(s *child.Supervisor) error {
+	ended, err := s.Run(r.path)
+	switch {
+	case err != nil:
+		return r.i.cannotRun(err)
+	case s.Lost:
+		return &exitError{code: exitLost}
+	case ended.Err != nil:
+		return &exitError{code: exitFailed, err: ended.Err}
+	case ended.Signal != nil:
+		return signalled(ended.Signal)
+	}
+	return exitStatus(ended.Code)
+}
+
+// runsAgain reports whether the command is a leader's, and is to run again after it has ended with status.
+func runsAgain(s *child.Supervisor, status error) bool {
+	return s.Leads && status != nil && !s.Final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
+}
+
 // unreachable reports which servers do not reply, and with withCause also why.
-func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
+func (r *runner) unreachable(ctx context.Context, withCause bool) display.Advice {
 	var all []string
 	for n, c := range r.clients {
 		err := c.Ping(ctx).Err()
@@ -127,15 +160,15 @@ func (r *runner) unreachable(ctx context.Context, withCause bool) advice {
 			continue
 		}
 		t := r.i.targets[n]
-		text := r.i.hide(fmt.Sprintf("%s: %v", t.name, err))
+		text := r.i.secrets.Redact(fmt.Sprintf("%s: %v", t.Name, err))
 		if withCause {
-			if cause := r.i.cause(ctx, t, err); cause != "" {
+			if cause := t.Cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
 				text = fmt.Sprintf("%s (%s)", cause, text)
 			}
 		}
 		all = append(all, text)
 	}
-	return advice(strings.Join(all, "; "))
+	return display.Advice(strings.Join(all, "; "))
 }
 
 // lockerForRun makes the Locker. The clients are to be closed, also with an error.
@@ -164,7 +197,7 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 		opts = append(opts, holdfast.Shared())
 	}
 	for _, t := range i.targets {
-		clients = append(clients, t.open(i.timeout))
+		clients = append(clients, t.Open(i.timeout))
 	}
 	if len(clients) == 1 {
 		if i.fence {
@@ -221,12 +254,28 @@ func (i *invocation) cannotRun(err error) error {
 	return &exitError{code: code, err: fmt.Errorf("%s: %w", i.command.name, err)}
 }
 
-// notifyUnlessIgnored has signals sent to a channel, but not those that are ignored, as nohup has it: the command
-// will ignore them, too.
-func notifyUnlessIgnored(to chan<- os.Signal, signals []os.Signal) {
-	for _, sig := range signals {
-		if !signal.Ignored(sig) {
-			signal.Notify(to, sig)
+// lockVariable matches what environment sets. If it is inherited, it is another lock's.
+var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK)(_[0-9]+)?=`)
+
+// environment is that of the command.
+func environment(locks []*holdfast.Lock) []string {
+	env := slices.DeleteFunc(os.Environ(), lockVariable.MatchString)
+	add := func(suffix string, lock *holdfast.Lock) {
+		env = append(env, "HOLDFAST_KEY"+suffix+"="+lock.Key(), "HOLDFAST_OWNER"+suffix+"="+lock.Owner())
+		if lock.Token() != 0 {
+			env = append(env, "HOLDFAST_TOKEN"+suffix+"="+strconv.FormatInt(int64(lock.Token()), 10))
+		}
+		if len(lock.Slots()) > 0 {
+			env = append(env, "HOLDFAST_SLOT"+suffix+"="+strconv.Itoa(lock.Slot()))
 		}
 	}
+	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
+		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
+	}
+	if add("", locks[0]); len(locks) > 1 {
+		for n, lock := range locks {
+			add("_"+strconv.Itoa(n+1), lock)
+		}
+	}
+	return env
 }

@@ -12,6 +12,9 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -78,7 +81,7 @@ func TestNoFalseAllClear(t *testing.T) {
 		got := expect(t, words(url+" inspect --json "+mistake.typed), 0)
 		var line inspectJSON
 		must(t, json.Unmarshal([]byte(got.stdout), &line))
-		if line.Held || quoteWord(line.FullKey) != mistake.checked || !slices.Equal(line.Similar, []similarKey{{"lock:order:7", 0, "keeper"}}) {
+		if line.Held || display.QuoteWord(line.FullKey) != mistake.checked || !slices.Equal(line.Similar, []similarKey{{"lock:order:7", 0, "keeper"}}) {
 			t.Errorf("%q: %s", mistake.typed, got.stdout)
 		}
 	}
@@ -121,7 +124,7 @@ func TestMistakenArguments(t *testing.T) {
 	t.Parallel()
 	expect(t, words("run backup rsync -a src dst"), 2, "then -- and the command", "!password")
 	expect(t, words("run --key backup -- true"), 2, "without --key")
-	expect(t, words("ls * --cert go.mod --key BEGIN-PRIVATE-KEY"), 2, "the key's file", "!PRIVATE")
+	expect(t, words("ls * --cert "+newTestCertificate(t).certFile+" --key BEGIN-PRIVATE-KEY"), 2, "the key's file", "!PRIVATE")
 }
 
 func TestNoFalseAllClearForJobs(t *testing.T) {
@@ -130,7 +133,7 @@ func TestNoFalseAllClearForJobs(t *testing.T) {
 	l, err := holdfast.New(server.Admin(), holdfast.WithPrefix("lock:"))
 	must(t, err)
 	defer l.Close()
-	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(day), holdfast.WithWait(patience)))
+	must(t, l.Do(t.Context(), "report", func(context.Context) error { return nil }, holdfast.EachTick(input.Day), holdfast.WithWait(patience)))
 	url := "--timeout 1m --url " + server.Addr() // a search that gives up prints other lines
 	for _, command := range []string{"jobs report", "jobs --prefix locks:", "jobs report\r --prefix lock:", "forget report"} {
 		expect(t, words(url+" "+command), 0, "no job ", "did you mean lock:report")
@@ -172,17 +175,6 @@ func TestKeyThatLooksLikePattern(t *testing.T) {
 	}
 	expect(t, words("--url "+server.Addr()+" ls a[1]"), 0, "\na[1] ", "\na1 ")
 	expect(t, words("--url "+server.Addr()+` ls dir\file`), 0, "\ndir\\file ")
-}
-
-func FuzzResembling(f *testing.F) {
-	for _, seed := range []string{"order:7", "a[1]", `a\b`, "[", "[]", "[^]", "鍵?", "a\xff", "{x}:*", "a\nb", strings.Repeat("é", 999)} {
-		f.Add(seed)
-	}
-	f.Fuzz(func(t *testing.T, key string) {
-		if !resembling(key).exact.MatchString("lock:" + key) {
-			t.Errorf("%q does not resemble itself after a prefix", key)
-		}
-	})
 }
 
 func TestAge(t *testing.T) {
@@ -245,8 +237,6 @@ func TestPrefixFromTheEnvironment(t *testing.T) {
 	expect(t, words("ls"), 0, "\norder:7 ", "!bare")
 	expect(t, words("inspect bare"), 0, "(use --prefix '')")
 	expect(t, words("ls * --prefix="), 0, "\nlock:order:7 ")
-	t.Setenv("HOLDFAST_PREFIX", `"lock:"`)
-	expect(t, words("ls"), 0, "$HOLDFAST_PREFIX contains quotes")
 }
 
 func TestWatchDropsTheBarFirst(t *testing.T) {
@@ -256,7 +246,7 @@ func TestWatchDropsTheBarFirst(t *testing.T) {
 		info.Holders = slices.Repeat([]holdfast.HolderInfo{{Kind: holdfast.Kind{Limit: 20, Places: 1}}}, 12)
 		w := &watcher{seen: map[lockID]holdfast.LockInfo{{key: key[:min(len(key), 3*len(name))]}: info}}
 		row := w.rows(80)[1]
-		if columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 places)  1s") || !strings.Contains(row, want) {
+		if terminal.Columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 places)  1s") || !strings.Contains(row, want) {
 			t.Errorf("%q lacks its figures, or %q", row, want)
 		}
 	}
@@ -271,7 +261,7 @@ func TestWatchKeepsFiguresOnNarrowTerminal(t *testing.T) {
 		}}
 		for width := 40; width < 130; width++ {
 			row := w.rows(width)[1]
-			if columns(row) > width || !strings.Contains(row, "  27.4s  12") || (strings.Contains(row, "...") && strings.HasSuffix(row, "]")) {
+			if terminal.Columns(row) > width || !strings.Contains(row, "  27.4s  12") || (strings.Contains(row, "...") && strings.HasSuffix(row, "]")) {
 				t.Errorf("%d columns: %q", width, row)
 			}
 		}

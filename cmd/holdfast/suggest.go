@@ -2,9 +2,11 @@ package main
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
+	"unicode/utf8"
+
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/input"
 )
 
 // unknownCommand returns the usage error for a name that is no command.
@@ -15,8 +17,8 @@ func unknownCommand(name string) error {
 			meanings[word] = c.name
 		}
 	}
-	if meant := closest(name, meanings); meant != "" {
-		return usage("unknown command %q: did you mean %q?", name, advice(meant))
+	if meant := input.Closest(name, meanings); meant != "" {
+		return usage("unknown command %q: did you mean %q?", name, display.Advice(meant))
 	}
 	return usage("unknown command %q", name)
 }
@@ -40,7 +42,7 @@ func unknownFlag(name, next string, accepted []flagSpec) error {
 		}
 	}
 	if len(owners) > 0 {
-		return usage("--%s is only valid after the command %s", advice(name), advice(strings.Join(owners, " or ")))
+		return usage("--%s is only valid after the command %s", display.Advice(name), display.Advice(strings.Join(owners, " or ")))
 	}
 	meanings := map[string]string{"help": "help"}
 	for _, f := range accepted {
@@ -52,56 +54,32 @@ func unknownFlag(name, next string, accepted []flagSpec) error {
 			meanings[word] = meant
 		}
 	}
-	if isNumber(next) { // the port and the database of redis-cli
+	if input.IsNumber(next) { // the port and the database of redis-cli
 		meanings["p"], meanings["n"] = "url", "url"
 	}
 	hint := `; a key that starts with a dash goes after "--"`
-	if meant := closest(name, meanings); meant != "" {
+	if meant := input.Closest(name, meanings); meant != "" {
 		hint = fmt.Sprintf(": did you mean --%s?", meant)
 	}
-	return usage("unknown flag --%s%s", name, advice(hint))
+	return usage("unknown flag --%s%s", name, display.Advice(hint))
 }
 
-// closest returns the meaning of the word that typed most resembles, or "" if it resembles none.
-func closest(typed string, meanings map[string]string) string {
-	const minAbbreviation, maxLength = 3, 40
-	if len(typed) > maxLength {
-		return ""
+// checkPasted returns an error if an argument was meant as a flag or as "--", but would not be read as that.
+func checkPasted(arg string, accepted []flagSpec) error {
+	name, _, _ := strings.Cut(arg, "=")
+	first, _ := utf8.DecodeRuneInString(strings.TrimLeftFunc(name, input.IsBlank))
+	if dash := input.FalseDash(name); dash != "" && input.IsDash(first) {
+		return usage("%q has %s, as when it is pasted from a document: type the dashes again", name, dash)
 	}
-	typed = strings.ToLower(strings.TrimSpace(typed))
-	best, bestDistance := "", len(typed)/3+1
-	for _, word := range slices.Sorted(maps.Keys(meanings)) {
-		distance := editDistance(typed, word)
-		if len(typed) >= minAbbreviation && strings.HasPrefix(word, typed) {
-			distance = min(distance, 1)
-		}
-		isName := meanings[word] == word // wins a tie with a synonym
-		if distance < bestDistance || (distance == bestDistance && isName && best != "" && meanings[best] != best) {
-			best, bestDistance = word, distance
-		}
+	if strings.HasPrefix(arg, "-") {
+		return nil
 	}
-	return meanings[best]
-}
-
-// editDistance counts the insertions, deletions, replacements and swaps of neighbors that turn a into b.
-func editDistance(a, b string) int {
-	d := make([][]int, len(a)+1)
-	for x := range d {
-		d[x] = make([]int, len(b)+1)
-		for y := range d[x] {
-			if x == 0 || y == 0 {
-				d[x][y] = x + y
-				continue
-			}
-			replace := d[x-1][y-1]
-			if a[x-1] != b[y-1] {
-				replace++
-			}
-			d[x][y] = min(replace, d[x-1][y]+1, d[x][y-1]+1)
-			if x > 1 && y > 1 && a[x-1] == b[y-2] && a[x-2] == b[y-1] {
-				d[x][y] = min(d[x][y], d[x-2][y-2]+1)
-			}
+	for word := range strings.FieldsFuncSeq(arg, input.IsBlank) {
+		word, _, _ = strings.Cut(word, "=")
+		name := strings.TrimLeftFunc(word, input.IsDash)
+		if name != word && findFlag(accepted, name) != nil {
+			return usage("the flag --%s is not an argument of its own: type the space before it again, without quotes", name)
 		}
 	}
-	return d[len(a)][len(b)]
+	return nil
 }

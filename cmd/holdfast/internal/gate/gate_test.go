@@ -1,0 +1,90 @@
+package gate
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestServeRefusesAPublicAddressWithoutAPassword(t *testing.T) {
+	for listen, public := range map[string]bool{
+		DefaultListen: false, "[::1]:80": false, ":80": true, "0.0.0.0:80": true, "[::]:80": true, "192.0.2.1:80": true,
+	} {
+		_, err := (&Gate{}).Resolve(listen)
+		if refused := err != nil; refused != public {
+			t.Errorf("%s without a password: %v", listen, err)
+		}
+		_, err = withPassword(t, "secret").Resolve(listen)
+		must(t, err)
+	}
+}
+
+func TestServeRefusesForeignHostNames(t *testing.T) {
+	g, err := NewGate("Ops.test:80", []string{"locks.test:443"}, "")
+	must(t, err)
+	g.password = nil
+	for host, allowed := range map[string]bool{
+		"localhost:8379": true, "LOCALHOST.": true, "127.0.0.1:1": true, "[::1]:8379": true, "ops.test": true, "locks.test": true,
+		"": false, "foreign.test": false, "localhost.foreign.test": false, "127.0.0.1.foreign.test:8379": false,
+	} {
+		r, reply := httptest.NewRequest(http.MethodGet, "/", nil), httptest.NewRecorder()
+		r.Host = host
+		g.Protect(http.NotFoundHandler()).ServeHTTP(reply, r)
+		if passed := reply.Code == http.StatusNotFound; passed != allowed {
+			t.Errorf("Host %q: status %d", host, reply.Code)
+		}
+	}
+}
+
+func TestServeBehindAProxyNeedsAPassword(t *testing.T) {
+	for password, want := range map[string]int{"": http.StatusForbidden, "sesame": http.StatusNotFound} {
+		r, reply := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/", nil), httptest.NewRecorder()
+		r.Header.Set("X-Forwarded-For", "192.0.2.1")
+		r.SetBasicAuth("", password)
+		withPassword(t, password).Protect(http.NotFoundHandler()).ServeHTTP(reply, r)
+		if reply.Code != want {
+			t.Errorf("password %q: status %d", password, reply.Code)
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func withPassword(t *testing.T, password string) *Gate {
+	t.Setenv(pagePasswordVariable, password)
+	g, err := NewGate(DefaultListen, nil, "")
+	must(t, err)
+	return g
+}
+
+func admits(g *Gate, password string) bool {
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	r.SetBasicAuth("", password)
+	return g.hasPassword(r)
+}
+
+func TestPasswordOfAnEnvFile(t *testing.T) {
+	if !admits(withPassword(t, "\ufeffsesame\r"), "sesame") {
+		t.Error("the password is refused")
+	}
+}
+
+func TestRenewedPassword(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(file, []byte("first"), 0o600))
+	g, err := NewGate(DefaultListen, nil, file)
+	must(t, err)
+	for _, content := range []string{"second", ""} { // an empty file must not open the page
+		must(t, os.WriteFile(file, []byte(content), 0o600))
+		if !admits(g, "second") || admits(g, "first") || admits(g, "") {
+			t.Errorf("after the file became %q, the password is %q", content, g.password())
+		}
+	}
+}
