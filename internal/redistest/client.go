@@ -10,9 +10,9 @@ import (
 )
 
 // Client returns a new client of the server, closed at the end of the test. The
-// options are go-redis's defaults, but for the address, as opts change them.
+// options are go-redis's defaults, but for the address and TLS, as opts change them.
 func (s *Server) Client(opts ...func(*redis.Options)) *redis.Client {
-	o := &redis.Options{Addr: s.Addr()}
+	o := &redis.Options{Addr: s.Addr(), TLSConfig: s.TLSConfig()}
 	for _, f := range opts {
 		f(o)
 	}

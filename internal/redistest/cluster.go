@@ -24,21 +24,23 @@ const (
 type ClusterSet struct {
 	Nodes []*Server
 
-	t   testing.TB
-	ids []string // what the nodes call themselves
+	t    testing.TB
+	opts []Option
+	ids  []string // what the nodes call themselves
 }
 
 // StartCluster starts a cluster in which each of the masters has an equal share of
-// the slots, node 0 the lowest ones. It waits until all nodes serve.
-func StartCluster(t testing.TB, masters int) *ClusterSet {
+// the slots, node 0 the lowest ones. It waits until all nodes serve. The options are for all
+// nodes, and for replicas.
+func StartCluster(t testing.TB, masters int, opts ...Option) *ClusterSet {
 	t.Helper()
 	if masters < 1 || masters > slotCount {
 		t.Fatalf("redistest: a cluster of %d masters", masters)
 	}
 	Long(t)
-	c := &ClusterSet{t: t}
+	c := &ClusterSet{t: t, opts: opts}
 	for i := range masters {
-		c.Nodes = append(c.Nodes, startNode(t))
+		c.Nodes = append(c.Nodes, startNode(t, opts))
 		c.ids = append(c.ids, c.do(i, "CLUSTER", "MYID").(string))
 		// Without epochs of their own the nodes would have to settle who gets which.
 		c.do(i, "CLUSTER", "SET-CONFIG-EPOCH", i+1)
@@ -60,7 +62,7 @@ func StartCluster(t testing.TB, masters int) *ClusterSet {
 // AddReplica starts a replica of a master, and returns it when it is in sync. It is not among the Nodes.
 func (c *ClusterSet) AddReplica(master int) *Server {
 	c.t.Helper()
-	replica, ctx := startNode(c.t), context.Background()
+	replica, ctx := startNode(c.t, c.opts), context.Background()
 	c.do(master, "CONFIG", "SET", "repl-diskless-sync", "no")
 	c.do(master, "CLUSTER", "MEET", "127.0.0.1", replica.port, replica.busPort)
 	Eventually(c.t, clusterLimit, "the replica knows its master", func() bool {
@@ -73,15 +75,16 @@ func (c *ClusterSet) AddReplica(master int) *Server {
 	return replica
 }
 
-func startNode(t testing.TB) *Server {
+func startNode(t testing.TB, opts []Option) *Server {
 	t.Helper()
-	return start(t, dataDefaults, func(c *config) {
+	node := func(c *config) {
 		c.cluster = true
 		c.set("cluster-enabled", "yes")
 		c.set("cluster-config-file", "nodes.conf")
 		c.set("cluster-node-timeout", "5000")
 		c.set("cluster-announce-ip", "127.0.0.1") // else a single node does not know its own
-	})
+	}
+	return Start(t, append([]Option{node}, opts...)...)
 }
 
 // serves reports whether a node sees the whole cluster, as all others do in the end.
@@ -105,7 +108,7 @@ func (c *ClusterSet) do(node int, args ...any) any {
 // Client returns a new client of the cluster, closed at the end of the test. The
 // options are go-redis's defaults, but for the addresses, as opts change them.
 func (c *ClusterSet) Client(opts ...func(*redis.ClusterOptions)) *redis.ClusterClient {
-	o := &redis.ClusterOptions{}
+	o := &redis.ClusterOptions{TLSConfig: c.Nodes[0].TLSConfig()}
 	for _, node := range c.Nodes {
 		o.Addrs = append(o.Addrs, node.Addr())
 	}

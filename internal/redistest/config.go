@@ -16,6 +16,7 @@ type config struct {
 	directives [][2]string
 	sentinel   bool
 	cluster    bool
+	tls        bool
 	password   string // which the package's own clients need
 	clock      *Clock // nil: that of the machine
 }
@@ -60,6 +61,9 @@ func (s *Server) writeConfig(t testing.TB) {
 	t.Helper()
 	var b strings.Builder
 	fmt.Fprintf(&b, "bind 127.0.0.1\nport %d\ndir %s\nlogfile %s\n", s.port, s.dir, s.logFile())
+	if s.config.tls {
+		b.WriteString(s.tlsDirectives(t))
+	}
 	if s.config.cluster && s.busPort != s.port+oldBusOffset {
 		fmt.Fprintf(&b, "cluster-port %d\n", s.busPort)
 	}

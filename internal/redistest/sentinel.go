@@ -31,36 +31,48 @@ type SentinelSet struct {
 	// MasterName is what the Sentinels call the primary.
 	MasterName string
 
-	t testing.TB
+	t     testing.TB
+	added int // replicas besides Replica
 }
 
 // StartSentinel starts a set in which everybody knows everybody, so that a failover
 // would work. There is none before AllowFailover or WaitFailover: the Sentinels would take a busy
-// machine for a dead primary. The options are for the first Primary.
+// machine for a dead primary. The options are for the first Primary; only [WithTLS] is for all.
 func StartSentinel(t testing.TB, opts ...Option) *SentinelSet {
 	t.Helper()
 	Long(t)
 	s := &SentinelSet{t: t, MasterName: masterName}
 	s.Primary = Start(t, opts...)
-	s.Replica = Start(t, ReplicaOf(s.Primary))
-	Eventually(t, startLimit, "the replica is in sync", func() bool {
-		info := s.Replica.Admin().Info(context.Background(), "replication").Val()
-		return strings.Contains(info, "master_link_status:up")
-	})
+	s.Replica = s.Primary.StartReplica()
 	for range sentinelCount {
 		s.Sentinels = append(s.Sentinels, s.startSentinel())
 	}
+	s.awaitDiscovery()
+	return s
+}
+
+// AddReplica starts one more replica of the first Primary, and returns it when all Sentinels know it. They prefer
+// Replica in a failover.
+func (s *SentinelSet) AddReplica() *Server {
+	s.t.Helper()
+	replica := s.Primary.StartReplica(WithConfig("replica-priority", "200"))
+	s.added++
+	s.awaitDiscovery()
+	return replica
+}
+
+func (s *SentinelSet) awaitDiscovery() {
+	s.t.Helper()
 	for i, sentinel := range s.Sentinels {
 		c := s.ask(sentinel)
-		Eventually(t, discoveryLimit, fmt.Sprintf("sentinel %d knows the others", i), func() bool { return s.knowsAll(c) })
+		Eventually(s.t, discoveryLimit, fmt.Sprintf("sentinel %d knows the others", i), func() bool { return s.knowsAll(c) })
 	}
-	return s
 }
 
 func (s *SentinelSet) startSentinel() *Server {
 	s.t.Helper()
 	server := start(s.t, func(c *config) {
-		c.sentinel = true
+		c.sentinel, c.tls = true, s.Primary.config.tls
 		c.set("sentinel", fmt.Sprintf("monitor %s 127.0.0.1 %d %d", masterName, s.Primary.port, sentinelQuorum))
 		c.set("sentinel", "down-after-milliseconds "+masterName+" 600000")
 		c.set("sentinel", "failover-timeout "+masterName+" 3000")
@@ -76,13 +88,13 @@ func (s *SentinelSet) startSentinel() *Server {
 
 // ask returns a client of one Sentinel, closed at the end of the test.
 func (s *SentinelSet) ask(sentinel *Server) *redis.SentinelClient {
-	c := redis.NewSentinelClient(&redis.Options{Addr: sentinel.Addr()})
+	c := redis.NewSentinelClient(&redis.Options{Addr: sentinel.Addr(), TLSConfig: sentinel.TLSConfig()})
 	s.t.Cleanup(func() { _ = c.Close() })
 	return c
 }
 
 // knowsAll reports whether the Sentinel of c could take part in a failover: it knows
-// the others, and the replica as one that is in sync.
+// the others, and the replicas as being in sync.
 func (s *SentinelSet) knowsAll(c *redis.SentinelClient) bool {
 	ctx := context.Background()
 	master := c.Master(ctx, s.MasterName).Val()
@@ -90,10 +102,12 @@ func (s *SentinelSet) knowsAll(c *redis.SentinelClient) bool {
 		return false
 	}
 	replicas := c.Replicas(ctx, s.MasterName).Val()
-	if len(replicas) != 1 || replicas[0]["flags"] != "slave" || replicas[0]["master-link-status"] != "ok" {
-		return false
+	for _, replica := range replicas {
+		if replica["flags"] != "slave" || replica["master-link-status"] != "ok" {
+			return false
+		}
 	}
-	return c.CkQuorum(ctx, s.MasterName).Err() == nil
+	return len(replicas) == 1+s.added && c.CkQuorum(ctx, s.MasterName).Err() == nil
 }
 
 // SentinelAddrs returns host and port of each Sentinel.
@@ -109,7 +123,7 @@ func (s *SentinelSet) SentinelAddrs() []string {
 // The options are go-redis's defaults, but for the addresses and the name, as opts
 // change them.
 func (s *SentinelSet) Client(opts ...func(*redis.FailoverOptions)) *redis.Client {
-	o := &redis.FailoverOptions{MasterName: s.MasterName, SentinelAddrs: s.SentinelAddrs()}
+	o := &redis.FailoverOptions{MasterName: s.MasterName, SentinelAddrs: s.SentinelAddrs(), TLSConfig: s.Primary.TLSConfig()}
 	for _, f := range opts {
 		f(o)
 	}

@@ -159,6 +159,7 @@ func (s *Server) probe(proc *process) error {
 	_ = conn.Close()
 	c := redis.NewClient(&redis.Options{
 		Addr: s.Addr(), Password: s.config.password, MaxRetries: -1, DialerRetries: 1, DisableIdentity: true,
+		TLSConfig: s.TLSConfig(),
 	})
 	defer func() { _ = c.Close() }()
 	if err := c.Ping(ctx).Err(); err != nil {
