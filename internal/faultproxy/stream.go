@@ -17,10 +17,10 @@ import (
 type Stream struct {
 	network  network
 	listener net.Listener
-	backend  string
 	wg       sync.WaitGroup // the accept loop, and all that serves connections
 
 	mu      sync.Mutex
+	backend string
 	gates   [directions]chan struct{} // closed: it flows
 	trigger func(request []byte) bool // the next request that it accepts holds replies back; nil: none
 	jitter  time.Duration
@@ -77,6 +77,13 @@ func streamOn(t testing.TB, n network, listener net.Listener, backend string) *S
 
 // Addr is where clients connect to.
 func (s *Stream) Addr() string { return s.listener.Addr().String() }
+
+// SetBackend makes connections accepted from now on go to another server.
+func (s *Stream) SetBackend(addr string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.backend = addr
+}
 
 // Hold holds back what clients send, and what the server sends, or lets it go on.
 func (s *Stream) Hold(fromClients, fromServer bool) {
@@ -138,8 +145,9 @@ func (s *Stream) accept() {
 		}
 		s.mu.Lock()
 		ctx, kill := context.WithCancel(s.alive)
+		backend := s.backend
 		s.mu.Unlock()
-		server, err := s.network.Dial(ctx, "tcp", s.backend)
+		server, err := s.network.Dial(ctx, "tcp", backend)
 		if err != nil {
 			kill()
 			_ = client.Close()
