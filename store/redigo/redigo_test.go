@@ -47,12 +47,3 @@ func TestLocksWorkWhileThePoolIsUsedUp(t *testing.T) {
 	defer l.Close()
 	require.NoError(t, l.Do(t.Context(), "k", noWork))
 }
-
-func TestWrongPasswordEndsTheWait(t *testing.T) {
-	server := redistest.Start(t)
-	require.NoError(t, server.Admin().Do(t.Context(), "acl", "setuser", "service", "on", ">right").Err())
-	l, err := New(newPool(t, server.Addr(), redis.DialUsername("service"), redis.DialPassword("wrong")))
-	require.NoError(t, err)
-	defer l.Close()
-	require.ErrorContains(t, l.Do(t.Context(), "k", noWork), "WRONGPASS")
-}

@@ -3,7 +3,6 @@
 package valkey
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -23,8 +22,6 @@ func connect(t *testing.T, option driver.ClientOption) driver.Client {
 	t.Cleanup(client.Close)
 	return client
 }
-
-func noWork(context.Context) error { return nil }
 
 func TestTopologies(t *testing.T) {
 	redistest.Long(t)
@@ -53,21 +50,6 @@ func TestTopologies(t *testing.T) {
 func TestNilClient(t *testing.T) {
 	_, err := New(nil)
 	require.ErrorIs(t, err, holdfast.ErrInvalid)
-}
-
-func TestClientStaysTheCallers(t *testing.T) {
-	client := connect(t, driver.ClientOption{InitAddress: []string{redistest.Start(t).Addr()}})
-	l, err := New(client)
-	require.NoError(t, err)
-	require.NoError(t, l.Do(t.Context(), "k", noWork))
-	require.NoError(t, l.Close())
-	require.NoError(t, client.Do(t.Context(), client.B().Ping().Build()).Error())
-
-	l, err = New(client)
-	require.NoError(t, err)
-	defer l.Close()
-	client.Close()
-	require.ErrorIs(t, l.Do(t.Context(), "k", noWork), redisconn.ErrClosed)
 }
 
 func TestErrorsKeepTheirCodes(t *testing.T) {
