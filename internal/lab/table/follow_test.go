@@ -60,7 +60,12 @@ func TestIdleConnectionsLeadToTheOldPrimary(t *testing.T) {
 		lock := hold(t, l, "order") // which the new primary lacks
 		name.SetBackend(next.Addr())
 		do(t, old, "replicaof", "127.0.0.1", next.Port())
-		eventually(t, "the lock is put back", func() bool { return has(t, next, lock) || lock.Err() != nil })
+		eventually(t, "the lock is put back", func() bool {
+			if !c.OwnConns { // the Locker moves with the pool, which drops a connection only when a write is refused
+				_ = service.Do(t.Context(), "set", "data", "1")
+			}
+			return has(t, next, lock) || lock.Err() != nil
+		})
 		require.NoError(t, lock.Release())
 	})
 }
@@ -97,7 +102,7 @@ func requireFollows(t *testing.T, l *holdfast.Locker, next *redistest.Server, lo
 	succeeds(t, func() error {
 		keys, err := listed(t, l)
 		if err == nil {
-			require.Equal(t, []string{lock.Key()}, keys)
+			require.Equal(t, []string{lock.Key()}, keys, "List has returned no error")
 		}
 		return err
 	})
@@ -133,6 +138,8 @@ func TestMemberIsReplacedUnderItsName(t *testing.T) {
 		l := newLocker(t, open(t, c, Target{Topology: Cluster, Addrs: []string{name.Addr()}}))
 		lock := hold(t, l, "order")
 		time.Sleep(wary)
+		_, err = listed(t, l) // which has a connection of its own
+		require.NoError(t, err)
 
 		awaitReply(t, next, lock.Key(), "keys", "*")
 		do(t, next, "config", "set", "cluster-announce-port", port)

@@ -114,10 +114,8 @@ func TestMajorityRefusesSentinelAndCluster(t *testing.T) {
 					if err == nil { // a pool of redigo shows only now that it leads to a member
 						_, err = l.TryAcquire(t.Context(), "order")
 					}
-					require.ErrorContains(t, err, string(top))
-					if support(top)(c) {
-						require.ErrorIs(t, err, holdfast.ErrInvalid)
-					}
+					require.Regexp(t, "(?i)"+string(top), err)
+					require.ErrorIs(t, err, holdfast.ErrInvalid)
 				})
 			}
 		})

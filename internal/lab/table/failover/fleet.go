@@ -43,8 +43,8 @@ type fleet struct {
 	ctx       context.Context
 	running   sync.WaitGroup
 	eventOver atomic.Bool
-	arrived   atomic.Bool     // the holder has got a lock from the final primary after the event
-	rounds    [2]atomic.Int64 // how often each rival has tried all of its locks
+	arrived   atomic.Bool    // the holder has got a lock from the final primary after the event
+	triedAll  [2]atomic.Bool // since then, each rival has tried all of its locks
 
 	mu    sync.Mutex
 	holds []*hold
@@ -147,14 +147,17 @@ func (f *fleet) startRivals() {
 // compete is rival number n. It tries every second lock, so that the rivals do not hide each other's grants.
 func (f *fleet) compete(rival *holdfast.Locker, n int) {
 	for f.ctx.Err() == nil {
+		complete := f.arrived.Load()
 		for i, h := range f.allHolds() {
 			if i%2 == n && sleep(f.ctx, rand.N(2*pollPause)) && h.lock.Err() == nil && h.rival.Load() == nil {
 				f.try(rival, h, i%4 < 2)
 			}
 		}
-		f.rounds[n].Add(1)
+		f.triedAll[n].Store(complete)
 	}
 }
+
+func (f *fleet) rivalsAreDone() bool { return f.triedAll[0].Load() && f.triedAll[1].Load() }
 
 // try makes one attempt at a lock of the holder. A brief hold leaves no trace, and so shows whether the lock is put
 // back unnoticed. On an old primary a rival always keeps the lock, because there it is the one to be told.
@@ -174,22 +177,19 @@ func (f *fleet) try(rival *holdfast.Locker, h *hold, brief bool) {
 // finish waits until the fate of each lock is known, or until the deadline, and judges the fleet.
 func (f *fleet) finish(t testing.TB, deadline time.Time) cell {
 	await := func(cond func() bool) {
-		for !cond() && time.Now().Before(deadline) && sleep(f.ctx, 4*pollPause) {
-			continue
+		for !cond() && time.Now().Before(deadline) {
+			harness.Must(t, f.ctx.Err())
+			time.Sleep(4 * pollPause)
 		}
 	}
-	await(f.arrived.Load)
-	for i := range f.rounds {
-		next := f.rounds[i].Load() + 2 // the current round began too early
-		await(func() bool { return f.rounds[i].Load() >= next })
-	}
+	await(f.rivalsAreDone)
 	var c cell
 	await(func() bool {
 		c = f.judge()
 		return c.locks[notTold] == 0
 	})
 	harness.Must(t, f.ctx.Err())
-	c.stuck = !f.arrived.Load()
+	c.stuck = !f.rivalsAreDone()
 	return c
 }
 

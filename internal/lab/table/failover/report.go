@@ -46,7 +46,7 @@ func (r row) details() string {
 			}
 		}
 		if c.stuck {
-			b.WriteString(" the holder got no lock from the new primary;")
+			b.WriteString(" a process has not reached the new primary;")
 		}
 		if c.loss != nil {
 			fmt.Fprintf(&b, " %v", c.loss)
@@ -78,6 +78,8 @@ func markdown(rows []row, clients []table.Client) string {
 			switch c, ok := r.cells[client.Name]; {
 			case !ok:
 				b.WriteString(" |")
+			case c.stuck:
+				fmt.Fprintf(&b, " **%v, stuck** |", c.verdict())
 			case c.verdict() >= toldLater:
 				fmt.Fprintf(&b, " **%v** |", c.verdict())
 			default:

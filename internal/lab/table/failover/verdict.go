@@ -38,7 +38,7 @@ func (h history) verdict() verdict {
 type cell struct {
 	locks [notTold + 1]int // how many have each verdict
 	loss  error            // what a holder was told, if any was
-	stuck bool             // the holder got no lock from the final primary
+	stuck bool             // a process has not reached the final primary, so the verdict may be too good
 }
 
 // verdict returns that of the worst lock.
