@@ -27,6 +27,10 @@ func TestCommandsOfAFreeLock(t *testing.T) {
 		if c.OwnConns {
 			most = 2.5
 		}
-		require.LessOrEqual(t, float64(proxy.CountMatch(faultproxy.Any()))/locks, most)
+		byName := make(map[string]int)
+		for _, cmd := range proxy.Commands() {
+			byName[cmd.Name()]++
+		}
+		require.LessOrEqual(t, float64(proxy.CountMatch(faultproxy.Any()))/locks, most, "%d locks: %v", locks, byName)
 	})
 }

@@ -42,12 +42,12 @@ func TestNameMovesWithAConnectionLifetime(t *testing.T) {
 
 func TestIdleConnectionsLeadToTheOldPrimary(t *testing.T) {
 	each(t, func(t *testing.T, c Client) {
-		const idle = 8
+		const idle, grace = 60, 15 * time.Second // too short to try them one by one in periodic checks
 		old := redistest.Start(t)
 		next := old.StartReplica()
 		name := faultproxy.NewStream(t, old.Addr())
 		service := open(t, c, AtAddr(name.Addr()))
-		l := newLocker(t, service, holdfast.WithGrace(time.Minute))
+		l := newLocker(t, service, holdfast.WithGrace(grace))
 		hold(t, l, "earlier")
 		time.Sleep(wary)
 		var blocked sync.WaitGroup
@@ -60,6 +60,8 @@ func TestIdleConnectionsLeadToTheOldPrimary(t *testing.T) {
 		lock := hold(t, l, "order") // which the new primary lacks
 		name.SetBackend(next.Addr())
 		do(t, old, "replicaof", "127.0.0.1", next.Port())
+		rival := newLocker(t, open(t, GoRedis, AtServer(next)), holdfast.WithGrace(grace))
+		require.Error(t, rival.Do(t.Context(), "order", noWork, holdfast.WithWait(time.Second))) // it begins the grace period
 		eventually(t, "the lock is put back", func() bool {
 			if !c.OwnConns { // the Locker moves with the pool, which drops a connection only when a write is refused
 				_ = service.Do(t.Context(), "set", "data", "1")
@@ -75,9 +77,9 @@ func TestMemberIsRemoved(t *testing.T) {
 	each(t, func(t *testing.T, c Client) {
 		set := redistest.StartCluster(t, 1)
 		member := set.AddReplica(0)
-		to := AtCluster(set)
-		to.Addrs = append(to.Addrs, member.Addr())
-		l := newLocker(t, open(t, c, to))
+		do(t, set.Nodes[0], "set", "data", "1") // a replica is listed only once it has replicated something
+		awaitReply(t, set.Nodes[0], fmt.Sprint(" ", member.Port(), " "), "cluster", "slots")
+		l := newLocker(t, open(t, c, AtCluster(set)))
 		hold(t, l, "order")
 		do(t, set.Nodes[0], "cluster", "forget", do(t, member, "cluster", "myid"))
 		do(t, member, "cluster", "reset", "soft")

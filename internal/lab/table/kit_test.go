@@ -19,7 +19,7 @@ import (
 )
 
 // patience ends a test that hangs.
-const patience = 40 * time.Second
+const patience = 30 * time.Second
 
 func TestMain(m *testing.M) {
 	logging.Disable()
