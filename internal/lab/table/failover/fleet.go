@@ -66,6 +66,9 @@ func newFleet(t testing.TB, c table.Client, to table.Target, final *redistest.Se
 	t.Cleanup(func() {
 		cancel()
 		f.running.Wait()
+		for _, h := range f.allHolds() {
+			_ = h.lock.Release() // or Close would wait for it
+		}
 		stop()
 	})
 	harness.Must(t, err)
