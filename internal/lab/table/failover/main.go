@@ -1,7 +1,7 @@
 // Command failover runs each client through failovers and restarts of real Redis servers, and prints what became of
 // the locks that were held, as the Markdown table of docs/failover.md.
 //
-//	go run ./internal/lab/table/failover                     # the whole table, in about three minutes
+//	go run ./internal/lab/table/failover                     # the whole table, in about two minutes
 //	go run ./internal/lab/table/failover -v -topology Sentinel -event planned -client 'rueidis|redigo'
 //
 // It exits with 1 if a holder was not told of a loss, or if the control without a grace period has kept its locks.
