@@ -129,6 +129,26 @@ func TestNoGraceAfterResharding(t *testing.T) {
 	releaseHeld(t, held(t, newTestLocker(t, set.Client(), longGrace, WithWait(0)), 10)...)
 }
 
+// The replica is not told that the lowest slot is moving, so it looks for the record in another slot than its primary did.
+func TestNewcomerBeginsGraceDuringResharding(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 2)
+	replica := set.AddReplica(0)
+	set.BeginMove(0, 1)
+	earlier := newTestLocker(t, set.Client())
+	releaseHeld(t, hold(t, earlier, "b"))
+	require.NoError(t, earlier.Close())
+	replicated(t, replica, "holdfast:primary*")
+	set.Nodes[0].Kill()
+	require.NoError(t, replica.Admin().Do(t.Context(), "cluster", "failover", "takeover").Err())
+	newcomer := newTestLocker(t, set.Client(func(o *redis.ClusterOptions) { o.Addrs = []string{replica.Addr()} }), longGrace)
+	redistest.Eventually(t, patience, "the newcomer is told of the grace", func() bool {
+		o := acquire(t.Context(), newcomer, "b", WithWait(200*time.Millisecond))
+		require.ErrorIs(t, o.err, ErrUnavailable)
+		return strings.Contains(o.err.Error(), "grace period")
+	})
+}
+
 // A flush has removed the record of a grace that was over, so a late holder must not begin another.
 func TestNothingIsPutBackAfterFlush(t *testing.T) {
 	s := parallelServer(t)

@@ -129,6 +129,15 @@ func TestNewcomerCostsNoHolderItsLock(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, e.server().Data())
 		},
+		"a proxy has told it of the outage": func(t *testing.T, e *endpoint, restart func()) {
+			e.server().Intercept(func(string, []string, func() any) any { return errors.New("ERR no upstream host") })
+			got := acquiring(t.Context(), e.newcomer().Locker, "k")
+			time.Sleep(time.Second)
+			restart()
+			e.server().Intercept(func(_ string, _ []string, run func() any) any { return run() })
+			time.Sleep(time.Second)
+			require.Empty(t, got)
+		},
 		"it has seen the outage": func(t *testing.T, e *endpoint, restart func()) {
 			rival := e.newcomer()
 			heal := rival.cutOff()

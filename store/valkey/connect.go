@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"slices"
@@ -86,11 +87,11 @@ func identityOf(info redisconn.Reply) identity {
 // dedicate takes a connection out of the client's pool. It may have to dial, which cannot be canceled.
 func (a adapter) dedicate(ctx context.Context) (driver.DedicatedClient, identity, error) {
 	var previous error
-	for {
+	for greeting := "info"; ; {
 		dedicated, _ := a.client.Dedicate() // its Close gives it back
 		// A connection that could not be made shows only in the error of its commands.
 		call := &cancelable{Context: ctx}
-		result := dedicated.Do(call, dedicated.B().Arbitrary("info").Build())
+		result := dedicated.Do(call, dedicated.B().Arbitrary(greeting).Build())
 		err := result.NonValkeyError()
 		if !call.watched.Load() { // an error of the server is then that of the handshake
 			err = result.Error()
@@ -108,6 +109,9 @@ func (a adapter) dedicate(ctx context.Context) (driver.DedicatedClient, identity
 			return nil, identity{}, redisconn.ErrClosed
 		case inDial && previous == nil && ctx.Err() == nil:
 			previous = err
+			continue
+		case greeting == "info" && errors.Is(err, io.EOF): // some proxies close the connection at INFO
+			greeting = "ping"
 			continue
 		}
 		return nil, identity{}, translate(err)

@@ -2,6 +2,7 @@ package table
 
 import (
 	"context"
+	"errors"
 
 	"github.com/redis/go-redis/v9"
 
@@ -26,6 +27,9 @@ type adapter struct{ service goRedis }
 // Do does not set SentOnce, because go-redis retries by default.
 func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply {
 	value, err := a.service.do(ctx, cmd.Args)
+	if errors.Is(err, redis.ErrClosed) {
+		err = redisconn.ErrClosed
+	}
 	return redisconn.Reply{Value: value, Err: err}
 }
 

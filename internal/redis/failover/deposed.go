@@ -152,7 +152,10 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 		if err != nil {
 			return err
 		}
-		_ = g.link.Check(ctx, false) // the pool may have moved, or the primary got another ID
+		// The pool may have moved, or the primary got another ID. A server that has just started may not be ready for that.
+		if err := g.link.Check(ctx, false); refusal.Passing(err) {
+			return err
+		}
 		known := g.primary.Load()
 		d.mu.Lock()
 		defer d.mu.Unlock()

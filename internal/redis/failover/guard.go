@@ -5,12 +5,12 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -73,7 +73,14 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 		return nil
 	}
 	err := g.identify(ctx, conn)
-	u := g.unidentifiedBy(err)
+	if mayBeOutage(err) {
+		if isOutage(ctx, conn, keyspace.Record(g.t.prefix)) {
+			g.t.sawOutage.Store(true)
+			return err
+		}
+		err = g.identify(ctx, conn) // the outage may have just ended
+	}
+	u := unidentifiedBy(err)
 	if err != nil && u == nil {
 		return err
 	}
@@ -92,7 +99,7 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 }
 
 // unidentifiedBy returns nil unless err says that the server will not tell who it is.
-func (g *guard) unidentifiedBy(err error) *unidentified {
+func unidentifiedBy(err error) *unidentified {
 	u := &unidentified{GapUnidentified, clock.Now().Add(refreshEvery)}
 	text, replied := refusal.Text(err)
 	switch {
@@ -103,10 +110,8 @@ func (g *guard) unidentifiedBy(err error) *unidentified {
 		return nil
 	case refusal.Forbidden(text):
 		u.gap = GapInfoDenied
-	case strings.Contains(text, "section (replication) is not supported"): // miniredis has no failovers to warn of
+	case isMiniredis(text): // it has no failovers to warn of
 		u.gap = ""
-	case g.primary.Load() != nil && !refusal.IsFinal(refusal.Client{Redirects: true}.Grade(err)): // a proxy has lost its server
-		return nil
 	}
 	return u
 }
@@ -144,7 +149,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		return errFormerPrimary
 	}
 	previous := g.predecessor(p)
-	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && t.startedInOutage(p))}
+	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && (p.hasFormerRecord || t.startedInOutage(p)))}
 	request.create = active || request.replaced
 	if previous != nil && previous.recordKey == p.recordKey { // else a resharding may have taken away the record of a grace
 		request.previous = previous.record

@@ -60,6 +60,8 @@ type primary struct {
 	evicts     bool          // it may delete locks when it is full
 	slotless   bool          // it is a member of a Cluster that can have no locks of this Locker
 	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
+
+	hasFormerRecord bool // it has the record of the primary that it has replaced, under another key than its own
 }
 
 // record is a primary's record, as this Locker has read it.
@@ -91,6 +93,23 @@ func query(ctx context.Context, conn wire.Conn, args ...any) (string, error) {
 func isLasting(err error) bool {
 	_, replied := refusal.Text(err)
 	return replied && !refusal.Passing(err) && !refusal.Redirected(err)
+}
+
+// mayBeOutage reports whether err is a reply that we do not know. A proxy that has lost its server gives such replies.
+func mayBeOutage(err error) bool {
+	text, _ := refusal.Text(err)
+	return isLasting(err) && !isMiniredis(text) && !refusal.IsFinal(refusal.Client{Redirects: true}.Grade(err))
+}
+
+// isOutage reports whether a command that every server knows gets such a reply too.
+func isOutage(ctx context.Context, conn wire.Conn, key string) bool {
+	_, err := query(ctx, conn, "pttl", key)
+	return mayBeOutage(err)
+}
+
+// isMiniredis reports whether text is how miniredis refuses INFO replication.
+func isMiniredis(text string) bool {
+	return strings.Contains(text, "section (replication) is not supported")
 }
 
 // readReplication returns [wire.ErrReplica] for a server that says that it accepts no writes because it is one.
@@ -194,6 +213,10 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	}
 	p.recordKey, p.node = keyspace.RecordOnNode(t.prefix, nodes), keyspace.NodeID(nodes)
 	p.slotless = err == nil && p.recordKey == "" && keyspace.HasCompanions(t.prefix+"key")
+	if second := keyspace.SecondRecordOnNode(t.prefix, nodes); second != "" && p.former != "" {
+		id, _ := query(ctx, conn, "hget", second, "replication") // if it cannot be read, it is as if it were missing
+		p.hasFormerRecord = id == p.former
+	}
 	return p, nil
 }
 
@@ -222,6 +245,8 @@ func (p *primary) readRecord(ctx context.Context, conn wire.Conn, r recordReques
 	}
 	reply, err := conn.Send(ctx, p.recordCommand(r)).Result()
 	switch fields, _ := reply.([]any); {
+	case mayBeOutage(err) && isOutage(ctx, conn, p.recordKey):
+		return err
 	case isLasting(err):
 		p.recordKey = ""
 		return nil

@@ -1,6 +1,7 @@
 package keyspace
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -10,8 +11,16 @@ func Record(prefix string) string { return prefix + "holdfast:primary" }
 
 // RecordOnNode is Record for the member of a Cluster that has given this reply to CLUSTER NODES. The key is in its lowest
 // hash slot that is not moving, so all processes choose the same. It returns "" if the member can have no such key.
-func RecordOnNode(prefix, nodes string) string {
+func RecordOnNode(prefix, nodes string) string { return recordIn(prefix, ownSlots(nodes)) }
+
+// SecondRecordOnNode returns what RecordOnNode would if the lowest slot were moving. A replica is not told of such a move.
+func SecondRecordOnNode(prefix, nodes string) string {
 	owned := ownSlots(nodes)
+	owned[max(slices.Index(owned[:], true), 0)] = false
+	return recordIn(prefix, owned)
+}
+
+func recordIn(prefix string, owned *[Slots]bool) string {
 	if key := Record(prefix); Tag(key) != key { // all locks are in the slot of the prefix
 		if owned[Slot(key)] {
 			return key

@@ -140,13 +140,12 @@ func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Rep
 	return from.SendAll(ctx, cmds)
 }
 
-// locksAmong returns the keys whose values are those of a Locker, and why one could not be read.
+// locksAmong returns the keys whose values are those of a Locker or are on another server, and why one could not be read.
 func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []string, err error) {
 	for i, read := range readValues(ctx, c, keys) {
-		if identity.IsOwner(read.Text()) {
+		if identity.IsOwner(read.Text()) || isRedirect(read) {
 			locks = append(locks, keys[i])
-		}
-		if err == nil && read.Err != nil && !isNoLock(read.Err) {
+		} else if err == nil && read.Err != nil && !isNoLock(read.Err) {
 			err = fmt.Errorf("%q: %w", keys[i], read.Err)
 		}
 	}
@@ -156,6 +155,10 @@ func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []stri
 // holders returns those of the keys that are held locks, and why one could not be read.
 func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (held []store.LockState, unread, err error) {
 	values := readValues(ctx, from, keys)
+	if from != s.ordinary && slices.ContainsFunc(values, isRedirect) { // after a failover, or during a resharding
+		s.client.Reload()
+		return s.holders(ctx, s.ordinary, keys)
+	}
 	lefts, queues := s.readLeases(ctx, from, keys, values)
 	for i, key := range keys {
 		left, isLock := lefts[key]
@@ -233,8 +236,7 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 	return nil
 }
 
-// isNoLock reports whether err is the reply for a key that is no string, or has gone to another server.
-func isNoLock(err error) bool {
-	text, _ := refusal.Text(err)
-	return slices.ContainsFunc([]string{"WRONGTYPE", "MOVED", "ASK"}, func(code string) bool { return refusal.Says(text, code) })
-}
+// isNoLock reports whether err is the reply for a key that is no string.
+func isNoLock(err error) bool { return refusal.Has(err, "WRONGTYPE") }
+
+func isRedirect(r wire.Reply) bool { return refusal.Redirected(r.Err) }
