@@ -168,11 +168,11 @@ func inMiniredis(t *testing.T, hook redistest.Hook, test func(t *testing.T, lock
 
 // reportMemoryPolicy replies for miniredis, which has no CONFIG.
 func reportMemoryPolicy(cmds []redis.Cmder, send func() error) error {
-	get, ok := cmds[0].(*redis.MapStringStringCmd)
+	get, ok := cmds[0].(*redis.Cmd)
 	if !ok || !slices.Contains(get.Args(), "maxmemory-policy") {
 		return send()
 	}
-	get.SetVal(map[string]string{"maxmemory-policy": "noeviction"})
+	get.SetVal([]any{"maxmemory-policy", "noeviction"})
 	return nil
 }
 
