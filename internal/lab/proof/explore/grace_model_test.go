@@ -23,10 +23,11 @@ const (
 )
 
 // grace is the model of one exclusive lock while its primary is replaced. The servers run the library's scripts, and the
-// processes decide as package redisstore does.
+// processes decide as package failover does.
 //
 // A command runs when it is sent. Only grants and restorations can be late, because only those depend on the time or on
-// the primary that the process knows. Tokens, groups and the expiry of leases are not modeled.
+// the primary that the process knows. Tokens, groups, renewals, the expiry of leases and of records, and
+// restoration.verify are not modeled.
 type grace struct {
 	processes int
 	tries     int      // acquisitions of each process
@@ -35,11 +36,24 @@ type grace struct {
 	promised  promise  // what is checked
 
 	// late lifts the assumption that every process reaches a new primary within its grace, and finishes its work there.
-	// It also lets a newcomer be the first on a server that has restarted without data, which then has no grace.
+	// It also lets a newcomer be the first on a new primary that has no record, which then has no grace.
 	late bool
+
+	newcomerFirst bool // only the second of these
 
 	behind  bool // each new primary's clock is an hour behind the last one's
 	flushes bool // the last primary may lose all keys, once
+
+	wasPromoted bool // the first primary was promoted, long ago
+	reader      bool // the last process only reads
+	outage      bool // a newcomer on a restarted server has found it down before
+
+	proxy   bool // connections stay open, and all commands go to the current primary
+	redials bool // behind the proxy, a process may also find a new primary on a new connection
+
+	stamps       bool // holders stamp the record
+	deletes      bool // a held lock may be deleted, once a stamp from after its grant is replicated
+	deletesEarly bool // or at any time
 
 	// releases has 1, 2 or 3 for processes that run that release of the library, and 0 for today's. 1 and 2 need queues.
 	releases [maxProcesses]int
@@ -51,6 +65,13 @@ type grace struct {
 	acceptsStraddling  bool
 	ignoresFollows     bool
 	wrongScripts       map[operation]string // in place of the library's
+
+	// The rules of an earlier version, which must break a promise too.
+	promotionBeginsGrace bool
+	readerWritesRecord   bool
+	ignoresOutage        bool
+	neverDoubts          bool
+	ignoresStamps        bool
 
 	m       *server.Machine
 	keys    []string
@@ -79,9 +100,14 @@ const (
 	otherValuesStay
 	noPutBackAfterGrant
 	noPutBackAfterKnownPrimary
+	noPutBackAfterDoubt
+	noPutBackAfterDelete
+	noPutBackAfterUnrestored
+	healthyHasNoGrace
 	noPutBackAfterAnyGrant // more than the protocol can promise
 
-	always = releasedIsFree | holderIsNotified | otherValuesStay | noPutBackAfterGrant | noPutBackAfterKnownPrimary
+	always = releasedIsFree | holderIsNotified | otherValuesStay | noPutBackAfterGrant | noPutBackAfterKnownPrimary |
+		noPutBackAfterDoubt | healthyHasNoGrace
 	inTime = always | oneHolder | holderKeepsLock
 )
 
@@ -93,6 +119,10 @@ var brokenPromises = map[promise]string{
 	otherValuesStay:            "another owner's value is overwritten or deleted",
 	noPutBackAfterGrant:        "a lock is put back on a server that has granted it to this version",
 	noPutBackAfterKnownPrimary: "a lock is put back after a grant on a primary that the server knows of",
+	noPutBackAfterDoubt:        "a lock is put back by a process that came after a doubt",
+	noPutBackAfterDelete:       "a deleted lock is put back",
+	noPutBackAfterUnrestored:   "a lock is put back after a grant on a primary where it was never restored",
+	healthyHasNoGrace:          "a server that has replaced nobody has a grace period",
 	noPutBackAfterAnyGrant:     "a lock is put back after somebody else has had it",
 }
 
@@ -119,20 +149,23 @@ type primary struct {
 	up       bool // it accepts commands
 	inGrace  bool
 	hadGrace bool  // a grace period has begun here
+	doubted  bool  // a process has found it on an open connection
 	grants   uint8 // bit i: it has granted the lock to process i
 }
 
 type process struct {
 	connected bool
-	on        uint8 // the index of its primary
+	on        uint8 // the index of the primary that it has identified
 	record    uint8 // that primary's, as an index into grace.records
 	since     int32 // of the record, in ms after epoch
 	opensAt   uint8 // the end of the grace
 
-	stage  graceStage
-	try    uint8 // the number of the current acquisition; all earlier ones were released
-	offer  offer
-	heldOn uint8 // the primary that has granted or restored its lock
+	stage   graceStage
+	try     uint8 // the number of the current acquisition; all earlier ones were released
+	offer   offer
+	heldOn  uint8 // the primary that has granted or restored its lock
+	stamp   uint8 // the number of its first stamp on its primary since then; 0: none
+	deleted bool  // its lock was deleted
 
 	repeats      uint8                     // bit n: the release of try n is to be repeated
 	settles      uint8                     // bit n: try n was put back after its release, and is to be released again
@@ -159,7 +192,8 @@ type restoration struct {
 	pending bool
 	try     uint8
 	until   int32 // its argument, in ms after epoch
-	follows bool
+	follows bool  // it may put the lock back
+	doubted bool  // the new primary was, when the process got there
 	from    uint8 // the primary that the process had before
 	heardOf uint8 // of the new primary, when the process got there
 }
@@ -171,6 +205,8 @@ type command struct {
 	primary      uint8
 	record       uint8
 	ms           int32 // since, or until
+
+	replaced, onlyReads, doubtful bool // see primary.lua
 }
 
 type operation uint8
@@ -183,6 +219,8 @@ const (
 	opDequeue
 	opRestore
 	opWithdraw
+	opStamp
+	opDelete
 )
 
 func ownerOf(process, try uint8) string { return string([]byte{'a' + process, '/', '1' + try}) }
@@ -195,7 +233,19 @@ func (x *grace) runID(i uint8) server.RunID {
 	return server.RunID(i)
 }
 
-func (x *grace) promoted(i uint8) bool { return i > 0 && x.changes[i-1] != restart }
+func (x *grace) restarted(i uint8) bool { return i > 0 && x.changes[i-1] == restart }
+
+func (x *grace) promoted(i uint8) bool { return !x.restarted(i) && (i > 0 || x.wasPromoted) }
+
+func (x *grace) isReader(i uint8) bool { return x.reader && int(i) == x.processes-1 }
+
+// serverOf returns the primary that gets the commands of a process.
+func (x *grace) serverOf(s *graceState, i uint8) uint8 {
+	if x.proxy {
+		return s.latest
+	}
+	return s.processes[i].on
+}
 
 // clock returns a primary's time. A change of the primary takes a millisecond.
 func (x *grace) clock(s *graceState, i uint8) time.Duration {
@@ -214,30 +264,32 @@ func (x *grace) Start() graceState {
 	x.keys = []string{"k", c.Queue, c.Waiters, c.Fence}
 	var s graceState
 	s.primaries[0].up = true
-	x.connect(&s, 0, 0)
+	x.connect(&s, 0, 0, false)
 	return s
 }
 
 // script returns a command as the library sends it.
 func (x *grace) script(c command) (text string, keys, args []string) {
-	const ttl, short, recordTTL = "30000", "2000", "86400000"
+	const ttl, short, recordTTL = "30000", "2000", "3456000000"
 	who, release := ownerOf(c.process, c.try), x.releases[c.process]
 	channel, moment := who[:1], strconv.FormatInt(epoch.Milliseconds()+int64(c.ms), 10)
 	switch c.op {
 	case opIdentify:
-		replicationID, replaced := "", "0"
+		promotion, bit := "", map[bool]string{false: "0", true: "1"}
 		if x.promoted(c.primary) {
-			replicationID = fmt.Sprint("repl", c.primary)
-		}
-		if c.record != 0 || replicationID != "" {
-			replaced = "1"
+			promotion = fmt.Sprint("repl", c.primary)
 		}
 		if c.record == 0 {
 			moment = "0"
 		}
 		return lua.Primary, []string{keyspace.Record("")}, []string{
-			x.runID(c.primary).String(), replicationID, fmt.Sprint(gracePeriod.Milliseconds()), replaced, x.records[c.record], moment, recordTTL, "0", "0",
+			x.runID(c.primary).String(), promotion, fmt.Sprint(gracePeriod.Milliseconds()), bit[c.replaced], x.records[c.record], moment, recordTTL, "0", "0",
+			"", "", "", bit[c.onlyReads], bit[c.doubtful], // it is no member of a Cluster
 		}
+	case opStamp:
+		return lua.Stamp, []string{keyspace.Record("")}, []string{x.runID(c.primary).String(), moment}
+	case opDelete:
+		return "return redis.call('DEL', KEYS[1])", x.keys[:1], nil
 	case opAcquire:
 		if !x.queues {
 			return lua.Acquire, x.keys[:1], []string{who, ttl}
@@ -254,7 +306,7 @@ func (x *grace) script(c command) (text string, keys, args []string) {
 	case opRestore:
 		return lua.Restore, x.keys[:1], []string{x.runID(c.primary).String(), who, ttl, moment}
 	}
-	return lua.Withdraw, x.keys[:3], []string{who, who, "", "0"}
+	return lua.Withdraw, x.keys[:3], []string{who, who, "", "0", x.runID(c.primary).String()}
 }
 
 // run runs a command on a primary, and sends the messages of hand-overs.
@@ -303,7 +355,7 @@ func (x *grace) Broken(s graceState) string {
 		if x.releases[i] > 0 || p.isBusy() {
 			continue
 		}
-		if p.stage == holds && s.primaries[p.heldOn].up && x.value(&s, p.heldOn) != ownerOf(uint8(i), p.try) {
+		if p.stage == holds && !p.deleted && s.primaries[p.heldOn].up && x.value(&s, p.heldOn) != ownerOf(uint8(i), p.try) {
 			broken |= holderIsNotified
 		}
 		for try := range p.try {
@@ -314,6 +366,9 @@ func (x *grace) Broken(s graceState) string {
 	}
 	if holders > 1 {
 		broken |= oneHolder
+	}
+	if s.primaries[0].hadGrace {
+		broken |= healthyHasNoGrace
 	}
 	broken &= x.promised
 	return brokenPromises[broken&-broken] // the first of them

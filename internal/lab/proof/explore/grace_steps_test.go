@@ -18,16 +18,24 @@ func (x *grace) Next(s graceState, emit func(to graceState, what string, a, b in
 	x.serverSteps(&s, step)
 	for i := range uint8(x.processes) {
 		for target := range s.latest + 1 {
-			if x.mayConnect(&s, i, target) {
-				step("%d: connects to primary %d", i, target, func(to *graceState) { x.connect(to, i, target) })
+			if !x.mayConnect(&s, i, target) {
+				continue
+			}
+			staysOpen := x.proxy && s.processes[i].connected
+			if staysOpen {
+				step("%d: finds primary %d on its open connection", i, target, func(to *graceState) { x.connect(to, i, target, true) })
+			}
+			if !staysOpen || x.redials {
+				step("%d: connects to primary %d", i, target, func(to *graceState) { x.connect(to, i, target, false) })
 			}
 		}
 		p := &s.processes[i]
 		if p.offer.pending {
 			step("%d: reads a grant of primary %d", i, p.offer.from, func(to *graceState) { x.readOffer(to, i) })
 		}
-		if p.connected && s.primaries[p.on].up {
+		if p.connected && !x.isReader(i) && s.primaries[x.serverOf(&s, i)].up {
 			x.commandSteps(&s, i, step)
+			x.stampSteps(&s, i, step)
 		}
 	}
 }
@@ -52,7 +60,7 @@ func (x *grace) serverSteps(s *graceState, step graceStep) {
 	}
 	step("the writes so far are replicated", 0, 0, func(to *graceState) { to.replica = to.primaries[to.latest].dataset })
 	step("primary %d takes over", s.latest+1, 0, x.replace)
-	if x.changes[s.latest] == restart {
+	if x.changes[s.latest] == restart && !x.deletes { // the stamps would be lost too
 		step("primary %d takes over without data", s.latest+1, 0, func(to *graceState) {
 			to.replica = dataset{}
 			x.replace(to)
@@ -66,6 +74,9 @@ func (x *grace) replace(s *graceState) {
 		s.primaries[s.latest].up = false
 	case failback:
 		s.primaries[0].up = false
+	}
+	if x.proxy {
+		s.primaries[s.latest].up = false
 	}
 	s.latest++
 	s.primaries[s.latest] = primary{dataset: s.replica, up: true}
@@ -90,53 +101,111 @@ func (x *grace) mayConnect(s *graceState, i, target uint8) bool {
 		return false
 	case p.connected:
 		return target > p.on
+	case x.isReader(i):
+		return true
 	case !s.processes[i-1].connected && x.releases[i-1] == x.releases[i]: // they are alike, so they may as well start in order
 		return false
 	case x.late:
 		return true
 	}
-	looksLikeFirstStart := target > 0 && !x.promoted(target) && primary.heardOf == 0
+	looksLikeFirstStart := target > 0 && primary.heardOf == 0 && !x.startedInOutage(target)
 	superseded := false
 	for _, later := range s.primaries[target+1:] {
 		superseded = superseded || (later.hadGrace && !later.inGrace)
 	}
-	return !looksLikeFirstStart && !superseded
+	return (!looksLikeFirstStart || x.newcomerFirst) && !superseded
+}
+
+// startedInOutage is Tracker.startedInOutage for a newcomer. The model ends before a restarted server is a second old.
+func (x *grace) startedInOutage(target uint8) bool { return x.outage && x.restarted(target) }
+
+// recordRequest is what guard.identify tells the record of a primary that is new to a process.
+func (x *grace) recordRequest(p *process, i, target uint8, wasIdentified bool) command {
+	c := command{op: opIdentify, primary: target, record: p.record, ms: p.since}
+	active := !x.isReader(i)
+	sawOutage := active && x.startedInOutage(target) && !x.ignoresOutage
+	c.replaced = p.connected || sawOutage || (x.promotionBeginsGrace && x.promoted(target))
+	c.onlyReads = !active && !c.replaced && !x.readerWritesRecord
+	c.doubtful = wasIdentified && x.runID(target) != x.runID(p.on) && !x.neverDoubts
+	return c
 }
 
 // connect is guard.identify and guard.adopt.
-func (x *grace) connect(s *graceState, i, target uint8) {
+func (x *grace) connect(s *graceState, i, target uint8, wasIdentified bool) {
 	p, primary := &s.processes[i], &s.primaries[target]
-	from, newcomer := p.on, !p.connected
-	p.connected, p.on = true, target
+	c, before := x.recordRequest(p, i, target, wasIdentified), *p
+	p.connected, p.on, p.stamp = true, target, 0
 	if x.releases[i] > 0 {
 		return
 	}
-	reply := x.run(s, target, command{op: opIdentify, primary: target, record: p.record, ms: p.since}).Reply.([]any)
-	sinceEpoch := func(field int) int32 { return int32(reply[field].(int64) - epoch.Milliseconds()) }
-	p.record, p.since, p.opensAt = x.recordIndex(reply[0].(string)), sinceEpoch(1), 0
+	reply := x.run(s, target, c).Reply.([]any)
+	if reply[0] == "" {
+		x.tally["a reader leaves the record alone"]++
+		return
+	}
+	p.record, p.since, p.opensAt = x.recordIndex(reply[0].(string)), sinceEpoch(reply[1]), 0
 	if reply[3].(int64) > 0 {
+		if !before.connected && primary.heardOf == 0 {
+			x.tally["a newcomer that has seen the outage begins a grace"]++
+		}
 		primary.inGrace, primary.hadGrace = true, true
-		if !newcomer || !x.newcomerSkipsGrace {
+		if before.connected || !x.newcomerSkipsGrace {
 			p.opensAt = s.now + 1
 		}
-		if newcomer {
+		if !before.connected {
 			x.tally["a newcomer waits"]++
 		}
 	}
+	primary.doubted = primary.doubted || c.doubtful
 	if p.stage == holds {
-		r := restoration{pending: true, try: p.try, until: math.MinInt32, follows: reply[4] == int64(1) || x.ignoresFollows, from: from, heardOf: primary.heardOf}
-		switch {
-		case r.follows && x.putsBackAfterGrace:
-			r.until = math.MaxInt32
-		case r.follows:
-			r.until = sinceEpoch(2)
-		}
-		p.restorations[target] = r
+		p.restorations[target] = x.newRestoration(&before, primary, reply)
 	}
 	p.repeats = 1<<p.try - 1
 	primary.heardOf |= 1 << target
-	if !newcomer {
-		primary.heardOf |= 1 << from
+	if before.record != 0 {
+		primary.heardOf |= 1 << before.on
+	}
+}
+
+func sinceEpoch(unixMilli any) int32 { return int32(unixMilli.(int64) - epoch.Milliseconds()) }
+
+// newRestoration decides, from the reply of primary.lua, whether a holder may put its lock back. p is the holder as it
+// was on its former primary.
+func (x *grace) newRestoration(p *process, to *primary, reply []any) restoration {
+	saved := p.stamp != 0 && int64(p.stamp) <= reply[5].(int64) && !x.ignoresStamps
+	if saved {
+		x.tally["a stamp shows that the new primary has got the lock"]++
+	}
+	r := restoration{pending: true, try: p.try, until: math.MinInt32, from: max(p.on, p.heldOn), heardOf: to.heardOf, doubted: to.doubted}
+	r.follows = (reply[4] == int64(1) || x.ignoresFollows) && !saved
+	switch {
+	case r.follows && x.putsBackAfterGrace:
+		r.until = math.MaxInt32
+	case r.follows:
+		r.until = sinceEpoch(reply[2])
+	}
+	return r
+}
+
+// stampSteps are guard.stampIfDue, and the deletion that a stamp tells from a lost write.
+func (x *grace) stampSteps(s *graceState, i uint8, step graceStep) {
+	p := &s.processes[i]
+	if p.stage != holds || int(p.on) == len(x.changes) { // no primary follows the last
+		return
+	}
+	on := x.serverOf(s, i)
+	if x.stamps && p.stamp == 0 {
+		step("%d: stamps the record of primary %d", i, p.on, func(to *graceState) {
+			number := x.run(to, on, command{op: opStamp, primary: p.on, ms: p.since}).Reply.(int64)
+			to.processes[i].stamp = uint8(max(number, 0))
+		})
+	}
+	replicated := p.stamp != 0 && on == s.latest && s.replica == s.primaries[on].dataset
+	if (x.deletesEarly || (x.deletes && replicated)) && !p.isBusy() && x.value(s, on) == ownerOf(i, p.try) {
+		step("%d: its lock is deleted on primary %d", i, on, func(to *graceState) {
+			x.run(to, on, command{op: opDelete})
+			to.processes[i].deleted = true
+		})
 	}
 }
 
@@ -144,7 +213,7 @@ func (x *grace) connect(s *graceState, i, target uint8) {
 func (x *grace) commandSteps(s *graceState, i uint8, step graceStep) {
 	p := &s.processes[i]
 	if p.stage != holds && int(p.try) < x.tries && s.now >= p.opensAt {
-		step("%d: asks primary %d", i, p.on, func(to *graceState) { x.acquire(to, i) })
+		step("%d: asks primary %d", i, x.serverOf(s, i), func(to *graceState) { x.acquire(to, i) })
 	}
 	if p.stage != idle {
 		step("%d: releases, or gives up", i, 0, func(to *graceState) { x.leave(to, i) })
@@ -175,14 +244,14 @@ func (x *grace) commandSteps(s *graceState, i uint8, step graceStep) {
 }
 
 func (x *grace) acquire(s *graceState, i uint8) {
-	p := &s.processes[i]
-	reply := x.run(s, p.on, command{op: opAcquire, process: i, try: p.try, primary: p.on}).Reply.([]any)
+	p, on := &s.processes[i], x.serverOf(s, i)
+	reply := x.run(s, on, command{op: opAcquire, process: i, try: p.try, primary: p.on}).Reply.([]any)
 	if x.releases[i] == 1 { // its script serves several waiters
 		reply = reply[0].([]any)
 	}
 	if reply[0] == int64(1) || reply[0] == int64(2) {
-		p.stage, p.offer = acquiring, offer{pending: true, askedOn: p.on, from: p.on}
-		s.primaries[p.on].grants |= 1 << i
+		p.stage, p.offer = acquiring, offer{pending: true, askedOn: p.on, from: on}
+		s.primaries[on].grants |= 1 << i
 	} else if x.queues {
 		p.stage = acquiring
 	}
@@ -204,53 +273,53 @@ func (x *grace) readOffer(s *graceState, i uint8) {
 // leave ends the current acquisition. A lock that is lost is released too.
 func (x *grace) leave(s *graceState, i uint8) {
 	p := &s.processes[i]
-	p.stage, p.offer, p.heldOn = idle, offer{}, 0
+	p.stage, p.offer, p.heldOn, p.stamp, p.deleted = idle, offer{}, 0, 0, false
 	p.try++
 	x.release(s, i, p.try-1)
 }
 
 // release is Store.Release, which hands nothing over during the grace.
 func (x *grace) release(s *graceState, i, try uint8) {
-	p := &s.processes[i]
-	if s.now >= p.opensAt {
-		x.run(s, p.on, command{op: opRelease, process: i, try: try})
+	on := x.serverOf(s, i)
+	if s.now >= s.processes[i].opensAt {
+		x.run(s, on, command{op: opRelease, process: i, try: try})
 		return
 	}
-	x.run(s, p.on, command{op: opDequeue, process: i, try: try})
-	x.run(s, p.on, command{op: opReleaseAlone, process: i, try: try})
+	x.run(s, on, command{op: opDequeue, process: i, try: try})
+	x.run(s, on, command{op: opReleaseAlone, process: i, try: try})
 }
 
-// repeat is Store.replay for one release.
+// repeat is Tracker.replay for one release.
 func (x *grace) repeat(s *graceState, i, try uint8) {
-	p, op := &s.processes[i], opWithdraw
+	p, on, op := &s.processes[i], x.serverOf(s, i), opWithdraw
 	if x.repeatHandsOver {
 		op = opRelease
 	}
 	p.repeats &^= 1 << try
-	c, before := command{op: op, process: i, try: try}, x.value(s, p.on)
-	x.run(s, p.on, c)
+	c, before := command{op: op, process: i, try: try, primary: p.on}, x.value(s, on)
+	x.run(s, on, c)
 	x.checkOtherValue(s, c, before)
-	if before != "" && x.value(s, p.on) == "" {
+	if before != "" && x.value(s, on) == "" {
 		x.tally["a repeated release frees the lock"]++
 	}
 }
 
 // checkOtherValue follows a command that must not touch the lock's value, which was before, unless that is its owner's.
 func (x *grace) checkOtherValue(s *graceState, c command, before string) {
-	if before != "" && before != ownerOf(c.process, c.try) && x.value(s, s.processes[c.process].on) != before {
+	if before != "" && before != ownerOf(c.process, c.try) && x.value(s, x.serverOf(s, c.process)) != before {
 		s.broken |= otherValuesStay
 	}
 }
 
 // restore is restoration.attempt. It goes to the process's current primary, even if it was meant for an earlier one.
 func (x *grace) restore(s *graceState, i, target uint8) {
-	p := &s.processes[i]
+	p, on := &s.processes[i], x.serverOf(s, i)
 	r := p.restorations[target]
 	c := command{op: opRestore, process: i, try: r.try, primary: target, ms: r.until}
-	before := x.value(s, p.on)
-	result := x.run(s, p.on, c).Reply.([]any)[0].(int64)
+	before := x.value(s, on)
+	result := x.run(s, on, c).Reply.([]any)[0].(int64)
 	x.checkOtherValue(s, c, before)
-	if before == "" && x.value(s, p.on) != "" {
+	if before == "" && x.value(s, on) != "" {
 		x.checkPutBack(s, i, r)
 	}
 	live := r.try == p.try
@@ -259,8 +328,8 @@ func (x *grace) restore(s *graceState, i, target uint8) {
 		x.tally["a restoration reaches another server"]++
 		return
 	case result == 1 && live:
-		p.heldOn = p.on
-		x.run(s, p.on, command{op: opDequeue, process: i, try: r.try})
+		p.heldOn, p.stamp = on, 0
+		x.run(s, on, command{op: opDequeue, process: i, try: r.try})
 	case result == 1:
 		x.tally["a lock is put back after its release"]++
 		p.settles |= 1 << r.try
@@ -289,14 +358,18 @@ func (x *grace) othersMayMakeWay(s *graceState, i uint8) bool {
 func (x *grace) lose(s *graceState, i uint8, r restoration, result int64) {
 	p := &s.processes[i]
 	switch {
-	case result < 0 && x.releases[x.value(s, p.on)[0]-'a'] > 0:
+	case result < 0 && x.releases[x.value(s, x.serverOf(s, i))[0]-'a'] > 0:
 		x.tally["a holder loses to an earlier release"]++
+	case p.deleted:
+		x.tally["a deleted lock is lost"]++
+	case r.doubted:
+		x.tally["a lock is lost in doubt"]++
 	case !r.follows:
 		x.tally["a holder has missed a primary"]++
 	case s.now >= p.opensAt:
 		x.tally["a holder is late"]++
 	}
-	if r.from+1 == p.on {
+	if r.from+1 == p.on && !p.deleted {
 		s.broken |= holderKeepsLock
 	}
 	x.leave(s, i)
@@ -305,7 +378,16 @@ func (x *grace) lose(s *graceState, i uint8, r restoration, result int64) {
 // checkPutBack compares a lock that was just put back with the grants to others since its holder's former primary.
 func (x *grace) checkPutBack(s *graceState, i uint8, r restoration) {
 	x.tally["a lock is put back"]++
-	on := s.processes[i].on
+	if r.doubted {
+		s.broken |= noPutBackAfterDoubt
+	}
+	if s.processes[i].deleted {
+		s.broken |= noPutBackAfterDelete
+	}
+	if p := &s.processes[i]; r.try == p.try && p.heldOn < r.from && s.primaries[r.from].grants&^(1<<i) != 0 {
+		s.broken |= noPutBackAfterUnrestored
+	}
+	on := x.serverOf(s, i)
 	for n := r.from + 1; n <= on; n++ {
 		for j := range uint8(x.processes) {
 			if j == i || s.primaries[n].grants&(1<<j) == 0 {

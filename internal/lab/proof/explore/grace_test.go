@@ -2,6 +2,7 @@ package explore
 
 import (
 	"fmt"
+	"maps"
 	"testing"
 )
 
@@ -14,6 +15,7 @@ var (
 // If all processes reach a new primary within its grace, the holder keeps the lock and nobody else gets it. However late
 // they are, a lock is not put back after a grant, a holder without its key is notified, and a released lock becomes free.
 func TestGrace(t *testing.T) {
+	const behindProxy = always | noPutBackAfterAnyGrant
 	cases := map[string]*grace{}
 	add := func(name string, x grace) {
 		late := x
@@ -33,12 +35,28 @@ func TestGrace(t *testing.T) {
 	add("a restart and a promotion", grace{processes: 2, tries: 1, changes: []change{restart, promotion}})
 	add("a failback", grace{processes: 2, tries: 1, changes: []change{promotion, failback}})
 	add("a clock that is behind", grace{processes: 2, tries: 1, changes: onePromotion, behind: true})
+	add("a restart, with a reader", grace{processes: 3, tries: 1, changes: oneRestart, reader: true})
+	add("a restart and a promotion, with a reader", grace{processes: 2, tries: 1, changes: []change{restart, promotion}, reader: true})
+	add("a restart, with newcomers from the outage", grace{processes: 3, tries: 1, changes: oneRestart, outage: true})
+	add("a promoted server is replaced", grace{processes: 2, tries: 1, changes: onePromotion, wasPromoted: true})
+	add("a promotion, with stamps", grace{processes: 2, tries: 2, changes: onePromotion, stamps: true})
+	maps.Copy(cases, map[string]*grace{
+		"a promoted server is flushed": {processes: 3, tries: 1, wasPromoted: true, reader: true, flushes: true, promised: healthyHasNoGrace},
+
+		"a promotion behind a proxy": {processes: 2, tries: 1, changes: onePromotion, queues: true, proxy: true, late: true, promised: behindProxy},
+		"a restart behind a proxy":   {processes: 2, tries: 1, changes: oneRestart, outage: true, proxy: true, late: true, promised: behindProxy},
+		"a doubt reaches the others": {processes: 2, tries: 1, changes: onePromotion, proxy: true, redials: true, late: true, promised: noPutBackAfterDoubt},
+
+		"a deletion and a promotion": {processes: 2, tries: 1, changes: onePromotion, stamps: true, deletes: true, late: true, promised: always | noPutBackAfterDelete},
+		"a deletion and a restart":   {processes: 2, tries: 1, changes: oneRestart, stamps: true, deletes: true, late: true, promised: always | noPutBackAfterDelete},
+	})
 	for release := 1; release <= 3; release++ {
 		cases[fmt.Sprint("beside release ", release)] = &grace{
 			processes: 2, tries: 2, changes: onePromotion, queues: true, releases: [maxProcesses]int{0, release}, late: true, promised: always,
 		}
 	}
 	if *all {
+		cases["two promotions behind a proxy"] = &grace{processes: 2, tries: 1, changes: twoPromotions, proxy: true, late: true, promised: behindProxy}
 		add("two promotions, two tries each", grace{processes: 2, tries: 2, changes: twoPromotions})
 		add("three processes with two tries each", grace{processes: 3, tries: 2, changes: onePromotion})
 		add("two promotions, three processes", grace{processes: 3, tries: 1, changes: twoPromotions})
@@ -47,6 +65,8 @@ func TestGrace(t *testing.T) {
 		"a lock is put back", "a lock is put back after its release", "a repeated release frees the lock", "a lock is handed over",
 		"a restoration waits for another value to go", "a restoration reaches another server", "a straddling grant is refused",
 		"a newcomer waits", "a holder is late", "a holder has missed a primary", "a holder loses to an earlier release",
+		"a reader leaves the record alone", "a newcomer that has seen the outage begins a grace", "a lock is lost in doubt",
+		"a stamp shows that the new primary has got the lock", "a deleted lock is lost",
 	)
 }
 
@@ -83,14 +103,29 @@ func TestGraceVariations(t *testing.T) {
 	})
 }
 
+// Each rule that an earlier version had in place of today's breaks a promise.
+func TestGraceEarlierRules(t *testing.T) {
+	exploreBreaks(t, map[string]graceBreak{
+		"a promotion alone begins a grace":           {healthyHasNoGrace, grace{processes: 2, tries: 1, wasPromoted: true, promotionBeginsGrace: true}},
+		"a reader writes a first record":             {holderKeepsLock, grace{processes: 2, tries: 1, changes: oneRestart, reader: true, readerWritesRecord: true}},
+		"a newcomer from the outage begins no grace": {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, outage: true, ignoresOutage: true}},
+		"putting back behind a proxy":                {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true, neverDoubts: true}},
+		"putting back a deleted lock":                {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: oneRestart, stamps: true, deletes: true, ignoresStamps: true}},
+	})
+}
+
 // What the protocol, as it is, does not promise.
 func TestGraceLimits(t *testing.T) {
 	cases := map[string]graceBreak{
-		"a late holder overlaps":                           {oneHolder, grace{processes: 2, tries: 1, changes: onePromotion, late: true}},
-		"a newcomer is first after a restart":              {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, late: true}},
-		"a missed primary has left no trace":               {noPutBackAfterAnyGrant, grace{processes: 2, tries: 1, changes: twoPromotions, late: true}},
-		"a missed primary's clock was far behind":          {noPutBackAfterKnownPrimary, grace{processes: 2, tries: 1, changes: twoPromotions, late: true, behind: true}},
-		"the record is flushed before a late holder comes": {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, late: true, flushes: true}},
+		"a late holder overlaps":                            {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, outage: true, late: true}},
+		"a newcomer is first after a restart":               {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, newcomerFirst: true}},
+		"a newcomer is first on a replica without a record": {oneHolder, grace{processes: 2, tries: 1, changes: onePromotion, newcomerFirst: true}},
+		"a missed primary has left no trace":                {noPutBackAfterAnyGrant, grace{processes: 2, tries: 1, changes: twoPromotions, late: true}},
+		"a missed primary's clock was far behind":           {noPutBackAfterKnownPrimary, grace{processes: 2, tries: 1, changes: twoPromotions, late: true, behind: true}},
+		"the record is flushed before a late holder comes":  {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, late: true, flushes: true}},
+
+		"behind a proxy, a holder is told late":          {oneHolder, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true}},
+		"a lock is deleted before a stamp is replicated": {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: onePromotion, stamps: true, deletesEarly: true}},
 	}
 	for release := 1; release <= 3; release++ {
 		x := grace{processes: 2, tries: 1, changes: onePromotion, queues: true, releases: [maxProcesses]int{0, release}}
@@ -98,4 +133,28 @@ func TestGraceLimits(t *testing.T) {
 		cases[fmt.Sprintf("release %d has had a lock that is put back", release)] = graceBreak{noPutBackAfterAnyGrant, x}
 	}
 	exploreBreaks(t, cases)
+}
+
+// Where the protocol falls short of its own rules. A case that is cured belongs in TestGrace.
+func TestGraceFaults(t *testing.T) {
+	exploreBreaks(t, map[string]graceBreak{
+		"a new connection through a proxy raises no doubt": {noPutBackAfterGrant, grace{
+			processes: 2, tries: 1, changes: onePromotion, proxy: true, redials: true,
+		}},
+		"a failback behind a proxy raises no doubt": {noPutBackAfterGrant, grace{
+			processes: 2, tries: 1, changes: []change{promotion, failback}, proxy: true,
+		}},
+		"a clock that is behind cancels a doubt": {noPutBackAfterGrant, grace{
+			processes: 3, tries: 1, changes: oneRestart, proxy: true, outage: true, behind: true,
+		}},
+		"a second change forgets that a holder was late": {noPutBackAfterUnrestored, grace{
+			processes: 2, tries: 1, changes: twoPromotions, late: true,
+		}},
+		"a second change forgets a stamp": {noPutBackAfterDelete, grace{
+			processes: 2, tries: 1, changes: twoPromotions, stamps: true, deletes: true,
+		}},
+		"a stamp counts for a lock that is not restored yet": {holderKeepsLock, grace{
+			processes: 2, tries: 1, changes: twoPromotions, stamps: true,
+		}},
+	})
 }
