@@ -25,6 +25,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/contrib/otelholdfast"
 	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 const rulesFile = "../../../contrib/otelholdfast/alerts.yml"
@@ -88,6 +90,25 @@ var stories = map[string]func(s *story){
 		require.NoError(s.t, s.locker.Do(s.t.Context(), "report", nothing, daily))
 		s.after(1)
 	},
+	"LocksUnprotected": func(s *story) {
+		server := memredis.Start(s.t, faultproxy.NewMemory(), "127.0.0.1:1")
+		server.Intercept(func(name string, _ []string, run func() any) any {
+			if strings.EqualFold(name, "info") {
+				return errors.New("NOPERM this user has no permissions to run the 'info' command")
+			}
+			return run()
+		})
+		locker, err := holdfast.New(server.Client(), s.options...)
+		require.NoError(s.t, err)
+		defer locker.Close()
+		s.after(3) // it has not asked for a lock yet
+		require.NoError(s.t, locker.Do(s.t.Context(), "order:1", nothing))
+		s.after(2)
+		s.after(1, "LocksUnprotected")
+		s.after(30, "LocksUnprotected")
+		require.NoError(s.t, locker.Close())
+		s.after(1)
+	},
 }
 
 func nothing(context.Context) error { return nil }
@@ -132,6 +153,7 @@ type story struct {
 	t        *testing.T
 	locker   *holdfast.Locker
 	server   *holdfasttest.Server
+	options  []holdfast.Option // of locker
 	registry *prometheus.Registry
 	start    time.Time
 
@@ -145,8 +167,11 @@ func newStory(t *testing.T) *story {
 	exporter, err := otelprometheus.New(otelprometheus.WithRegisterer(s.registry))
 	require.NoError(t, err)
 	meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter))
-	s.locker, s.server = holdfasttest.New(otelholdfast.Instrument(otelholdfast.WithMeterProvider(meters)),
-		holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+	s.options = []holdfast.Option{
+		otelholdfast.Instrument(otelholdfast.WithMeterProvider(meters)),
+		holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
+	}
+	s.locker, s.server = holdfasttest.New(s.options...)
 	return s
 }
 
