@@ -37,7 +37,9 @@ if not isOurs() then
   set('ends', (earlier or ARGV[4] == '1') and now + ARGV[3] or now)
   if not earlier and mayHaveLostKeys() then set('previous-since', number('since')) end -- a grace may be over, and its record gone
 end
-if ARGV[14] == '1' then redis.call('HSET', M, 'previous', '', 'previous-since', field('since')) end
+if ARGV[14] == '1' then -- earlier releases go by 'previous'
+  redis.call('HSET', M, 'doubt', field('since'), 'previous', '', 'previous-since', field('since'))
+end
 if node then redis.call('HSET', M, 'node', node, 'replication', ARGV[11]) end
 if ARGV[5] ~= '' and ARGV[5] ~= field('id') and tonumber(ARGV[6]) >= number('previous-since') then
   redis.call('HSET', M, 'previous', ARGV[5], 'previous-since', ARGV[6])
@@ -47,5 +49,5 @@ set('lost', number('lost') + ARGV[9])
 if now < number('began') then set('ends', 0) end -- the clock was set back
 redis.call('PEXPIRE', M, ARGV[7])
 -- A caller that has missed a primary cannot know what was granted there.
-local follows = ARGV[5] ~= '' and ARGV[5] == field('previous')
+local follows = ARGV[5] ~= '' and ARGV[5] == field('previous') and field('doubt') ~= field('since')
 return {field('id'), number('since'), number('ends'), math.max(number('ends') - now, 0), follows and 1 or 0, number('stamp:' .. ARGV[6])}

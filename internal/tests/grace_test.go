@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -337,6 +338,24 @@ func TestLockIsNotPutBack(t *testing.T) {
 			defer holder.cutOff()()
 			e.server().Restart()
 			releaseHeld(t, acquire(t.Context(), e.newcomer().Locker, "k").after(t, 0).lock(t))
+			return k
+		},
+		"late on one primary, and in time on the next": func(t *testing.T, e *endpoint, holder *process) *Lock {
+			other, replica := e.process(), e.lag()
+			k := hold(t, holder.Locker, "k")
+			replica.Intercept(func(_ string, args []string, run func() any) any {
+				if slices.Contains(args, k.Owner()) {
+					return errors.New("BUSY Redis is busy running a script")
+				}
+				return run()
+			})
+			heal := holder.cutOff()
+			e.crashTo(replica)
+			releaseHeld(t, hold(t, other.Locker, "k"))
+			next := e.lag()
+			heal()
+			time.Sleep(checkEvery)
+			e.crashTo(next)
 			return k
 		},
 		"a primary was missed": func(t *testing.T, e *endpoint, holder *process) *Lock {

@@ -84,9 +84,13 @@ func TestMemberIsRemoved(t *testing.T) {
 		do(t, set.Nodes[0], "cluster", "forget", do(t, member, "cluster", "myid"))
 		do(t, member, "cluster", "reset", "soft")
 		for range 20 {
-			keys, err := listed(t, l)
-			require.NoError(t, err)
-			require.Equal(t, []string{"order"}, keys)
+			succeeds(t, func() error {
+				keys, err := listed(t, l)
+				if err == nil {
+					require.Equal(t, []string{"order"}, keys)
+				}
+				return err
+			})
 			require.NoError(t, l.Do(t.Context(), "free", noWork))
 		}
 	}, support(Cluster))

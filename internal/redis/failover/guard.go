@@ -155,7 +155,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		request.previous = previous.record
 	}
 	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.
-	request.doubtful = known != nil && conn.WasIdentified() && p.runID != known.runID
+	request.doubtful = known != nil && conn.WasIdentified() && !p.sameAs(known)
 	if err := p.readRecord(ctx, conn, request); err != nil {
 		return err
 	}
@@ -248,7 +248,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.graceOverAt, Unseen: previous == nil})
 	}
 	if (previous != nil || p.graceOverAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
-		t.beginRestoration(p, asked, g.link)
+		t.beginRestoration(p, previous, asked, g.link)
 	}
 	var suspectFor time.Duration
 	switch {

@@ -49,24 +49,56 @@ type restoration struct {
 
 	mu      sync.Mutex
 	report  contract.PrimaryChange
-	locks   map[string]clock.Instant // by owner: when it was restored; 0: not yet
-	putBack []contract.HeldLock      // those that may have been missing
+	locks   map[string]lockState // by owner
+	putBack []contract.HeldLock  // those that may have been missing
+}
+
+// lockState is how far a restoration has got with a lock.
+type lockState struct {
+	restoredAt clock.Instant // 0: not yet
+	abandoned  bool          // there are no more attempts
+
+	unconfirmed bool // it was not restored on the former primary either, whose stamps therefore say nothing of it
+	doubtful    bool // somebody else may have had it there
+}
+
+// stateForSuccessor returns the state in which a lock begins on the primary after this one. r may be nil.
+func (r *restoration) stateForSuccessor(h contract.Holding) lockState {
+	if r == nil {
+		return lockState{}
+	}
+	if state, known := r.state(h.Owner); !known || state.restoredAt != 0 {
+		return lockState{}
+	}
+	return lockState{unconfirmed: true, doubtful: !r.mayPutBack(h) || clock.Now() >= r.primary.graceLastsUntil}
+}
+
+func (r *restoration) mayPutBack(h contract.Holding) bool {
+	state, _ := r.state(h.Owner)
+	return h.Restorable && r.primary.isDirectSuccessor && !state.doubtful && !r.isSaved(h, clock.Now())
 }
 
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; mu is held.
-func (t *Tracker) beginRestoration(p *primary, previous record, l wire.Link) {
+func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.Link) {
 	r := &restoration{
-		t: t, primary: p, previous: previous, link: l, locks: make(map[string]clock.Instant),
+		t: t, primary: p, previous: previous, link: l, locks: make(map[string]lockState),
 		report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft},
 	}
 	t.changes.Add(1)
 	t.store.Switched()
 	writes := t.journal.recent()
+	var earlier *restoration
+	for _, other := range t.recentRestorations() {
+		if other.primary.sameAs(former) {
+			earlier = other
+		}
+	}
 	var all []Restoring
 	held := make(map[string]bool)
 	for _, lock := range t.store.Distrust(max(p.foundAt, p.graceOverAt)) {
 		if h, ok := lock.Holding(); ok {
-			r.locks[h.Owner], held[h.Key], all = 0, true, append(all, Restoring{Holding: h, lock: lock})
+			r.locks[h.Owner], held[h.Key] = earlier.stateForSuccessor(h), true
+			all = append(all, Restoring{Holding: h, lock: lock})
 		}
 	}
 	t.setRestorations(append(slices.Clip(t.recentRestorations()), r))
@@ -212,7 +244,7 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 			continue
 		}
 		c = Restoring{Holding: h, lock: c.lock}
-		if h.Restorable && p.isDirectSuccessor && !r.isSaved(h, clock.Now()) {
+		if r.mayPutBack(h) {
 			c.PutBackUntil = p.graceEnd
 		}
 		all = append(all, c)
@@ -261,10 +293,11 @@ func (r *restoration) keep(c Restoring) {
 func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
 	written := h.Since
 	for _, earlier := range r.t.recentRestorations() {
-		at, _ := earlier.restoredAt(h.Owner)
-		written = max(written, at)
+		state, _ := earlier.state(h.Owner)
+		written = max(written, state.restoredAt)
 	}
-	return hasGot(h, written, r.primary.savedUntil, by)
+	state, _ := r.state(h.Owner)
+	return !state.unconfirmed && hasGot(h, written, r.primary.savedUntil, by)
 }
 
 // hasGot reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
@@ -285,15 +318,17 @@ const (
 func (r *restoration) settle(owner string, o outcome) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.locks, owner)
+	state := r.locks[owner]
+	state.abandoned = o != lockKept
 	switch o {
 	case lockKept:
-		r.locks[owner] = clock.Now()
+		state.restoredAt = clock.Now()
 		r.report.Kept++
 	case lockLost:
 		r.report.Lost++
 	case lockUnknown:
 	}
+	r.locks[owner] = state
 }
 
 // UnlessRestoring returns err, the result of a command for a held lock that was sent at sent. But a loss counts only if
@@ -303,7 +338,7 @@ func (t *Tracker) UnlessRestoring(owner string, sent clock.Instant, err error) e
 		return err
 	}
 	for _, r := range t.recentRestorations() {
-		if at, known := r.restoredAt(owner); known && (at == 0 || at >= sent) {
+		if state, known := r.state(owner); known && !state.abandoned && !state.restoredBefore(sent) {
 			return &restoringError{}
 		}
 	}
@@ -316,19 +351,20 @@ type restoringError struct{}
 func (*restoringError) Error() string    { return "the lock is being restored on a new primary" }
 func (*restoringError) MayHaveRun() bool { return false }
 
-func (r *restoration) restoredAt(owner string) (at clock.Instant, known bool) {
+func (s lockState) restoredBefore(t clock.Instant) bool { return s.restoredAt != 0 && s.restoredAt < t }
+
+func (r *restoration) state(owner string) (state lockState, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, known = r.locks[owner]
-	return at, known
+	state, known = r.locks[owner]
+	return state, known
 }
 
 // MayBeUnrestored reports whether a release that was sent at sent has come during the grace period of its server, and
 // perhaps before its lock was restored.
 func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) bool {
 	return slices.ContainsFunc(t.recentRestorations(), func(r *restoration) bool {
-		at, _ := r.restoredAt(l.Owner)
-		restoredBefore := at != 0 && at < sent
-		return r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !restoredBefore && t.runIDOf(ctx, l.Key) == r.primary.runID
+		state, _ := r.state(l.Owner)
+		return r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent) && t.runIDOf(ctx, l.Key) == r.primary.runID
 	})
 }
