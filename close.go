@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -141,7 +142,7 @@ func (l *Locker) renewNameLocks(names, locks []*Lock) {
 		l.group.Start(func() { // ends within maxGrace
 			ctx, cancel := context.WithTimeout(context.Background(), maxGrace)
 			defer cancel()
-			l.askRenew(ctx, []Lease{lease})
+			l.askRenew(ctx, []Lease{lease}, redisstore.Acknowledgement{})
 		})
 	}
 }

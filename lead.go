@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -62,8 +63,8 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	waits, _, done := l.waitContext(ctx, 0)
 	defer done()
 	c.waits = waits
-	if feed := l.features.leaderFeed; feed != nil {
-		c.follower = feed.Follow(cfg.prefix + key)
+	if l.redis != nil {
+		c.follower = l.redis.Follow(cfg.prefix + key)
 		defer c.follower.Close()
 	}
 	for {
@@ -95,7 +96,7 @@ func (l *Locker) leadSettings(ctx context.Context, key string, opts []Option) (*
 		fenced.fencing = true
 		cfg.fencing = l.guarantees(&fenced).Tokens != TokensNone && l.checkCall(&fenced) == nil
 	}
-	if l.features.leaderFeed != nil {
+	if l.redis != nil {
 		cfg.describeLeader()
 	}
 	_, err = cfg.fullKey(key)
@@ -108,10 +109,10 @@ type candidate struct {
 	cfg      *config
 	key      string
 	ctx      context.Context
-	waits    context.Context   // ends with ctx, and when the Locker ends its waits
-	follower contract.Follower // nil: the store has no leader feed
-	failures int               // of the function, in a row
-	loss     error             // of the latest term's lock
+	waits    context.Context      // ends with ctx, and when the Locker ends its waits
+	follower *redisstore.Follower // nil: the store is not one Redis
+	failures int                  // of the function, in a row
+	loss     error                // of the latest term's lock
 }
 
 // term wins one election and runs fn. It reports whether to campaign again, and after what pause.
@@ -192,15 +193,15 @@ func (c *candidate) win() (*Lock, error) {
 // publishHeartbeats notifies the followers of the new leader, and then keeps checking its key and telling them
 // that it is held, so that they need not poll. It returns when ctx is canceled or the key is no longer the leader's.
 func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
-	feed, lease := l.features.leaderFeed, Lease{Key: k.key, Owner: k.owner}
+	lease := Lease{Key: k.key, Owner: k.owner}
 	// Stopping does not cancel a command in flight, which would cost its connection.
 	first, cancel := context.WithTimeout(l.open, attemptLimit)
-	feed.PublishChange(first, k.key, k.owner)
+	l.redis.PublishChange(first, k.key, k.owner)
 	cancel()
 	every := contract.HeartbeatEvery(k.config.ttl)
 	for pause := min(every, contract.LeaderHeartbeat); bound.Sleep(ctx, pause); pause = every {
 		call, cancel := context.WithTimeout(l.open, attemptLimit)
-		err := feed.PublishHeartbeat(call, lease)
+		err := l.redis.PublishHeartbeat(call, lease)
 		cancel()
 		if errors.Is(err, ErrLost) {
 			l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
@@ -236,9 +237,9 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 		}
 		waits, _, done := l.waitContext(ctx, 0)
 		defer done()
-		var follower contract.Follower
-		if feed := l.features.leaderFeed; feed != nil {
-			follower = feed.Follow(l.config.prefix + key)
+		var follower *redisstore.Follower
+		if l.redis != nil {
+			follower = l.redis.Follow(l.config.prefix + key)
 			defer follower.Close()
 		}
 		type state struct {
@@ -276,8 +277,8 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 	var leader Leader
 	var left time.Duration
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: inspectLimit, other: func(ctx context.Context) (err error) {
-		if feed := l.features.leaderFeed; feed != nil {
-			leader, left, err = feed.LeaderAndTTL(ctx, full)
+		if l.redis != nil {
+			leader, left, err = l.redis.LeaderAndTTL(ctx, full)
 		} else {
 			leader, err = l.features.leaders.Leader(ctx, full)
 		}

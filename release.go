@@ -17,7 +17,7 @@ const (
 	releaseLimit = 5 * time.Second        // Release comes back within this
 	releaseLeast = 250 * time.Millisecond // for the one try that it always makes
 
-	briefHold = 50 * time.Millisecond // see contract.BriefReleaser
+	briefHold = 50 * time.Millisecond // see redisstore.Store.ReleaseBrief
 )
 
 // Release ends the lock: renewal stops, the context ends with ErrReleased, and the
@@ -210,7 +210,7 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		left := end.Sub(now)
 		c.limit = min(left, max(left/3, least))
 		c.request.Keep = max(0, k.keepUntil().Sub(now))
-		c.brief = k.l.features.briefReleaser != nil && now.Sub(k.since) < briefHold
+		c.brief = k.l.redis != nil && now.Sub(k.since) < briefHold
 		_, err := k.l.run(c)
 		if err != nil {
 			err = k.interpret(err)
@@ -239,10 +239,10 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 
 // publishEnd tells the followers that a leader's lock has been released or lost.
 func (k *Lock) publishEnd(limit time.Duration) {
-	if feed := k.l.features.leaderFeed; feed != nil {
+	if k.l.redis != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		feed.PublishChange(ctx, k.key, k.owner)
+		k.l.redis.PublishChange(ctx, k.key, k.owner)
 	}
 }
 
@@ -278,7 +278,7 @@ func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
 	if !k.release.unsure || k.release.found == foundTaken || clock.Now() >= k.validUntil() {
 		return false
 	}
-	handed := k.l.features.handsOver(k.key)
+	handed := k.l.handsOver(k.key)
 	return lost.Reason == LostGone || lost.Reason == LostTaken && (handed || k.config.minHold > 0)
 }
 
@@ -312,8 +312,8 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	l.mu.Unlock()
 	if definite {
 		l.turns.Wake(k.key)
-		if unsure && l.features.handOver != nil {
-			l.features.handOver.Recheck(k.key)
+		if unsure && l.redis != nil {
+			l.redis.Queue.Recheck(k.key)
 		}
 	}
 	k.endHold(clock.Now(), err)

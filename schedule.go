@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 )
 
@@ -295,6 +294,6 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 			return withContext(ctx, unavailable("forget the latest tick of", key, err))
 		}
 	}
-	l.updateIndex(ctx, func(ctx context.Context, s contract.Surveyor) { s.UnindexJob(ctx, l.config.prefix, key) })
+	l.updateIndex(ctx, func(ctx context.Context) { l.redis.UnindexJob(ctx, l.config.prefix, key) })
 	return nil
 }

@@ -148,7 +148,7 @@ func (a *acquisition) acquireNext(caller context.Context, key string, cfg *confi
 // takeAtOnce takes a batch of locks in one round trip if it can. If it returns neither locks nor an error, they
 // are to be taken one by one.
 func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, start clock.Instant, wait bool) ([]takenLock, error) {
-	if l.features.batchAcquirer == nil || len(keys) < 2 || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
+	if l.redis == nil || len(keys) < 2 || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
 		ctx.Err() != nil || l.serving.Err() != nil || l.watch.overloaded.Load() {
 		return nil, nil
 	}
@@ -166,7 +166,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	var repeated bool
 	c := call{op: opOther}
 	c.other = func(ctx context.Context) (err error) {
-		tokens, repeated, err = l.features.batchAcquirer.AcquireAll(ctx, c.request, leases, cfg.prefix)
+		tokens, repeated, err = l.redis.AcquireAll(ctx, c.request, leases, cfg.prefix)
 		return err
 	}
 	a.completeCall(&c, sent)
@@ -302,7 +302,7 @@ const minReleaseBatch = 8
 func (s *Locks) releaseBy(locks []*Lock, release func(*Lock) error, limit time.Duration) error {
 	s.cancel(ErrReleased)
 	errs := make([]error, len(locks))
-	batched := len(locks) >= minReleaseBatch && locks[0].l.features.batchAcquirer != nil
+	batched := len(locks) >= minReleaseBatch && locks[0].l.redis != nil
 	var begun []releasing
 	var wg sync.WaitGroup
 	for i, k := range locks {
@@ -347,7 +347,7 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 	var results []error
 	c := call{op: opOther, caller: batch[0].k.ctx, limit: end.Sub(now) / 2}
 	c.other = func(ctx context.Context) error {
-		results = l.features.batchAcquirer.ReleaseAll(ctx, leases)
+		results = l.redis.ReleaseAll(ctx, leases)
 		return nil
 	}
 	_, failure := l.run(&c)

@@ -12,6 +12,9 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -85,16 +88,8 @@ type features struct {
 	kindAware, contextAware, selfCleaner, clockless bool
 
 	// Only built-in stores have these.
-	handOver      contract.HandOverQueue
-	briefReleaser contract.BriefReleaser
-	batchAcquirer contract.BatchAcquirer
-	describer     contract.Describer
-	breakListener contract.BreakListener
-	leaderFeed    contract.LeaderFeed
-	connections   contract.Connections
-	restorer      contract.Restorer
-	surveyor      contract.Surveyor
-	deadlocks     deadlock.Store
+	describer contract.Describer
+	deadlocks deadlock.Store
 }
 
 func featuresOf(s Store) (f features) {
@@ -119,21 +114,13 @@ func featuresOf(s Store) (f features) {
 	_, f.kindAware = s.(store.KindAware)
 	_, f.contextAware = s.(store.ContextAware)
 	_, f.selfCleaner = s.(store.SelfCleaner)
-	f.handOver, _ = s.(contract.HandOverQueue)
-	f.briefReleaser, _ = s.(contract.BriefReleaser)
-	f.batchAcquirer, _ = s.(contract.BatchAcquirer)
 	f.describer, _ = s.(contract.Describer)
-	f.breakListener, _ = s.(contract.BreakListener)
-	f.leaderFeed, _ = s.(contract.LeaderFeed)
-	f.connections, _ = s.(contract.Connections)
-	f.restorer, _ = s.(contract.Restorer)
-	f.surveyor, _ = s.(contract.Surveyor)
 	f.deadlocks, _ = s.(deadlock.Store)
 	return f
 }
 
-// handsOver reports whether a release gives the lock of key straight to its next waiter.
-func (f *features) handsOver(key string) bool { return f.handOver != nil && f.handOver.HasQueue(key) }
+// handsOver reports whether a release gives the lock of key straight to its next waiter. The waiters for other keys poll.
+func (l *Locker) handsOver(key string) bool { return l.redis != nil && keyspace.HasCompanions(key) }
 
 // callSettings are those of a call with a lease of length ttl.
 func (c *config) callSettings(ttl time.Duration) CallSettings {
@@ -288,11 +275,11 @@ type call struct {
 	limit  time.Duration
 	closes bool // Close ends it
 
-	// These need optional interfaces of the store.
-	joins bool                   // the caller joins the hand-over queue if this acquisition is refused
-	place contract.HandOverPlace // an acquisition is the call of this waiter
-	from  *string                // of Attach: the owner to take over from; afterwards, the owner in the lock's claim
-	brief bool                   // the lock that is released was held so briefly that a waiter is unlikely
+	// These need optional interfaces of the store, or one Redis.
+	joins bool         // the caller joins the hand-over queue if this acquisition is refused
+	place *queue.Place // an acquisition is the call of this waiter
+	from  *string      // of Attach: the owner to take over from; afterwards, the owner in the lock's claim
+	brief bool         // the lock that is released was held so briefly that a waiter is unlikely
 }
 
 // run makes a call and returns within its bounds, whatever the store does.
@@ -326,13 +313,15 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 		case c.op == opShare:
 			g, err = l.features.sharer.Share(ctx, r)
 		case c.op == opRelease && c.brief:
-			err = l.features.briefReleaser.ReleaseBrief(ctx, r.Lease)
+			err = l.redis.ReleaseBrief(ctx, r.Lease)
 		case c.op == opRelease:
 			err = l.store.Release(ctx, r.Lease)
+		case c.op == opExtend && c.lock.acknowledgement().Replicas > 0:
+			err = l.redis.ExtendAcknowledged(ctx, r.Lease, c.lock.acknowledgement())
 		case c.op == opExtend:
-			err = l.store.Extend(c.lock.config.acknowledged(ctx), r.Lease)
+			err = l.store.Extend(ctx, r.Lease)
 		case c.op == opRenew:
-			results, _ := l.askRenew(c.lock.config.acknowledged(ctx), []Lease{r.Lease})
+			results, _ := l.askRenew(ctx, []Lease{r.Lease}, c.lock.acknowledgement())
 			err = results[0]
 		case c.op == opDetach:
 			err = l.features.attacher.Detach(ctx, r.Lease, c.lock.Claim().Owner)
@@ -341,7 +330,7 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 		case c.place != nil:
 			g, err = c.place.Call(ctx)
 		case c.joins:
-			g, err = l.features.handOver.AcquireBeforeJoin(ctx, r)
+			g, err = l.redis.AcquireBeforeJoin(ctx, r)
 		default:
 			g, err = l.store.Acquire(ctx, r)
 		}
@@ -352,11 +341,14 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 
 // askRenew renews leases. It returns one result for each, and the indexes of those that have more left
 // than their TTL.
-func (l *Locker) askRenew(ctx context.Context, leases []Lease) (results []error, overlong []int) {
+func (l *Locker) askRenew(ctx context.Context, leases []Lease, ack redisstore.Acknowledgement) (results []error, overlong []int) {
 	err := refusal.Contain(func() error {
-		if s := l.features.measurer; s != nil {
-			results, overlong = s.RenewAndMeasure(ctx, leases)
-		} else {
+		switch {
+		case ack.Replicas > 0:
+			results, overlong = l.redis.RenewAcknowledged(ctx, leases, ack)
+		case l.features.measurer != nil:
+			results, overlong = l.features.measurer.RenewAndMeasure(ctx, leases)
+		default:
 			results = l.store.Renew(ctx, leases)
 		}
 		if len(results) != len(leases) {
@@ -447,13 +439,11 @@ func byServer[T any](l *Locker, all []T, key func(T) string) (parts [][]T) {
 }
 
 // oneServer reports whether all keys are known to live on one server, where commands share writes.
-func (l *Locker) oneServer() bool {
-	return l.features.connections != nil && l.features.connections.OneServer()
-}
+func (l *Locker) oneServer() bool { return l.redis != nil && !l.redis.Adapter.Kind.Sharded() }
 
 // maxReleases is how many releases in the background may be under way at a time, while they are answered.
 func (l *Locker) maxReleases() int {
-	if c := l.features.connections; c != nil && c.SharesWrites() {
+	if l.redis != nil && l.redis.Adapter.SharesWrites {
 		return 512
 	}
 	return 16

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -20,7 +20,7 @@ import (
 // A Survey is safe for concurrent use and needs no closing. Its methods return [ErrUnavailable] if the server fails, or [ErrClosed].
 type Survey struct {
 	l     *Locker
-	store contract.Survey
+	store *redisstore.Survey
 }
 
 // Survey begins a [Survey]. It returns ErrInvalid unless the store is one Redis.
@@ -28,10 +28,10 @@ func (l *Locker) Survey() (*Survey, error) {
 	if err := l.check(context.Background()); err != nil {
 		return nil, err
 	}
-	if l.features.surveyor == nil {
+	if l.redis == nil {
 		return nil, unsupported("Survey")
 	}
-	return &Survey{l: l, store: l.features.surveyor.Survey(l.config.prefix)}, nil
+	return &Survey{l: l, store: l.redis.Survey(l.config.prefix)}, nil
 }
 
 // Scan goes through the next 10,000 keys of each primary, which takes the server 10 to 20 ms, and remembers the locks and jobs among
@@ -110,16 +110,16 @@ const indexTimeout = time.Second
 
 // index lets surveys find the job for as long as its record is kept.
 func (j *job) index(ctx context.Context, keep time.Duration) {
-	j.l.updateIndex(ctx, func(ctx context.Context, s contract.Surveyor) { s.IndexJob(ctx, j.cfg.prefix, j.key, keep) })
+	j.l.updateIndex(ctx, func(ctx context.Context) { j.l.redis.IndexJob(ctx, j.cfg.prefix, j.key, keep) })
 }
 
 // updateIndex calls update if the store has an index of jobs. After a failure a scan still finds the job.
-func (l *Locker) updateIndex(ctx context.Context, update func(context.Context, contract.Surveyor)) {
-	if l.features.surveyor == nil {
+func (l *Locker) updateIndex(ctx context.Context, update func(context.Context)) {
+	if l.redis == nil {
 		return
 	}
 	_, _ = l.run(&call{op: opOther, caller: ctx, limit: indexTimeout, other: func(ctx context.Context) error {
-		update(ctx, l.features.surveyor)
+		update(ctx)
 		return nil
 	}})
 }
@@ -132,7 +132,7 @@ type attendance struct {
 
 // attendSurveys keeps the attendance up to date; l.mu is held.
 func (l *Locker) attendSurveys(now clock.Instant) {
-	a, surveyor := &l.watch.attendance, l.features.surveyor
+	a, surveyor := &l.watch.attendance, l.redis
 	if a.lock != nil && !a.lock.held() {
 		surveyor.Attend(false)
 		a.lock = nil

@@ -9,6 +9,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/queue"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/turns"
@@ -28,14 +30,14 @@ const (
 )
 
 func (a *acquisition) queueKind() queueKind {
-	switch f := &a.l.features; {
+	switch {
 	case a.follower != nil:
 		return leaderFeed
-	case f.awaiter != nil:
+	case a.l.features.awaiter != nil:
 		return storeQueue
 	case a.k.config.polls():
 		return noQueue
-	case f.handsOver(a.k.key):
+	case a.l.handsOver(a.k.key):
 		return handOverQueue
 	}
 	return localQueue
@@ -45,7 +47,7 @@ func (a *acquisition) queueKind() queueKind {
 func (a *acquisition) waitForLock() (err error) {
 	l, key, kind := a.l, a.k.key, a.queueKind()
 	joins := kind == handOverQueue && !a.isBrief(clock.Early()) // else there may be time for one attempt only
-	contended := (joins && l.features.handOver.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
+	contended := (joins && l.redis.Queue.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
 	if !contended || a.finishing {
 		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
@@ -95,12 +97,12 @@ func (a *acquisition) waitForLock() (err error) {
 // othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves
 // or share it.
 func (a *acquisition) othersQueue() (busy bool) {
-	if !a.l.features.handsOver(a.k.key) {
+	if !a.l.handsOver(a.k.key) {
 		return false
 	}
 	limit := min(attemptLimit, a.timeLeft(clock.Now(), false))
 	_, err := a.l.run(&call{op: opOther, caller: a.ctx, stop: a.ctx.Done(), limit: limit, closes: true, other: func(ctx context.Context) error {
-		busy = a.l.features.handOver.BusyQueue(ctx, a.k.key)
+		busy = a.l.redis.BusyQueue(ctx, a.k.key)
 		return nil
 	}})
 	return err == nil && busy
@@ -128,8 +130,9 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	switch kind {
 	case handOverQueue:
 		a.queued = true
-		return l.features.handOver.Join(contract.Waiter{
-			Request: a.newRequest(true), Terms: cfg.terms(), Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
+		return l.redis.Queue.Join(queue.Waiter{
+			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
+			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(holds)},
 		})
 	case leaderFeed:
 		return a.follower
@@ -146,7 +149,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 
 // tryFrom makes the attempt of a waiter. After a hand-over there is nothing to ask.
 func (a *acquisition) tryFrom(p contract.Place) error {
-	atServer, _ := p.(contract.HandOverPlace)
+	atServer, _ := p.(*queue.Place)
 	if atServer != nil {
 		a.primaryChanges = a.l.primaryChanges.Load()
 		if g, sent, ok := atServer.Handed(); ok {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -110,8 +111,8 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 		d.byOwner = nil
 	}
 	d.running, d.idle = !none || !d.idle && l.open.Err() == nil, none
-	if l.features.connections != nil {
-		l.features.connections.Holding(!none)
+	if l.redis != nil {
+		l.redis.Holding(!none)
 	}
 	sleep, more = d.next.Sub(now), d.running
 	l.mu.Unlock()
@@ -254,9 +255,9 @@ func (l *Locker) renewAll(batch []renewing) {
 
 // byAcknowledgement splits a batch by the replicas that must acknowledge its renewals.
 func byAcknowledgement(batch []renewing) [][]renewing {
-	parts := make(map[contract.Acknowledgement][]renewing, 1)
+	parts := make(map[redisstore.Acknowledgement][]renewing, 1)
 	for _, r := range batch {
-		ack := r.k.config.acknowledgement()
+		ack := r.k.acknowledgement()
 		parts[ack] = append(parts[ack], r)
 	}
 	return slices.Collect(maps.Values(parts))
@@ -283,7 +284,7 @@ func (l *Locker) renew(batch []renewing) {
 	if context.AfterFunc(ctx, l.freeCall); len(batch) == 0 {
 		return
 	}
-	results, overlong := l.askRenew(batch[0].k.config.acknowledged(ctx), leases)
+	results, overlong := l.askRenew(ctx, leases, batch[0].k.acknowledgement())
 
 	l.mu.Lock()
 	now, share := clock.Now(), rand.Float64() // one share for all, so that they go on sharing calls
@@ -418,7 +419,7 @@ const subscribeAfter = 500 * time.Millisecond
 
 // listenForBreaks keeps a subscription while a lock is held for long; l.mu is held.
 func (l *Locker) listenForBreaks(now clock.Instant) {
-	d, listener := &l.watch, l.features.breakListener
+	d, listener := &l.watch, l.redis
 	if d.listensFor != nil && !d.listensFor.held() {
 		listener.Unsubscribe(d.channel)
 		d.listensFor, d.channel = nil, ""
@@ -490,7 +491,7 @@ func (l *Locker) verify(locks []*Lock) {
 				leases[i] = Lease{Key: k.key, Owner: k.owner, Kind: k.kind(), TTL: max(k.validUntil().Sub(now), time.Millisecond)}
 			}
 			ctx, cancel := context.WithTimeout(l.open, attemptLimit)
-			results, _ := l.askRenew(ctx, leases)
+			results, _ := l.askRenew(ctx, leases, redisstore.Acknowledgement{})
 			cancel()
 			for i, err := range results {
 				l.loseIfTold(batch[i], leases[i], err)

@@ -1,7 +1,6 @@
 package contract
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -13,12 +12,6 @@ import (
 
 // MaxGrace is the longest grace period of a new primary.
 const MaxGrace = time.Minute
-
-// Restorer is a store that restores its Locker's locks on a new primary, which may have missed the latest writes.
-type Restorer interface {
-	// RememberToken notes a token that was drawn from the counter of key, so that later ones are greater there too.
-	RememberToken(key string, token fencing.Token, counterExpires bool)
-}
 
 // HeldLock is a lock that was live when its store found a new primary.
 type HeldLock interface {
@@ -81,26 +74,6 @@ var ErrPrimaryChanged = errors.New("the primary changed while the lock was being
 // ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
 // got that lock.
 var ErrNotRestored = errors.New("the lock had not been restored on the new primary yet")
-
-// Acknowledgement says how many replicas must acknowledge a write, and how long to wait for them.
-type Acknowledgement struct {
-	Replicas int
-	Limit    time.Duration
-}
-
-type acknowledgementKey struct{}
-
-// WithAcknowledgement returns a context for [store.Store.Renew] or [store.Store.Extend], which then succeed only
-// if the replicas have acknowledged them. Those methods are public, and have no argument for it.
-func WithAcknowledgement(ctx context.Context, ack Acknowledgement) context.Context {
-	return context.WithValue(ctx, acknowledgementKey{}, ack)
-}
-
-// AcknowledgementFrom returns the value given to [WithAcknowledgement].
-func AcknowledgementFrom(ctx context.Context) (ack Acknowledgement, ok bool) {
-	ack, ok = ctx.Value(acknowledgementKey{}).(Acknowledgement)
-	return ack, ok
-}
 
 // ErrResent is in the [store.LostError] of a release that the client may have resent, so that its first copy may be
 // what has ended the lock.

@@ -1,5 +1,5 @@
 // Package contract has what a Locker and its built-in stores share beyond the public contract of package store:
-// the interfaces of their fast paths, and some errors.
+// some optional interfaces, and some errors.
 package contract
 
 import (

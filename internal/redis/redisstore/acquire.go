@@ -23,7 +23,7 @@ func (s *Store) Acquire(ctx context.Context, r store.Request) (store.Grant, erro
 	return s.acquire(ctx, r, askHolder)
 }
 
-// AcquireBeforeJoin implements [contract.HandOverQueue].
+// AcquireBeforeJoin is Acquire for a caller that joins the queue if it is refused. The refusal need not name the holder.
 func (s *Store) AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error) {
 	return s.acquire(ctx, r, leaveHolderToQueue)
 }

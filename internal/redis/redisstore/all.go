@@ -20,7 +20,10 @@ import (
 // probeKeys is how many keys must all be found on one server before an address counts as one.
 const probeKeys = 24
 
-// AcquireAll implements [contract.BatchAcquirer]. It runs one script for each slot of a Cluster or shard of a Ring.
+// AcquireAll takes the exclusive locks of leases with the settings of r, and returns their tokens. It returns
+// none, and has taken nothing, if one is held or they cannot share a command. prefix is where it may write keys of
+// its own for a moment. repeated reports whether a copy of the command may still run. It runs one script for each
+// slot of a Cluster or shard of a Ring.
 func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.Lease, prefix string) (tokens []fencing.Token, repeated bool, err error) {
 	groups := s.scriptGroups(ctx, leases)
 	if len(groups) > 1 && slices.ContainsFunc(leases, func(l store.Lease) bool { return s.Queue.Contended(l.Key) }) {
@@ -131,7 +134,8 @@ var errLeftToRelease = refusal.Unsent(errors.New("the lock needs a release of it
 // errMayBeReleased says that a batch has found a lock gone, perhaps by an earlier copy of itself.
 var errMayBeReleased = errors.New("the release may have been resent")
 
-// ReleaseAll implements [contract.BatchAcquirer].
+// ReleaseAll releases those of some exclusive locks that nobody waits for. It returns nil for each that it has
+// released. The others need a Release, and their errors tell whether this call may have released them all the same.
 func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 	results := slices.Repeat([]error{errLeftToRelease}, len(leases))
 	var runs []*invocation

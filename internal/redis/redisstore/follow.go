@@ -41,7 +41,7 @@ const (
 	maxSpread              = 100 * time.Millisecond
 )
 
-// Follower follows the lock of one key. Its methods are for one goroutine.
+// Follower follows the lock of one key. A candidate uses it as its [contract.Place]. Its methods are for one goroutine.
 type Follower struct {
 	s         *Store
 	key       string
@@ -69,7 +69,7 @@ type followers struct {
 func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(key) + "}:lead:" + key }
 
 // Follow begins to follow the lock of key. Close must end that.
-func (s *Store) Follow(key string) contract.Follower {
+func (s *Store) Follow(key string) *Follower {
 	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
 	s.followers.mu.Lock()
 	defer s.followers.mu.Unlock()

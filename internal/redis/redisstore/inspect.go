@@ -143,7 +143,7 @@ func (s *Store) Leader(ctx context.Context, key string) (store.Leader, error) {
 	return leader, err
 }
 
-// LeaderAndTTL implements [contract.LeaderFeed], by one command and with the permissions of a service.
+// LeaderAndTTL is Leader, and also returns what is left of the lease. It needs one command, and the permissions of a service.
 func (s *Store) LeaderAndTTL(ctx context.Context, key string) (store.Leader, time.Duration, error) {
 	c, ok := s.companions(key)
 	if !ok {

@@ -57,7 +57,7 @@ func (j *indexedJobs) reset() {
 	j.keys = nil
 }
 
-// IndexJob implements [contract.Surveyor].
+// IndexJob lets surveys find a job for about keep. It ignores failures.
 func (s *Store) IndexJob(ctx context.Context, prefix, key string, keep time.Duration) {
 	if !s.indexedJobs.add(prefix + key) {
 		return
@@ -68,14 +68,14 @@ func (s *Store) IndexJob(ctx context.Context, prefix, key string, keep time.Dura
 	}
 }
 
-// UnindexJob implements [contract.Surveyor].
+// UnindexJob undoes IndexJob.
 func (s *Store) UnindexJob(ctx context.Context, prefix, key string) {
 	s.indexedJobs.remove(prefix + key)
 	s.ordinary.Send(ctx, wire.New("zrem", keyspace.JobIndex(prefix), key))
 }
 
-// Ticks implements [contract.Survey].
-func (v *survey) Ticks(ctx context.Context) ([]string, error) {
+// Ticks is [Store.ListTicks] for the jobs that are known.
+func (v *Survey) Ticks(ctx context.Context) ([]string, error) {
 	index := keyspace.JobIndex(v.prefix)
 	indexed, err := bound.Run(ctx, func(ctx context.Context) ([]string, error) {
 		reply := v.s.fromPrimary(ctx, wire.New("zrange", index, 0, maxIndexedJobs-1))

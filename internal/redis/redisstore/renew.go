@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
@@ -23,12 +22,7 @@ func (s *Store) Renew(ctx context.Context, leases []store.Lease) []error {
 // knows nothing of the others: so a loss is believed only of a script's first key. The others are
 // asked for again, each alone.
 func (s *Store) RenewAndMeasure(ctx context.Context, leases []store.Lease) (results []error, overlong []int) {
-	var r renewal
-	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
-		r = s.renewAcknowledged(ctx, leases, ack)
-	} else {
-		r = s.renew(ctx, s.renewals, leases)
-	}
+	r := s.renew(ctx, s.renewals, leases)
 	return r.results, r.overlong
 }
 
@@ -95,9 +89,6 @@ func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
 // Extend sets what is left of the lease.
 func (s *Store) Extend(ctx context.Context, l store.Lease) error {
 	sent := clock.Early()
-	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
-		return s.failover.UnlessRestoring(l.Owner, sent, s.extendAcknowledged(ctx, l, ack))
-	}
 	return s.failover.UnlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
 }
 

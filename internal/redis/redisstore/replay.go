@@ -23,7 +23,7 @@ var (
 	errInTheWay   = errors.New("the key has a value that its owner may yet give back")
 )
 
-// RememberToken implements [contract.Restorer].
+// RememberToken notes a token that was drawn from the counter of key, so that later ones are greater on a new primary too.
 func (s *Store) RememberToken(key string, token fencing.Token, counterExpires bool) {
 	s.failover.Remember(failover.TokenWrite(key, token, counterExpires), s.failover.Changes())
 }

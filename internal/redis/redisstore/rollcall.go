@@ -58,7 +58,7 @@ type attendance struct {
 	attending bool
 }
 
-// Attend implements [contract.Surveyor].
+// Attend begins or ends answering roll calls, without network I/O.
 func (s *Store) Attend(attend bool) {
 	if attend {
 		s.listener.Use(rollChannel)

@@ -87,16 +87,8 @@ var (
 	_ store.RenewMeasurer = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
 
-	_ contract.HandOverQueue = (*Store)(nil)
-	_ contract.BriefReleaser = (*Store)(nil)
-	_ contract.BatchAcquirer = (*Store)(nil)
-	_ contract.Describer     = (*Store)(nil)
-	_ contract.BreakListener = (*Store)(nil)
-	_ contract.LeaderFeed    = (*Store)(nil)
-	_ contract.Connections   = (*Store)(nil)
-	_ contract.Restorer      = (*Store)(nil)
-	_ contract.Surveyor      = (*Store)(nil)
-	_ deadlock.Store         = (*Store)(nil)
+	_ contract.Describer = (*Store)(nil)
+	_ deadlock.Store     = (*Store)(nil)
 )
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
@@ -154,12 +146,6 @@ func (s *Store) Holding(locks bool) {
 	s.client.Keep(locks)
 	s.failover.Holding(locks)
 }
-
-// OneServer implements [contract.Connections].
-func (s *Store) OneServer() bool { return !s.traits.Kind.Sharded() }
-
-// SharesWrites implements [contract.Connections].
-func (s *Store) SharesWrites() bool { return s.traits.SharesWrites }
 
 // HeedsContext tells the Locker that it need not call from another goroutine.
 func (s *Store) HeedsContext() {}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -30,8 +29,8 @@ const (
 
 var errManyForeign = fmt.Errorf("only %d awaited locks of other libraries are read", maxForeign)
 
-// survey implements [contract.Survey].
-type survey struct {
+// Survey is the store's part of a holdfast.Survey. Its keys have their prefix.
+type Survey struct {
 	s      *Store
 	prefix string
 
@@ -47,13 +46,13 @@ type survey struct {
 	overflowed bool                     // a key was dropped, and no listing has had room since
 }
 
-// Survey implements [contract.Surveyor].
-func (s *Store) Survey(prefix string) contract.Survey {
-	return &survey{s: s, prefix: prefix, locks: make(map[string]role), jobs: make(map[string]clock.Instant)}
+// Survey begins a survey of the keys with a prefix, without network I/O.
+func (s *Store) Survey(prefix string) *Survey {
+	return &Survey{s: s, prefix: prefix, locks: make(map[string]role), jobs: make(map[string]clock.Instant)}
 }
 
-// Scan implements [contract.Survey].
-func (v *survey) Scan(ctx context.Context) (float64, error) {
+// Scan is holdfast.Survey.Scan.
+func (v *Survey) Scan(ctx context.Context) (float64, error) {
 	v.scanning.Lock()
 	defer v.scanning.Unlock()
 	resumed := len(v.pass.failed) > 0
@@ -76,7 +75,7 @@ func (v *survey) Scan(ctx context.Context) (float64, error) {
 }
 
 // examine remembers the locks and jobs among the keys of one SCAN.
-func (v *survey) examine(ctx context.Context, c wire.Server, keys []string) error {
+func (v *Survey) examine(ctx context.Context, c wire.Server, keys []string) error {
 	found := make(map[string]role)
 	var candidates, jobs []string
 	for _, key := range keys {
@@ -99,7 +98,7 @@ func (v *survey) examine(ctx context.Context, c wire.Server, keys []string) erro
 	return err
 }
 
-func (v *survey) remember(locks map[string]role, jobs []string) {
+func (v *Survey) remember(locks map[string]role, jobs []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for key, as := range locks {
@@ -117,8 +116,8 @@ func (v *survey) remember(locks map[string]role, jobs []string) {
 	}
 }
 
-// Locks implements [contract.Survey].
-func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map[string]bool, err error) {
+// Locks returns the locks that are known to be held, and which of their keys are leaders'. With an error some are missing.
+func (v *Survey) Locks(ctx context.Context) (held []store.LockState, leaders map[string]bool, err error) {
 	called, rollErr := v.callRoll(ctx)
 	v.mu.Lock()
 	known, overflowed := maps.Clone(v.locks), v.overflowed
@@ -139,7 +138,7 @@ func (v *survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 }
 
 // callRoll remembers the keys of a roll call. It returns no error if a scan has found what the roll call lacks.
-func (v *survey) callRoll(ctx context.Context) (map[string]role, error) {
+func (v *Survey) callRoll(ctx context.Context) (map[string]role, error) {
 	started := clock.Now()
 	called, err := v.s.callRoll(ctx, v.prefix)
 	v.remember(called, nil)
@@ -165,7 +164,7 @@ func (v *survey) callRoll(ctx context.Context) (map[string]role, error) {
 }
 
 // forgetFree forgets the keys that were read and are not held.
-func (v *survey) forgetFree(read []string, held []store.LockState) {
+func (v *Survey) forgetFree(read []string, held []store.LockState) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, key := range read {
@@ -181,7 +180,7 @@ func (v *survey) forgetFree(read []string, held []store.LockState) {
 
 // read returns those of some keys that are held, and forgets the others. It asks all servers at once, so that one that
 // hangs hides no other's locks.
-func (v *survey) read(ctx context.Context, known map[string]role) (held []store.LockState, err error) {
+func (v *Survey) read(ctx context.Context, known map[string]role) (held []store.LockState, err error) {
 	byServer, err := bound.Run(ctx, func(ctx context.Context) (map[any][]string, error) {
 		byServer := make(map[any][]string)
 		for key := range known {
@@ -227,7 +226,7 @@ func (s *Store) readLocks(ctx context.Context, keys []string) (held []store.Lock
 }
 
 // addForeign adds to held the awaited keys that another library holds.
-func (v *survey) addForeign(ctx context.Context, held []store.LockState, awaited []string) ([]store.LockState, error) {
+func (v *Survey) addForeign(ctx context.Context, held []store.LockState, awaited []string) ([]store.LockState, error) {
 	listed := make(map[string]bool, len(held))
 	for _, lock := range held {
 		listed[lock.Key] = true
@@ -249,7 +248,7 @@ func (v *survey) addForeign(ctx context.Context, held []store.LockState, awaited
 	return held, nil
 }
 
-// Deadlocks implements [contract.Survey].
-func (v *survey) Deadlocks(ctx context.Context, keys []string) ([][]deadlock.Edge, error) {
+// Deadlocks returns the cycles of waits among keys.
+func (v *Survey) Deadlocks(ctx context.Context, keys []string) ([][]deadlock.Edge, error) {
 	return v.s.cyclesAmong(ctx, keys, v.prefix)
 }

@@ -6,9 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/queue"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -26,28 +24,12 @@ const (
 // KeepsCompanions implements [contract.CompanionKeeper].
 func (s *Store) KeepsCompanions() {}
 
-// HasQueue implements [contract.HandOverQueue].
-func (s *Store) HasQueue(key string) bool { return keyspace.HasCompanions(key) }
-
-// Contended implements [contract.HandOverQueue].
-func (s *Store) Contended(key string) bool { return s.Queue.Contended(key) }
-
-// BusyQueue implements [contract.HandOverQueue].
+// BusyQueue reports whether callers without WithoutQueue hand the lock of key over among themselves, so that
+// polling would never find it free. It returns false if it cannot tell.
 func (s *Store) BusyQueue(ctx context.Context, key string) bool {
 	c, _ := s.companions(key)
 	reply, err := s.run(ctx, s.ordinary, queuedScript, repeatable, 2, key, c.Queue, identity.WithoutQueueSuffix)
 	return err == nil && reply == int64(1)
-}
-
-// Recheck implements [contract.HandOverQueue].
-func (s *Store) Recheck(key string) { s.Queue.Recheck(key) }
-
-// Join implements [contract.HandOverQueue].
-func (s *Store) Join(w contract.Waiter) contract.HandOverPlace {
-	return s.Queue.Join(queue.Waiter{
-		Lease: w.Lease, MaxWaiters: w.MaxWaiters, Terms: w.Terms, RenewsAfterHandOver: w.RenewsAfterHandOver,
-		Entry: queue.Entry{Fencing: w.Fencing, ClockFloor: w.ClockFloor, Holds: Holds(w.Holds)},
-	})
 }
 
 // Wait implements [queue.Server].
