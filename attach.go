@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Detach leaves the lock in the store for another goroutine or process, which takes it over by passing the value
@@ -22,7 +23,7 @@ func (k *Lock) Detach() error {
 	switch {
 	case k == nil || k.l == nil:
 		return ErrNotHeld
-	case k.l.features.attacher == nil:
+	case !supports[store.Attacher](k.l):
 		return invalid("Detach: on this store locks cannot change hands")
 	case k.root != nil:
 		return errSharedGrant("Detach", k)
@@ -46,7 +47,7 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	switch {
 	case err != nil:
 		return nil, err
-	case l.features.attacher == nil:
+	case !supports[store.Attacher](l):
 		return nil, invalid("Attach: on this store locks cannot change hands")
 	case !cfg.kind.Exclusive():
 		return nil, invalid("Attach: only an exclusive lock can change hands")

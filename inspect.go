@@ -112,7 +112,8 @@ func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
 }
 
 func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error) {
-	if err := l.checkInspector(ctx, what); err != nil {
+	inspector, err := need[store.Inspector](ctx, l, what)
+	if err != nil {
 		return LockInfo{}, err
 	}
 	full, err := l.config.fullKey(key)
@@ -123,7 +124,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	defer cancel()
 	var found store.LockState
 	err = refusal.Contain(func() (err error) {
-		found, err = l.features.inspector.Inspect(limited, full)
+		found, err = inspector.Inspect(limited, full)
 		return err
 	})
 	if err != nil {
@@ -131,22 +132,6 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	}
 	found.Key = full
 	return l.lockInfo(found), nil
-}
-
-func (l *Locker) checkInspector(ctx context.Context, method string) error {
-	err := l.check(ctx)
-	if err == nil && l.features.inspector == nil {
-		return unsupported(method)
-	}
-	return err
-}
-
-func (l *Locker) checkBreaker(ctx context.Context, method string) error {
-	err := l.check(ctx)
-	if err == nil && l.features.breaker == nil {
-		return unsupported(method)
-	}
-	return err
 }
 
 func (l *Locker) lockInfo(found store.LockState) LockInfo {
@@ -189,7 +174,7 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 // incomplete: if one master fails, List still asks the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
-		err := l.checkInspector(ctx, "List")
+		inspector, err := need[store.Inspector](ctx, l, "List")
 		switch {
 		case err != nil:
 		case pattern == "":
@@ -202,7 +187,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return
 		}
 		stopped := false
-		err = l.features.inspector.List(ctx, l.config.prefix, pattern, func(found store.LockState) bool {
+		err = inspector.List(ctx, l.config.prefix, pattern, func(found store.LockState) bool {
 			info := l.lockInfo(found)
 			if !strings.Contains(info.Key, holderKey) { // a key of ReleaseHolder is no lock of anybody's
 				stopped = !yield(info, nil)
@@ -235,7 +220,8 @@ func (c *config) setDescription(a contract.Description) {
 // writeLabels writes the labels of locks that have some, if the store does not keep them by itself. What cannot be
 // told is left out: only what Inspect shows depends on it.
 func (l *Locker) writeLabels(locks ...*Lock) {
-	if len(locks) == 0 || l.features.describer == nil {
+	describer, ok := l.store.(contract.Describer)
+	if len(locks) == 0 || !ok {
 		return
 	}
 	var all []contract.Described
@@ -245,7 +231,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 	l.group.Start(func() { // ends with describeTime
 		ctx, cancel := context.WithTimeout(l.open, describeTime)
 		defer cancel()
-		_ = refusal.Contain(func() error { l.features.describer.Describe(ctx, all); return nil })
+		_ = refusal.Contain(func() error { describer.Describe(ctx, all); return nil })
 	})
 }
 
@@ -259,7 +245,8 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
 // ErrUnavailable.
 func (l *Locker) Break(ctx context.Context, key, owner string) error {
-	if err := cmp.Or(checkOwner("Break", owner), l.checkBreaker(ctx, "Break")); err != nil {
+	_, err := need[store.Breaker](ctx, l, "Break")
+	if err := cmp.Or(checkOwner("Break", owner), err); err != nil {
 		return err
 	}
 	end := time.Now().Add(inspectLimit)
@@ -294,7 +281,7 @@ func (l *Locker) breakLease(ctx context.Context, lease Lease) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
 	defer l.turns.Wake(lease.Key)
-	return refusal.Contain(func() error { return l.features.breaker.Break(ctx, lease) })
+	return refusal.Contain(func() error { return l.store.(store.Breaker).Break(ctx, lease) })
 }
 
 // kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.
@@ -347,7 +334,7 @@ func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
 }
 
 func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
-	if err := l.checkBreaker(ctx, what); err != nil {
+	if _, err := need[store.Breaker](ctx, l, what); err != nil {
 		return err
 	}
 	var c config

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -53,7 +54,7 @@ func (k *Lock) Share(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case k.l.features.sharer == nil:
+	case !supports[store.Sharer](k.l):
 		return invalid("Share: this store cannot do that")
 	case k.root != nil:
 		return errSharedGrant("Share", k)

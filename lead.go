@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -271,7 +272,7 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 		return Leader{}, 0, err
 	}
 	full, err := cfg.fullKey(key)
-	if err != nil || l.features.leaders == nil {
+	if err != nil || !supports[store.LeaderReader](l) {
 		return Leader{}, 0, cmp.Or(err, invalid("Leader: this store cannot tell who leads"))
 	}
 	var leader Leader
@@ -280,7 +281,7 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 		if l.redis != nil {
 			leader, left, err = l.redis.LeaderAndTTL(ctx, full)
 		} else {
-			leader, err = l.features.leaders.Leader(ctx, full)
+			leader, err = l.store.(store.LeaderReader).Leader(ctx, full)
 		}
 		return err
 	}})

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -284,7 +285,7 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 // give it or root is lost. A second reader would have to queue behind a writer, which waits for root.
 func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 	c := call{op: opShare}
-	if a.l.features.sharer == nil || !a.completeCall(&c, clock.Early()) {
+	if !supports[store.Sharer](a.l) || !a.completeCall(&c, clock.Early()) {
 		return 0, nil
 	}
 	c.request.Owner = root.owner
@@ -307,15 +308,13 @@ func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 // them runs an older version or does not answer, or they cannot be counted; waiters that may not subscribe are then missed.
 // It returns ErrInvalid unless the store is one Redis or in memory, and ErrUnavailable if the store fails.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
-	if err := l.check(ctx); err != nil {
+	s, err := need[deadlock.Store](ctx, l, "Deadlocks")
+	if err != nil {
 		return nil, err
-	}
-	if l.features.deadlocks == nil {
-		return nil, unsupported("Deadlocks")
 	}
 	var found [][]deadlock.Edge
 	err = refusal.Contain(func() (err error) {
-		found, err = l.features.deadlocks.Deadlocks(ctx, l.config.prefix)
+		found, err = s.Deadlocks(ctx, l.config.prefix)
 		return err
 	})
 	if err != nil {
@@ -345,7 +344,8 @@ func deadlockWait(e deadlock.Edge) DeadlockWait {
 // probeForDeadlock has a wait looked at for a deadlock if its flow holds locks, and else returns nil.
 func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCauseFunc) *deadlock.Prober {
 	l, k := a.l, a.k
-	if l.features.deadlocks == nil || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
+	graph, ok := l.store.(deadlock.Store)
+	if !ok || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
 		return nil
 	}
 	owner := k.owner
@@ -379,7 +379,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	for _, h := range held {
 		w.Held = append(w.Held, deadlock.Lock{Key: h.key, Name: h.Key(), Owner: h.owner, Since: h.since, Context: h.ctx, Member: !h.kind().Exclusive()})
 	}
-	return deadlock.Start(l.open, l.features.deadlocks, &l.group, w) // ends with the wait
+	return deadlock.Start(l.open, graph, &l.group, w) // ends with the wait
 }
 
 // breakDeadlock breaks the lock of a record. It may go to the very flow that breaks it: that ends its
@@ -387,7 +387,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 func (l *Locker) breakDeadlock(r deadlock.Record, held []*Lock) error {
 	ctx, cancel := context.WithTimeout(l.open, attemptLimit)
 	defer cancel()
-	err := refusal.Contain(func() error { return l.features.deadlocks.BreakRecorded(ctx, r) })
+	err := refusal.Contain(func() error { return l.store.(deadlock.Store).BreakRecorded(ctx, r) })
 	for _, k := range held {
 		if k.owner == r.Owner && k.l != l {
 			k.l.verifyOwner(k.owner, true)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Schedule is the planned times of a job. The schedules of robfig/cron implement it.
@@ -156,11 +157,11 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 		return nil, err
 	}
 	listsAll := len(keys) == 0
-	if l.features.ticks == nil || (listsAll && l.features.tickLister == nil) {
+	if !supports[store.TickStore](l) || (listsAll && !supports[store.TickLister](l)) {
 		return nil, unsupported("Jobs")
 	}
 	tickHolders := make(map[string]string)
-	if l.features.inspector != nil {
+	if supports[store.Inspector](l) {
 		for info, err := range l.List(ctx, "?*"+tickInfix+"*") {
 			if err != nil {
 				return nil, err
@@ -169,7 +170,7 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 		}
 	}
 	return l.jobs(ctx, keys, tickHolders, func(ctx context.Context) ([]string, error) {
-		return l.features.tickLister.ListTicks(ctx, l.config.prefix)
+		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
 	})
 }
 
@@ -262,7 +263,7 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 	if !failure.Equal(attempted) {
 		info.LastFailure = failure
 	}
-	if l.features.leaders != nil {
+	if supports[store.LeaderReader](l) {
 		holder, err := l.Leader(ctx, key)
 		if err != nil && !errors.Is(err, ErrNotHeld) {
 			return JobInfo{}, false, err
@@ -278,11 +279,8 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 //
 // Errors: [ErrUnavailable]; [ErrInvalid], also for a store that cannot forget ticks.
 func (l *Locker) ForgetTick(ctx context.Context, key string) error {
-	if err := l.check(ctx); err != nil {
+	if _, err := need[store.TickForgetter](ctx, l, "ForgetTick"); err != nil {
 		return err
-	}
-	if l.features.tickForgetter == nil {
-		return unsupported("ForgetTick")
 	}
 	full, err := l.config.fullKey(key)
 	if err != nil {

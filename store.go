@@ -64,59 +64,22 @@ const (
 	KeptInFailover     = store.KeptInFailover     // it is kept as long as a majority keeps its data
 )
 
-// features are the optional interfaces of a Locker's store. Those that it lacks are nil or false.
-type features struct {
-	configurer store.Configurer
-	checker    store.CallChecker
-	guarantor  store.Guarantor
-	drainer    store.Drainer
-	awaiter    store.Awaiter
-	watcher    store.Watcher
-	sharer     store.Sharer
-	leaders    store.LeaderReader
-	ticks      store.TickStore
-	inspector  store.Inspector
-	breaker    store.Breaker
-	attacher   store.Attacher
-	sharder    store.Sharder
-	locator    store.Locator
-	measurer   store.RenewMeasurer
-
-	tickLister    store.TickLister
-	tickForgetter store.TickForgetter
-
-	kindAware, contextAware, selfCleaner, clockless bool
-
-	// Only built-in stores have these.
-	describer contract.Describer
-	deadlocks deadlock.Store
+// supports reports whether the Locker's store has the optional interface T.
+func supports[T any](l *Locker) bool {
+	_, ok := l.store.(T)
+	return ok
 }
 
-func featuresOf(s Store) (f features) {
-	f.configurer, _ = s.(store.Configurer)
-	f.checker, _ = s.(store.CallChecker)
-	f.guarantor, _ = s.(store.Guarantor)
-	f.drainer, _ = s.(store.Drainer)
-	f.awaiter, _ = s.(store.Awaiter)
-	f.watcher, _ = s.(store.Watcher)
-	f.sharer, _ = s.(store.Sharer)
-	f.leaders, _ = s.(store.LeaderReader)
-	f.ticks, _ = s.(store.TickStore)
-	f.tickLister, _ = s.(store.TickLister)
-	f.tickForgetter, _ = s.(store.TickForgetter)
-	f.inspector, _ = s.(store.Inspector)
-	f.breaker, _ = s.(store.Breaker)
-	f.attacher, _ = s.(store.Attacher)
-	f.sharder, _ = s.(store.Sharder)
-	f.locator, _ = s.(store.Locator)
-	f.measurer, _ = s.(store.RenewMeasurer)
-	_, f.clockless = s.(store.Clockless)
-	_, f.kindAware = s.(store.KindAware)
-	_, f.contextAware = s.(store.ContextAware)
-	_, f.selfCleaner = s.(store.SelfCleaner)
-	f.describer, _ = s.(contract.Describer)
-	f.deadlocks, _ = s.(deadlock.Store)
-	return f
+// need is [Locker.check] for a method that needs the optional interface T of the store, which it returns.
+func need[T any](ctx context.Context, l *Locker, method string) (s T, err error) {
+	if err := l.check(ctx); err != nil {
+		return s, err
+	}
+	s, ok := l.store.(T)
+	if !ok {
+		return s, unsupported(method)
+	}
+	return s, nil
 }
 
 // handsOver reports whether a release gives the lock of key straight to its next waiter. The waiters for other keys poll.
@@ -143,33 +106,33 @@ func (l *Locker) checkCall(cfg *config) error {
 
 // checkStore refuses what the store cannot keep.
 func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
-	if cfg.description != "" && l.features.inspector == nil {
+	if cfg.description != "" && !supports[store.Inspector](l) {
 		return unsupported("WithInspect, WithLabels")
 	}
 	findsDeadlocks := cfg.breakDeadlocks || (cfg.deadlockAfter != 0 && cfg.deadlockAfter != Unlimited)
-	if findsDeadlocks && l.features.deadlocks == nil {
+	if findsDeadlocks && !supports[deadlock.Store](l) {
 		return unsupported("WithDeadlockAfter, WithDeadlockBreak")
 	}
-	if !l.features.kindAware && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
+	if !supports[store.KindAware](l) && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
 		return CallSettings{Kind: cfg.kind}.Allow("this store")
 	}
-	err := l.features.checkCall(cfg.callSettings(ttl))
+	err := l.checkSettings(cfg.callSettings(ttl))
 	if err != nil {
 		return err
 	}
 	return l.checkGuarantees(cfg)
 }
 
-// checkCall asks the store whether it supports settings. Without a [store.CallChecker] its other interfaces decide.
-func (f *features) checkCall(settings CallSettings) error {
-	if f.checker != nil {
-		return f.checker.CheckCall(settings)
+// checkSettings asks the store whether it supports settings. Without a [store.CallChecker] its other interfaces decide.
+func (l *Locker) checkSettings(settings CallSettings) error {
+	if s, ok := l.store.(store.CallChecker); ok {
+		return s.CheckCall(settings)
 	}
 	supported := []string{"WithFencing", "WithMinHold"}
-	if f.awaiter == nil {
+	if !supports[store.Awaiter](l) {
 		supported = append(supported, "WithMaxWaiters")
 	}
-	if f.kindAware {
+	if supports[store.KindAware](l) {
 		supported = append(supported, "WithLimit", "WithPlaces", "Shared")
 	}
 	return settings.Allow("this store", supported...)
@@ -177,7 +140,7 @@ func (f *features) checkCall(settings CallSettings) error {
 
 // drain ends what the store does in the background.
 func (l *Locker) drain(limit time.Duration) {
-	if d := l.features.drainer; d != nil {
+	if d, ok := l.store.(store.Drainer); ok {
 		_ = refusal.Contain(func() error { d.Drain(limit); return nil })
 	}
 }
@@ -190,17 +153,10 @@ func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
 // locks through it.
 func (l *Locker) Store() Store { return l.store }
 
-// promised asks the store.
-func (l *Locker) promised(c CallSettings) (g Guarantees) {
-	s := l.features.guarantor
-	if s != nil && refusal.Contain(func() error { g = s.Guarantees(c); return nil }) != nil {
-		return Guarantees{}
+func (l *Locker) guarantees(cfg *config) (g Guarantees) {
+	if s, ok := l.store.(store.Guarantor); ok { // one that panics promises nothing
+		_ = refusal.Contain(func() error { g = s.Guarantees(cfg.callSettings(cfg.ttl)); return nil })
 	}
-	return g
-}
-
-func (l *Locker) guarantees(cfg *config) Guarantees {
-	g := l.promised(cfg.callSettings(cfg.ttl))
 	switch {
 	case cfg.source != nil:
 		g.Tokens = TokensCounter
@@ -290,7 +246,7 @@ func (l *Locker) run(c *call) (g Grant, err error) {
 	}
 	ctx := bound.New(c.caller, owner, c.stop, c.limit)
 	defer ctx.End()
-	if l.features.contextAware {
+	if _, ok := l.store.(store.ContextAware); ok {
 		g, err = l.ask(ctx, c)
 	} else {
 		g, err = l.askInGoroutine(ctx, *c)
@@ -311,7 +267,7 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 		case c.op == opOther:
 			err = c.other(ctx)
 		case c.op == opShare:
-			g, err = l.features.sharer.Share(ctx, r)
+			g, err = l.store.(store.Sharer).Share(ctx, r)
 		case c.op == opRelease && c.brief:
 			err = l.redis.ReleaseBrief(ctx, r.Lease)
 		case c.op == opRelease:
@@ -324,9 +280,9 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 			results, _ := l.askRenew(ctx, []Lease{r.Lease}, c.lock.acknowledgement())
 			err = results[0]
 		case c.op == opDetach:
-			err = l.features.attacher.Detach(ctx, r.Lease, c.lock.Claim().Owner)
+			err = l.store.(store.Attacher).Detach(ctx, r.Lease, c.lock.Claim().Owner)
 		case c.from != nil:
-			g, *c.from, err = l.features.attacher.Attach(ctx, r, *c.from)
+			g, *c.from, err = l.store.(store.Attacher).Attach(ctx, r, *c.from)
 		case c.place != nil:
 			g, err = c.place.Call(ctx)
 		case c.joins:
@@ -343,11 +299,11 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 // than their TTL.
 func (l *Locker) askRenew(ctx context.Context, leases []Lease, ack redisstore.Acknowledgement) (results []error, overlong []int) {
 	err := refusal.Contain(func() error {
-		switch {
+		switch s, measures := l.store.(store.RenewMeasurer); {
 		case ack.Replicas > 0:
 			results, overlong = l.redis.RenewAcknowledged(ctx, leases, ack)
-		case l.features.measurer != nil:
-			results, overlong = l.features.measurer.RenewAndMeasure(ctx, leases)
+		case measures:
+			results, overlong = s.RenewAndMeasure(ctx, leases)
 		default:
 			results = l.store.Renew(ctx, leases)
 		}
@@ -398,7 +354,7 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 		if err == nil && k.stage == gone && k.release.progress != releaseDone {
 			l.settleLost(k)
 		}
-	case c.op != opAcquire, errors.Is(err, ErrNotAcquired), err != nil && l.features.selfCleaner:
+	case c.op != opAcquire, errors.Is(err, ErrNotAcquired), err != nil && supports[store.SelfCleaner](l):
 	case err == nil && g.Owner != "":
 		l.settleOwner(c.request.Lease, g.Owner)
 	case k.stage == gone:
@@ -412,8 +368,8 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 
 // byServer splits things by the servers of their keys, so that one that hangs delays no other's.
 func byServer[T any](l *Locker, all []T, key func(T) string) (parts [][]T) {
-	s := l.features.sharder
-	if s == nil || l.oneServer() {
+	s, ok := l.store.(store.Sharder)
+	if !ok || l.oneServer() {
 		return [][]T{all}
 	}
 	leases := make([]Lease, len(all))

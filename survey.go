@@ -25,13 +25,11 @@ type Survey struct {
 
 // Survey begins a [Survey]. It returns ErrInvalid unless the store is one Redis.
 func (l *Locker) Survey() (*Survey, error) {
-	if err := l.check(context.Background()); err != nil {
+	s, err := need[*redisstore.Store](context.Background(), l, "Survey")
+	if err != nil {
 		return nil, err
 	}
-	if l.redis == nil {
-		return nil, unsupported("Survey")
-	}
-	return &Survey{l: l, store: l.redis.Survey(l.config.prefix)}, nil
+	return &Survey{l: l, store: s.Survey(l.config.prefix)}, nil
 }
 
 // Scan goes through the next 10,000 keys of each primary, which takes the server 10 to 20 ms, and remembers the locks and jobs among

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -86,7 +87,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	switch {
 	case err != nil:
 		return err
-	case l.features.ticks == nil:
+	case !supports[store.TickStore](l):
 		return invalid("OnSchedule, ForTick, EachTick: this store cannot remember ticks")
 	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
 		return ErrClosed
@@ -358,8 +359,8 @@ func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
 	if j.tick.IsZero() {
 		return r, j.skip("is not run: its first planned time has not come")
 	}
-	trustsClock := j.cfg.schedule != nil || (j.cfg.tickEvery > 0 && !j.l.features.clockless)
-	if trustsClock && j.l.features.tickForgetter != nil && r.last.After(j.horizon(r.now)) {
+	trustsClock := j.cfg.schedule != nil || (j.cfg.tickEvery > 0 && !supports[store.Clockless](j.l))
+	if trustsClock && supports[store.TickForgetter](j.l) && r.last.After(j.horizon(r.now)) {
 		own, err := j.read(ctx, j.full+ownRecordSuffix)
 		if err != nil {
 			return r, err
@@ -448,7 +449,7 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 		time.Sleep(schedule.Pause(n))
 	}
 	j.status.LastSuccess = j.tick
-	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
+	if j.cfg.schedule != nil && supports[store.TickForgetter](j.l) {
 		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}
 	j.index(ctx, keep)
@@ -485,7 +486,7 @@ func (j *job) recordAttemptSoon(ctx context.Context, r tickRecord) (stop func())
 // recordOnce makes one call of [store.TickStore.RecordTick].
 func (j *job) recordOnce(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
-		return j.l.features.ticks.RecordTick(ctx, key, tick, keep)
+		return j.l.store.(store.TickStore).RecordTick(ctx, key, tick, keep)
 	}})
 	return err
 }
@@ -494,7 +495,7 @@ func (j *job) recordOnce(ctx context.Context, key string, tick time.Time, keep t
 func (l *Locker) lastTick(ctx context.Context, key string, limit time.Duration) (time.Time, time.Time, error) {
 	var last, now time.Time
 	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
-		last, now, err = l.features.ticks.LastTick(ctx, key)
+		last, now, err = l.store.(store.TickStore).LastTick(ctx, key)
 		return err
 	}})
 	if err != nil {
@@ -506,7 +507,7 @@ func (l *Locker) lastTick(ctx context.Context, key string, limit time.Duration) 
 // forgetTick makes one call of [store.TickForgetter.ForgetTick].
 func (l *Locker) forgetTick(ctx context.Context, key string, from time.Time) error {
 	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
-		return l.features.tickForgetter.ForgetTick(ctx, key, from)
+		return l.store.(store.TickForgetter).ForgetTick(ctx, key, from)
 	}})
 	return err
 }

@@ -33,7 +33,7 @@ func (a *acquisition) queueKind() queueKind {
 	switch {
 	case a.follower != nil:
 		return leaderFeed
-	case a.l.features.awaiter != nil:
+	case supports[store.Awaiter](a.l):
 		return storeQueue
 	case a.k.config.polls():
 		return noQueue
@@ -138,7 +138,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 		return a.follower
 	case storeQueue:
 		a.queued = true
-		return &storePlace{store: l.features.awaiter, k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
+		return &storePlace{store: l.store.(store.Awaiter), k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
 	}
 	if turn := l.turns.Join(a.k.key, cfg.maxWaiters); turn != nil {
 		turn.Polls = kind == noQueue
