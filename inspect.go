@@ -122,11 +122,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	}
 	limited, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
-	var found store.LockState
-	err = refusal.Contain(func() (err error) {
-		found, err = inspector.Inspect(limited, full)
-		return err
-	})
+	found, err := refusal.Call(func() (store.LockState, error) { return inspector.Inspect(limited, full) })
 	if err != nil {
 		return LockInfo{}, withContext(ctx, unavailable(strings.ToLower(what), key, err))
 	}
@@ -262,9 +258,8 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	err = l.breakLease(limited, Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)})
-	var lost *LostError
-	switch {
-	case errors.As(err, &lost):
+	switch _, lost := errors.AsType[*LostError](err); {
+	case lost:
 		other := ""
 		if now.Owner != "" && now.Owner != owner {
 			other = fmt.Sprintf(", but by %q", now.Owner)

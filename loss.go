@@ -120,7 +120,7 @@ func (k *Lock) expiredError() *LostError {
 		err = fmt.Errorf("no answer to %d renewals", k.tries)
 	}
 	if err != nil {
-		err = opaqueContext{err}
+		err = opaqueContext(err)
 	}
 	return &LostError{Key: k.Key(), Reason: LostExpired, Err: err}
 }

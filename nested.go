@@ -312,11 +312,7 @@ func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err er
 	if err != nil {
 		return nil, err
 	}
-	var found [][]deadlock.Edge
-	err = refusal.Contain(func() (err error) {
-		found, err = s.Deadlocks(ctx, l.config.prefix)
-		return err
-	})
+	found, err := refusal.Call(func() ([][]deadlock.Edge, error) { return s.Deadlocks(ctx, l.config.prefix) })
 	if err != nil {
 		return nil, withContext(ctx, unavailable("look for deadlocks", l.config.prefix, err))
 	}

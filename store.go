@@ -155,7 +155,7 @@ func (l *Locker) Store() Store { return l.store }
 
 func (l *Locker) guarantees(cfg *config) (g Guarantees) {
 	if s, ok := l.store.(store.Guarantor); ok { // one that panics promises nothing
-		_ = refusal.Contain(func() error { g = s.Guarantees(cfg.callSettings(cfg.ttl)); return nil })
+		g, _ = refusal.Call(func() (Guarantees, error) { return s.Guarantees(cfg.callSettings(cfg.ttl)), nil })
 	}
 	switch {
 	case cfg.source != nil:
@@ -261,8 +261,8 @@ func (l *Locker) run(c *call) (g Grant, err error) {
 }
 
 // ask calls the store.
-func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
-	err = refusal.Contain(func() (err error) {
+func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
+	return refusal.Call(func() (g Grant, err error) {
 		switch r := c.request; {
 		case c.op == opOther:
 			err = c.other(ctx)
@@ -290,9 +290,8 @@ func (l *Locker) ask(ctx context.Context, c *call) (g Grant, err error) {
 		default:
 			g, err = l.store.Acquire(ctx, r)
 		}
-		return err
+		return g, err
 	})
-	return g, err
 }
 
 // askRenew renews leases. It returns one result for each, and the indexes of those that have more left

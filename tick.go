@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -203,7 +204,7 @@ func (j *job) acquire(ctx context.Context, key string, cfg *config) (*Lock, erro
 // skipIfHeld makes the error of an acquisition match ErrTickSkipped if somebody else has the lock.
 func skipIfHeld(err error) error {
 	if errors.Is(err, ErrUnavailable) {
-		return nestedSkip{err}
+		return nestedSkip(err)
 	}
 	if !errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrDeadlock) {
 		return err
@@ -234,7 +235,7 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 	}
 	err = j.attempt(ctx, r, fn)
 	if errors.Is(err, ErrTickSkipped) {
-		return nestedSkip{err}
+		return nestedSkip(err)
 	}
 	if err != nil {
 		return err
@@ -259,15 +260,9 @@ func (j *job) attempt(ctx context.Context, r tickRecord, fn func(context.Context
 	return err
 }
 
-// nestedSkip is an error that may match ErrTickSkipped because of another job. It hides
+// nestedSkip is for an error that may match ErrTickSkipped because of another job. It hides
 // that, and nothing else: this job has failed.
-type nestedSkip struct{ error }
-
-func (e nestedSkip) Is(target error) bool {
-	return target != ErrTickSkipped && errors.Is(e.error, target) //nolint:errorlint // as in all methods Is
-}
-
-func (e nestedSkip) As(target any) bool { return errors.As(e.error, target) }
+func nestedSkip(err error) error { return contract.Except(err, ErrTickSkipped) }
 
 // findTick reads the record, and sets j.tick by the server's clock at the time when Do was called.
 func (j *job) findTick(ctx context.Context) (tickRecord, error) {
@@ -417,7 +412,7 @@ func (j *job) retry(ctx context.Context, op string, try func() error) error {
 		}
 	}
 	if err != nil {
-		return nestedSkip{withContext(ctx, unavailable(op, j.key, err))} // the cause of ctx may be another job's skip
+		return nestedSkip(withContext(ctx, unavailable(op, j.key, err))) // the cause of ctx may be another job's skip
 	}
 	return nil
 }

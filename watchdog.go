@@ -362,7 +362,7 @@ func (l *Locker) retryRenewal(k *Lock, now clock.Instant, share float64, err err
 	k.extraForWrite().renewalErr = contract.MoreInformative(k.extraForRead().renewalErr, err)
 	pause := schedule.Jitter(int(k.tries), k.renewEvery()/8+1, k.renewEvery()/2+1, share)
 	l.renewBy(k, now.Add(max(min(pause, k.validUntil().Sub(now)/2), minRenewal)))
-	k.observeRenewal(now, opaqueContext{err})
+	k.observeRenewal(now, opaqueContext(err))
 }
 
 func (k *Lock) renewEvery() time.Duration { return k.config.renewalOf(k.ttl) }

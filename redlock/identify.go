@@ -127,7 +127,7 @@ func (t *redisTransport) prepareScripts(ctx context.Context) error {
 
 // refusesInfo reports whether err may be a refusal of INFO in particular.
 func refusesInfo(err error) bool {
-	return isReply(err) && !refusal.Passing(err) && !refusal.Has(err, "NOAUTH") && !refusal.Has(err, "WRONGPASS")
+	return refusal.IsReply(err) && !refusal.Passing(err) && !refusal.Has(err, "NOAUTH") && !refusal.Has(err, "WRONGPASS")
 }
 
 // explainInfo adds the remedy to the error of an INFO.

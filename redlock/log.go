@@ -41,13 +41,13 @@ func (n *node) logHealth(batch []*request) {
 	x, why, grants := &n.health, n.failure, false
 	for _, r := range batch {
 		grants = grants || r.op.grants()
-		if r.op.grants() && r.err != nil && (isReply(r.err) || isFinal(r.err)) && !refusal.Has(r.err, "WRONGTYPE") { // which is for one key
+		if r.op.grants() && r.err != nil && (refusal.IsReply(r.err) || isFinal(r.err)) && !refusal.Has(r.err, "WRONGTYPE") { // which is for one key
 			why = r.err
 		}
 	}
 	switch {
 	case why != nil:
-		x.failures, x.refuses = x.failures+1, isReply(why) || isFinal(why)
+		x.failures, x.refuses = x.failures+1, refusal.IsReply(why) || isFinal(why)
 		if !x.away && (x.failures > maxSenders || isFinal(why)) && clock.Now() >= x.next {
 			x.away, x.next = true, clock.Now().Add(logPause)
 			n.s.report(slog.LevelWarn, "an instance is away", slog.String("instance", n.name()), slog.Any("error", why))

@@ -101,7 +101,7 @@ func (h *hold) released(i int, r *request) {
 		p.maybeReleased = p.maybeReleased || r.mayHaveRun()
 		if p.failures++; !errors.Is(r.err, refusal.ErrClosed) { // any other refusal may end before the lease does
 			end := h.end
-			if p.Unsure && !p.Leaving.Definite() && !isReply(r.err) {
+			if p.Unsure && !p.Leaving.Definite() && !refusal.IsReply(r.err) {
 				end = end.Add(settle.MaxFreeze)
 			}
 			h.releaseAfter(i, schedule.Backoff(p.failures, firstRetry, maxRetry), end)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -42,9 +44,19 @@ func (e *NoAnswerError) Timeout() bool { return true }
 var ErrLogged = errors.New("see the log")
 
 // Invalid returns an error that matches [store.ErrInvalid], without repeating its text.
-func Invalid(format string, args ...any) error { return &invalidError{fmt.Sprintf(format, args...)} }
+func Invalid(format string, args ...any) error {
+	return plain.Reword(store.ErrInvalid, "holdfast: "+fmt.Sprintf(format, args...))
+}
 
-type invalidError struct{ text string }
+// Except returns an error that has the text of err, and matches all that err matches but for the hidden errors.
+func Except(err error, hidden ...error) error { return &exceptError{err, hidden} }
 
-func (e *invalidError) Error() string { return "holdfast: " + e.text }
-func (e *invalidError) Unwrap() error { return store.ErrInvalid }
+type exceptError struct {
+	error
+	hidden []error
+}
+
+func (e *exceptError) As(target any) bool { return errors.As(e.error, target) }
+func (e *exceptError) Is(target error) bool {
+	return !slices.Contains(e.hidden, target) && errors.Is(e.error, target)
+}

@@ -77,11 +77,7 @@ func Error(err error) error {
 	if err == nil {
 		return nil
 	}
-	before := err.Error()
-	if text := Text(before); text != before {
-		return &shown{text, err}
-	}
-	return err
+	return Reword(err, Text(err.Error()))
 }
 
 // echoedLogin matches a server's repetition of a command that has credentials in it.
@@ -93,15 +89,19 @@ const minSecret = 6
 // Hide is [Error], and also keeps credentials out of the text: secret, and all that a server repeats
 // of AUTH or HELLO, which may have come from a provider.
 func Hide(err error, secret string) error {
-	before := err.Error()
-	text := echoedLogin.ReplaceAllString(before, "$1 ***")
+	text := echoedLogin.ReplaceAllString(err.Error(), "$1 ***")
 	if len(secret) >= minSecret {
 		text = strings.ReplaceAll(text, secret, "***")
 	}
-	if text = Text(text); text != before {
-		return &shown{text, err}
+	return Reword(err, Text(text))
+}
+
+// Reword returns an error with this text that matches all that err matches. That is err itself if it has the text.
+func Reword(err error, text string) error {
+	if err != nil && err.Error() == text {
+		return err
 	}
-	return err
+	return &shown{text, err}
 }
 
 type shown struct {

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-go/holdfast/internal/plain"
 )
 
 // final is an error that waiting cannot heal.
@@ -41,6 +43,15 @@ func Contain(fn func() error) (err error) {
 	return fn()
 }
 
+// Call is [Contain] for code that returns a value.
+func Call[T any](fn func() (T, error)) (value T, err error) {
+	err = Contain(func() (err error) {
+		value, err = fn()
+		return err
+	})
+	return value, err
+}
+
 // Client is what the meaning of an error depends on.
 type Client struct {
 	Accepted  bool // the server has accepted its credentials before, so they may be in rotation
@@ -68,7 +79,7 @@ func (c Client) Grade(err error) error {
 	case Says(text, "WRONGTYPE"):
 		return Final(fmt.Errorf("the key, or one beside it, is data and no lock: %w", err))
 	case missingBasicCommand.MatchString(text):
-		return Final(&noKeysError{err})
+		return Final(explainNoKeys(err))
 	case lasting(text), wrongPassword(text) && !c.Accepted:
 		return Final(err)
 	}
@@ -78,14 +89,10 @@ func (c Client) Grade(err error) error {
 // missingBasicCommand matches the refusal of a command that every server with keys has.
 var missingBasicCommand = regexp.MustCompile(`(?i)^ERR unknown command .(eval|evalsha|get|getrange|set|pttl|scan|select|zrange)\b`)
 
-// noKeysError explains a missingBasicCommand. It omits the arguments that the server repeats, such as the text of a script.
-type noKeysError struct{ error }
-
-func (e *noKeysError) Unwrap() error { return e.error }
-
-func (e *noKeysError) Error() string {
-	text, _, _ := strings.Cut(e.error.Error(), ", with args")
-	return text + ": the address is that of a Sentinel, which needs a client for that (redis.NewFailoverClient), or the server has disabled the command"
+// explainNoKeys explains a missingBasicCommand. It omits the arguments that the server repeats, such as the text of a script.
+func explainNoKeys(err error) error {
+	text, _, _ := strings.Cut(err.Error(), ", with args")
+	return plain.Reword(err, text+": the address is that of a Sentinel, which needs a client for that (redis.NewFailoverClient), or the server has disabled the command")
 }
 
 var (
@@ -197,6 +204,12 @@ func Text(err error) (string, bool) {
 		return reply.Error(), true
 	}
 	return "", false
+}
+
+// IsReply reports whether err is the reply of a server, or of a proxy.
+func IsReply(err error) bool {
+	_, ok := Text(err)
+	return ok
 }
 
 // Says reports whether a server's error has this code: at its beginning, or inside the

@@ -147,15 +147,16 @@ type conn struct {
 }
 
 func (c *conn) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	var reply Reply
-	err := refusal.Contain(func() error {
-		reply = c.raw.Do(ctx, commandOf(cmd))
-		return nil
-	})
+	return replyOf(do(ctx, c.raw, cmd))
+}
+
+// do sends one command through the adapter, which may panic.
+func do(ctx context.Context, client Client, cmd wire.Command) Reply {
+	reply, err := refusal.Call(func() (Reply, error) { return client.Do(ctx, commandOf(cmd)), nil })
 	if err != nil {
-		return wire.Reply{Err: err}
+		reply.Err = err
 	}
-	return replyOf(reply)
+	return reply
 }
 
 func (c *conn) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
@@ -163,14 +164,10 @@ func (c *conn) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	for i, cmd := range cmds {
 		translated[i] = commandOf(cmd)
 	}
-	var results []Reply
-	err := refusal.Contain(func() error {
-		results = c.raw.DoAll(ctx, translated)
-		if len(results) != len(cmds) {
-			return fmt.Errorf("the client has returned %d replies for %d commands", len(results), len(cmds))
-		}
-		return nil
-	})
+	results, err := refusal.Call(func() ([]Reply, error) { return c.raw.DoAll(ctx, translated), nil })
+	if err == nil && len(results) != len(cmds) {
+		err = fmt.Errorf("the client has returned %d replies for %d commands", len(results), len(cmds))
+	}
 	if err != nil {
 		return wire.FailAll(len(cmds), err)
 	}
@@ -202,14 +199,7 @@ func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
 	if cmd.Name() == "asking" { // it would count for somebody else's command
 		return wire.Reply{}
 	}
-	var result Reply
-	err := refusal.Contain(func() error {
-		result = p.client.Do(ctx, commandOf(cmd))
-		return nil
-	})
-	if err != nil {
-		result.Err = err
-	}
+	result := do(ctx, p.client, cmd)
 	reply := replyOf(result)
 	reply.Resent = !result.SentOnce
 	_, connects := p.client.(Connector)

@@ -80,7 +80,7 @@ func (s *server) checkCluster(ctx context.Context) {
 	}
 	text, err := s.text(ctx, "cluster", "info")
 	if err != nil {
-		if _, refused := refusal.Text(err); !refused {
+		if !refusal.IsReply(err) {
 			s.fail(err)
 			return
 		}

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -70,27 +73,11 @@ func LongestName() string { return (&examination{id: rand.Text()}).keyName(maxKe
 
 // Run examines every server of the client, which it reaches through router. It fails only if it reaches none.
 func Run(ctx context.Context, client *route.Adapter, router *route.Router, settings Settings) ([]Finding, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutError{})
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &contract.NoAnswerError{Limit: timeout})
 	defer cancel()
 	x := &examination{client: client, router: router, Settings: settings, id: rand.Text()}
 	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, x.run(ctx) })
 	return x.result(cmp.Or(context.Cause(ctx), err))
-}
-
-type timeoutError struct{}
-
-func (timeoutError) Error() string { return "no answer within " + timeout.String() }
-func (timeoutError) Timeout() bool { return true }
-
-// unreachableError wraps the errors of all servers. Its text has no passwords; theirs may.
-type unreachableError struct {
-	texts []string
-	errs  []error
-}
-
-func (e *unreachableError) Unwrap() []error { return e.errs }
-func (e *unreachableError) Error() string {
-	return "no server could be reached: " + strings.Join(e.texts, "; ")
 }
 
 // examination is one Run.
@@ -232,5 +219,6 @@ func (x *examination) result(err error) ([]Finding, error) {
 	if len(errs) == 0 {
 		texts = append(texts, "the client knows none that is up")
 	}
-	return nil, &unreachableError{texts, errs}
+	// The texts have no passwords; those of the errors may.
+	return nil, plain.Reword(errors.Join(errs...), "no server could be reached: "+strings.Join(texts, "; "))
 }

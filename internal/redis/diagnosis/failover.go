@@ -110,8 +110,8 @@ func (s *server) recordKey(ctx context.Context) (key string, ok bool) {
 
 // recordFailed adds the finding for a command without which a Locker has no record.
 func (s *server) recordFailed(what string, err error, remedy string) {
-	switch _, refused := refusal.Text(err); {
-	case !refused:
+	switch {
+	case !refusal.IsReply(err):
 		s.fail(err)
 	case refusal.Passing(err) || refusal.Redirected(err):
 		s.unknown(checkFailover, s.why(err))

@@ -30,15 +30,13 @@ func (e *replyError) Error() string { return fmt.Sprintf("unexpected answer %v",
 
 // tried adds what came of trying something, unless it works, which it reports.
 func (s *server) tried(what string, level Level, means string, err error) bool {
-	var odd *replyError
-	_, refused := refusal.Text(err)
-	switch {
+	switch _, odd := errors.AsType[*replyError](err); {
 	case err == nil:
 		return true
 	case s.silent:
-	case refused:
+	case refusal.IsReply(err):
 		s.add(checkRights, level, "%s is refused (%s). %s%s", what, s.why(err), means, s.remedy(what, err))
-	case errors.As(err, &odd):
+	case odd:
 		s.add(checkRights, Warning, "%s: %s. %s", what, s.why(err), means)
 	default:
 		s.fail(err)

@@ -214,7 +214,7 @@ func setupAdvice(said string) string {
 // hello asks for what every user may know, since Redis 6.
 func (s *server) hello(ctx context.Context) {
 	reply := s.c.Send(ctx, wire.New("hello"))
-	if _, refused := refusal.Text(reply.Err); reply.Err != nil && !refused {
+	if reply.Err != nil && !refusal.IsReply(reply.Err) {
 		s.fail(reply.Err)
 		return
 	}
@@ -253,7 +253,7 @@ func (s *server) setting(ctx context.Context, field, name string) (value, why st
 	if err == nil {
 		return "", "CONFIG does not have " + name
 	}
-	if _, refused := refusal.Text(err); !refused {
+	if !refusal.IsReply(err) {
 		s.fail(err)
 		return "", "CONFIG GET " + name + " was not answered"
 	}

@@ -157,8 +157,7 @@ func (a *adapter) retired(ctx context.Context, server *redis.Client) bool {
 	limited, cancel := context.WithTimeout(ctx, slotlessTimeout)
 	defer cancel()
 	_, err := bound.Run(limited, func(ctx context.Context) (string, error) { return server.Ping(ctx).Result() })
-	_, refused := refusal.Text(err)
-	return err != nil && !refused
+	return err != nil && !refusal.IsReply(err)
 }
 
 // slotless reports whether a Cluster client routes no key to server. It uses the layout that the client has loaded.

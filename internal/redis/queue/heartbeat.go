@@ -118,8 +118,8 @@ func (q *Queue) send(keyQueues []*keyQueue) {
 	q.mu.Unlock()
 	ctx, cancel := context.WithTimeout(q.ctx, heartbeatLimit)
 	defer cancel()
-	var kept []Kept
-	if err := refusal.Contain(func() error { kept = q.server.Keep(ctx, batches); return nil }); err != nil {
+	kept, err := refusal.Call(func() ([]Kept, error) { return q.server.Keep(ctx, batches), nil })
+	if err != nil {
 		kept = slices.Repeat([]Kept{{Err: err}}, len(batches))
 	}
 	q.mu.Lock()

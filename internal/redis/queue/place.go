@@ -118,8 +118,8 @@ func (p *Place) Call(ctx context.Context) (store.Grant, error) {
 	c.Ticket = p.ticket
 	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil
 	q.mu.Unlock()
-	var a Answer
-	if err := refusal.Contain(func() error { a = q.server.Wait(ctx, c); return nil }); err != nil {
+	a, err := refusal.Call(func() (Answer, error) { return q.server.Wait(ctx, c), nil })
+	if err != nil {
 		a.Err = err
 	}
 	q.mu.Lock()

@@ -187,7 +187,7 @@ func (s *Store) isOneServer(ctx context.Context, prefix string) bool {
 		deleted = s.ordinary.SendAll(ctx, deletes)
 		err = wire.FirstError(deleted)
 	}
-	if _, refused := refusal.Text(err); err != nil && (!refused || refusal.Passing(err)) {
+	if err != nil && (!refusal.IsReply(err) || refusal.Passing(err)) {
 		return false // for this time
 	}
 	one := !slices.ContainsFunc(deleted, func(r wire.Reply) bool { return r.Int() != 1 })

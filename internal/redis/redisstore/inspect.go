@@ -74,7 +74,7 @@ func (s *Store) fromPrimary(ctx context.Context, read wire.Command) wire.Reply {
 // value returns what readValue has read of a lock's value, or "" if there is none, as read.lua does.
 // Longer data is cut, and so is never taken for an owner.
 func (s *Store) value(ctx context.Context, read wire.Reply, key string) (string, error) {
-	if _, refused := refusal.Text(read.Err); refused && !isData(read.Err) {
+	if refusal.IsReply(read.Err) && !isData(read.Err) {
 		read = s.fromPrimary(ctx, wire.New("get", key))
 	}
 	value := read.Text()

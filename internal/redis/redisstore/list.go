@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -160,7 +159,6 @@ func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (h
 	for i, key := range keys {
 		left, isLock := lefts[key]
 		err := cmp.Or(values[i].Err, left.Err)
-		_, refused := refusal.Text(err)
 		switch {
 		case err == nil:
 			if isLock && left.TTL() != gone {
@@ -171,7 +169,7 @@ func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (h
 				held = append(held, store.LockState{Key: key, Holders: holders})
 			}
 		case isNoLock(err):
-		case !refused:
+		case !refusal.IsReply(err):
 			return nil, nil, err
 		case unread == nil:
 			unread = fmt.Errorf("%q: %w", key, err)
@@ -223,7 +221,7 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 	}
 	replies := from.SendAll(ctx, append(cmds, readTime(awaited[0].Key)))
 	err := wire.FirstError(replies)
-	if _, refused := refusal.Text(err); err != nil && !refused {
+	if err != nil && !refusal.IsReply(err) {
 		return err
 	}
 	now := time.UnixMicro(replies[len(awaited)].Int())
@@ -234,7 +232,4 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 }
 
 // isNoLock reports whether err is the reply for a key that is no string, or has gone to another server.
-func isNoLock(err error) bool {
-	text, _ := refusal.Text(err)
-	return slices.ContainsFunc([]string{"WRONGTYPE", "MOVED", "ASK"}, func(code string) bool { return refusal.Says(text, code) })
-}
+func isNoLock(err error) bool { return isData(err) || refusal.Redirected(err) }

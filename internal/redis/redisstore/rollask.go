@@ -156,7 +156,7 @@ func (s *Store) countSubscribers(ctx context.Context) (a audience, err error) {
 	for _, c := range primaries {
 		replies := c.SendAll(ctx, []wire.Command{wire.New("pubsub", "numsub", rollChannel), wire.New("info", "replication")})
 		n, _ := strconv.Atoi(replies[0].Hash()[rollChannel])
-		if _, refused := refusal.Text(replies[0].Err); refused { // PUBLISH counts too many rather than too few
+		if refusal.IsReply(replies[0].Err) { // PUBLISH counts too many rather than too few
 			replies[0] = c.Send(ctx, wire.New("publish", rollChannel, ""))
 			n = int(replies[0].Int())
 		}

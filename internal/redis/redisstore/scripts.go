@@ -145,8 +145,7 @@ func (s *Store) runBatch(ctx context.Context, b batch, groups [][]int, text bool
 			unknown = append(unknown, g)
 			continue
 		}
-		_, refused := refusal.Text(err)
-		apart := len(g) > 1 && (isSplit(err) || refused && !refusal.Passing(err))
+		apart := len(g) > 1 && (isSplit(err) || (refusal.IsReply(err) && !refusal.Passing(err)))
 		if err = s.grade(err); len(replies) != len(g) {
 			replies, err = make([]any, len(g)), cmp.Or(err, errors.New("script: wrong number of answers"))
 		}

@@ -151,16 +151,12 @@ func (s *Store) Holding(locks bool) {
 func (s *Store) HeedsContext() {}
 
 // ServerOf returns what stands for the server of key, or nil: keys whose server is not known go together.
-func (s *Store) ServerOf(ctx context.Context, key string) (server any) {
-	if s.traits.Kind.Sharded() {
-		_ = refusal.Contain(func() error { // a client that panics here does so in the call, too
-			client, err := s.client.ServerOf(ctx, key)
-			if err == nil {
-				server = client
-			}
-			return err
-		})
+func (s *Store) ServerOf(ctx context.Context, key string) any {
+	if !s.traits.Kind.Sharded() {
+		return nil
 	}
+	// A client that panics here does so in the call, too.
+	server, _ := refusal.Call(func() (wire.Server, error) { return s.client.ServerOf(ctx, key) })
 	return server
 }
 
