@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -397,12 +398,7 @@ func (l *Locker) setValidity(k *Lock, until clock.Instant) {
 }
 
 // wakeWatchdog makes the watchdog look again.
-func (l *Locker) wakeWatchdog() {
-	select {
-	case l.watch.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *Locker) wakeWatchdog() { notify.Wake(l.watch.wake) }
 
 // tryLimit bounds a call for a held lock by half of its validity: one lost reply must not cost the lock.
 func (k *Lock) tryLimit(now clock.Instant) time.Duration {

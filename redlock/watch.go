@@ -2,7 +2,6 @@ package redlock
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
@@ -38,39 +37,32 @@ func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
 	}
 }
 
-// subscriptions are those to one instance.
-type subscriptions struct {
-	listener *listen.Listener
-	wakes    sync.Map // *func() by channel: of its latest watch, as an earlier one is about to be stopped
-}
-
-// init prepares for subscriptions, which end with Close.
-func (u *subscriptions) init(s *quorumStore, server wire.Subscriber, client wire.Traits, grade func(error) error) {
+// listen prepares for subscriptions, which end with Close.
+func (t *redisTransport) listen(client wire.Traits) {
 	wake := func(channel string) {
-		if wake, ok := u.wakes.Load(channel); ok {
+		if wake, ok := t.wakes.Load(channel); ok {
 			(*wake.(*func()))()
 		}
 	}
-	u.listener = listen.New(listen.Config{
+	server, _ := t.router.Subscriber(t.s.open, "") // there is only one
+	t.listener = listen.New(listen.Config{
 		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return server, false, nil },
 		Message:    func(channel, _ string) { wake(channel) },
 		Subscribed: wake, // a release may have been missed
-		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(grade(err)) },
+		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(t.grade(err)) },
 		KeepUnused: client.KeepsConns,
-		Group:      &s.group,
+		Disabled:   client.NoPubSub,
+		Group:      &t.s.group,
 	})
-	if client.NoPubSub {
-		u.listener.Disable()
-	}
-	context.AfterFunc(s.open, u.listener.Close)
+	context.AfterFunc(t.s.open, t.listener.Close)
 }
 
-func (u *subscriptions) watch(key string, wake func()) (stop func()) {
+func (t *redisTransport) watch(key string, wake func()) (stop func()) {
 	channel := channelOf(key)
-	u.wakes.Store(channel, &wake)
-	u.listener.Use(channel)
+	t.wakes.Store(channel, &wake)
+	t.listener.Use(channel)
 	return func() {
-		u.wakes.CompareAndDelete(channel, &wake)
-		u.listener.Leave(channel)
+		t.wakes.CompareAndDelete(channel, &wake)
+		t.listener.Leave(channel)
 	}
 }

@@ -1,5 +1,5 @@
 // Package notify runs callbacks in order on a goroutine of their own, so that no observer and no log handler can
-// delay a renewal or a loss.
+// delay a renewal or a loss. [Wake] notifies a goroutine.
 package notify
 
 import (
@@ -69,4 +69,12 @@ func (q *Queue) runNext() (ran bool) {
 	}()
 	fn()
 	return true
+}
+
+// Wake sends on a channel with room for one element, unless its receiver has yet to take the previous one.
+func Wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -114,7 +115,8 @@ func (s *Settler) Add(e Entry) {
 		s.patient++
 	}
 	s.open.Add(&e)
-	if s.rouse(); !s.running {
+	notify.Wake(s.wake)
+	if !s.running {
 		s.running = true
 		s.config.Group.Start(s.work) // ends when nothing is open and nothing under way
 	}
@@ -138,14 +140,7 @@ func (s *Settler) Finish(end clock.Instant) {
 		}
 	}
 	s.open.MovedAll()
-	s.rouse()
-}
-
-func (s *Settler) rouse() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	notify.Wake(s.wake)
 }
 
 func (s *Settler) work() {
@@ -211,7 +206,7 @@ func (s *Settler) start(r *round) {
 	}
 	if r.flying == 0 {
 		delete(s.rounds, r.server)
-		s.rouse()
+		notify.Wake(s.wake)
 	}
 }
 
@@ -252,7 +247,7 @@ func (s *Settler) try(r *round, e *Entry) {
 	}
 	if s.goesOn(r, e, answered, err) {
 		s.open.Add(e)
-		s.rouse()
+		notify.Wake(s.wake)
 	} else {
 		s.endPatience(e)
 	}

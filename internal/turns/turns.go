@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -88,10 +89,7 @@ func (s *Turns) Wake(key string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if q := s.queues[key]; q != nil {
-		select {
-		case q.waiters[0].wake <- struct{}{}:
-		default:
-		}
+		notify.Wake(q.waiters[0].wake)
 	}
 }
 

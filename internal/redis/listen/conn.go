@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -101,14 +102,7 @@ func (l *Listener) start(c *conn, run func() error) {
 // send queues a change; Listener.mu is held.
 func (c *conn) send(ch change) {
 	c.changes = append(c.changes, ch)
-	notify(c.wake)
-}
-
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	notify.Wake(c.wake)
 }
 
 // awaitReply waits for a confirmation, at most for limit, and returns how long it has waited.
@@ -180,7 +174,7 @@ func (l *Listener) read(c *conn, ps wire.PubSub) error {
 			c.heardAt, c.misses = clock.Early(), 0
 			l.mu.Unlock()
 		case strings.HasSuffix(m.Kind, "subscribe"):
-			notify(c.replied)
+			notify.Wake(c.replied)
 			if l.confirmed(c, m) {
 				l.config.Subscribed(m.Channel)
 			}

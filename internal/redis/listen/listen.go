@@ -45,6 +45,8 @@ type Config struct {
 	Passenger string
 	// KeepUnused makes all channels stay without users, and so their connections. One with maxUnused of them is replaced.
 	KeepUnused bool
+	// Disabled makes the Listener behave as if subscriptions were always refused.
+	Disabled bool
 	// Group counts the goroutines.
 	Group *group.Group
 }
@@ -82,6 +84,9 @@ func (ch *channel) hasExpired(now clock.Instant) bool {
 func New(config Config) *Listener {
 	l := &Listener{config: config, quietLimit: minQuietLimit, channels: make(map[string]*channel), conns: make(map[wire.Subscriber]*conn)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
+	if config.Disabled {
+		l.refused = math.MaxInt64
+	}
 	return l
 }
 
@@ -131,13 +136,6 @@ func (l *Listener) Refused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.refused != 0 && clock.Early() < l.refused
-}
-
-// Disable makes the Listener behave as if subscriptions were always refused.
-func (l *Listener) Disable() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.refused = math.MaxInt64
 }
 
 // ResubscribeIfSilent replaces the connection of a channel, unless a message arrives on it soon.

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -178,9 +179,4 @@ func (p *Place) setQueued(queued bool) {
 	}
 }
 
-func (p *Place) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
+func (p *Place) wakeUp() { notify.Wake(p.wake) }

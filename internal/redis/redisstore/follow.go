@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -273,10 +274,7 @@ func (set *followers) tell(channel, text string) {
 		switch {
 		case !isHeartbeat:
 			f.stale, f.spread = true, min(time.Duration(receivers)*time.Millisecond/attemptsPerMillisecond, maxSpread)
-			select {
-			case f.changed <- struct{}{}:
-			default:
-			}
+			notify.Wake(f.changed)
 		case owner == f.leader:
 			f.dropHeartbeat()
 			f.heartbeat <- time.Duration(ms) * time.Millisecond

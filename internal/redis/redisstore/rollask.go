@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -248,10 +249,7 @@ func (all *rolls) receive(text string) {
 	r.add(a.Holds, roleHeld)
 	r.answers++
 	r.omitted += a.Omitted
-	select {
-	case r.arrived <- struct{}{}:
-	default:
-	}
+	notify.Wake(r.arrived)
 }
 
 func (r *roll) add(keys [][]byte, as role) {

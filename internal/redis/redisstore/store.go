@@ -103,11 +103,8 @@ func New(ctx context.Context, adapter *route.Adapter, g *group.Group, events Eve
 	s.Queue = queue.New(ctx, s, g, events.Failing)
 	s.listener = listen.New(listen.Config{
 		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel,
-		KeepUnused: s.traits.KeepsConns, Group: g,
+		KeepUnused: s.traits.KeepsConns, Disabled: s.traits.NoPubSub, Group: g,
 	})
-	if s.traits.NoPubSub {
-		s.listener.Disable()
-	}
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
 }
