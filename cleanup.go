@@ -24,7 +24,7 @@ func (l *Locker) settleUnknown(k *Lock, deleted bool) {
 // kept. That does not revive the lock, and must keep nobody out. But the holder has the margin to stop,
 // as when the key ends by itself. l.mu is held.
 func (l *Locker) settleLost(k *Lock) {
-	stopped := k.validUntil().Add(k.config.marginOf(k.ttl))
+	stopped := k.validUntil().Add(k.config.MarginOf(k.ttl))
 	l.settler.Add(settle.Entry{Lease: k.longestLease(), Delay: max(0, stopped.Sub(clock.Now())), Answered: k.cleaned})
 }
 

@@ -73,7 +73,7 @@ func (l *Locker) Close() error {
 	byMargin, names := make(map[time.Duration][]*Lock), []*Lock(nil)
 	for _, k := range locks {
 		l.drop(k, over)
-		if margin := k.config.marginOf(k.ttl); k.config.internal {
+		if margin := k.config.MarginOf(k.ttl); k.config.internal {
 			names = append(names, k)
 		} else {
 			byMargin[margin] = append(byMargin[margin], k)
@@ -137,7 +137,7 @@ func (l *Locker) renewNameLocks(names, locks []*Lock) {
 	for _, name := range names {
 		lease := Lease{Key: name.key, Owner: name.owner, TTL: closeLimit}
 		for _, k := range locks {
-			lease.TTL = max(lease.TTL, k.config.margin)
+			lease.TTL = max(lease.TTL, k.config.Margin)
 		}
 		l.group.Start(func() { // ends within maxGrace
 			ctx, cancel := context.WithTimeout(context.Background(), maxGrace)
@@ -171,10 +171,10 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	switch {
 	case now >= end:
 		err = unavailable("release", k.Key(), &contract.NoAnswerError{Limit: closeLimit})
-	case k.config.margin > maxGrace:
-		lease.TTL = max(start.Add(k.config.margin), k.keepUntil(), now.Add(minTTL)).Sub(now)
+	case k.config.Margin > maxGrace:
+		lease.TTL = max(start.Add(k.config.Margin), k.keepUntil(), now.Add(minTTL)).Sub(now)
 		_, _ = l.run(&call{op: opExtend, request: Request{Lease: lease}, lock: k, caller: l.open, limit: end.Sub(now)}) // else it has its TTL
-		err = unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, and has WithMargin(%v) to do so", k.config.margin))
+		err = unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, and has WithMargin(%v) to do so", k.config.Margin))
 	default:
 		if !k.config.internal {
 			l.warnings.warn(k, "Close releases a lock whose holder has not finished", fmt.Errorf("it had %v; WithMargin gives more", now.Sub(start).Round(time.Millisecond)))

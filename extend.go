@@ -49,7 +49,7 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 		return invalid("nil context")
 	}
 	if ctx.Err() != nil || !k.l.waitFor(ctx, k.startExtend) {
-		return withContext(ctx, unavailable(verb, k.Key(), errInterrupted))
+		return failed(ctx, verb, k.Key(), errInterrupted)
 	}
 	defer k.endExtend()
 	for n := 1; ; n++ {
@@ -67,11 +67,11 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 			if held := k.heldError(verb); held != nil {
 				return held
 			}
-			return withContext(ctx, unavailable(verb, k.Key(), err))
+			return failed(ctx, verb, k.Key(), err)
 		}
 		// Not beyond the end of validity, which the next look will find.
 		if !bound.Sleep(ctx, min(schedule.Pause(n), k.validUntil().Sub(clock.Now()))) {
-			return withContext(ctx, unavailable(verb, k.Key(), err))
+			return failed(ctx, verb, k.Key(), err)
 		}
 	}
 }

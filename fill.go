@@ -149,7 +149,7 @@ func (f *fill[T]) waitError(ctx context.Context) error {
 	if refusal := f.local.refusal.Load(); refusal != nil {
 		return withContext(ctx, *refusal)
 	}
-	return withContext(ctx, unavailable("acquire", f.key, &contract.NoAnswerError{Limit: clock.Now().Sub(f.start)}))
+	return failed(ctx, "acquire", f.key, &contract.NoAnswerError{Limit: clock.Now().Sub(f.start)})
 }
 
 // recordReply keeps the result of an acquisition for those who wait in memory. The error of one that its caller's

@@ -120,13 +120,13 @@ func (h *heldLock) Holding() (contract.Holding, bool) {
 	}
 	holding := contract.Holding{
 		Lease: k.lease(), Slots: k.Slots(), CounterExpires: cfg.counterExpires, Since: k.since, Restorable: !cfg.withoutQueue && !k.broken,
-		LeastLeft: cfg.validity(k.ttl) - k.renewEvery(),
+		LeastLeft: cfg.Validity(k.ttl) - k.renewEvery(),
 	}
 	switch {
 	case k.extraForRead().extending: // the former primary may yet confirm it
 		holding.Lease = k.longestLease()
 	case cfg.noRenewal:
-		holding.TTL = left + k.ttl - cfg.validity(k.ttl)
+		holding.TTL = left + k.ttl - cfg.Validity(k.ttl)
 	}
 	sharing := holding.Shared && !cfg.kind.Shared && k.membership().claim.Token == 0 // it has no readers' token yet
 	if cfg.fencing && !sharing {

@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -124,7 +123,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	defer cancel()
 	found, err := refusal.Call(func() (store.LockState, error) { return inspector.Inspect(limited, full) })
 	if err != nil {
-		return LockInfo{}, withContext(ctx, unavailable(strings.ToLower(what), key, err))
+		return LockInfo{}, failed(ctx, strings.ToLower(what), key, err)
 	}
 	found.Key = full
 	return l.lockInfo(found), nil
@@ -191,7 +190,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return !stopped
 		})
 		if err != nil && !stopped {
-			yield(LockInfo{}, withContext(ctx, unavailable("list", pattern, err)))
+			yield(LockInfo{}, failed(ctx, "list", pattern, err))
 		}
 	}
 }
@@ -209,8 +208,7 @@ func (c *config) describeLeader() {
 // setDescription stores a, and records in it whether the lock draws a token from the counter beside it.
 func (c *config) setDescription(a contract.Description) {
 	a.NoToken = !c.fencing || c.source != nil
-	text, _ := json.Marshal(a) // strings and numbers
-	c.description = string(text)
+	c.description = a.String()
 }
 
 // writeLabels writes the labels of locks that have some, if the store does not keep them by itself. What cannot be
@@ -258,17 +256,14 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	err = l.breakLease(limited, Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)})
-	switch _, lost := errors.AsType[*LostError](err); {
-	case lost:
+	if _, lost := errors.AsType[*LostError](err); lost {
 		other := ""
 		if now.Owner != "" && now.Owner != owner {
 			other = fmt.Sprintf(", but by %q", now.Owner)
 		}
 		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, plain.Short(owner), other, ErrNotHeld)
-	case err != nil:
-		return withContext(ctx, unavailable("break", key, err))
 	}
-	return nil
+	return failed(ctx, "break", key, err)
 }
 
 // breakLease takes a lock away, within inspectLimit, and returns the store's error.
@@ -342,7 +337,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	case l.takingName <- struct{}{}:
 		defer func() { <-l.takingName }()
 	case <-ctx.Done():
-		return withContext(ctx, unavailable("use the name", holder, errNotAsked))
+		return failed(ctx, "use the name", holder, errNotAsked)
 	}
 	l.mu.Lock()
 	known := l.nameLocks[holder]
@@ -405,7 +400,7 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 			case err == nil:
 				n++
 			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
-				return n, withContext(ctx, unavailable("break", info.Key, err))
+				return n, failed(ctx, "break", info.Key, err)
 			}
 		}
 	}

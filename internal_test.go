@@ -207,7 +207,7 @@ func TestDefaults(t *testing.T) {
 	require.Equal(t, 30*time.Second, c.ttl)
 	require.Negative(t, c.wait)
 	require.Equal(t, 10*time.Second, c.renewalOf(c.ttl))
-	require.Equal(t, 3*time.Second, c.marginOf(c.ttl))
+	require.Equal(t, 3*time.Second, c.MarginOf(c.ttl))
 	require.Equal(t, 10*time.Minute, c.maxHoldOf(c.ttl))
 	require.Equal(t, time.Hour, c.maxHoldOf(time.Hour), "the TTL, if that is longer")
 	require.False(t, c.noRenewal || c.fencing)
@@ -232,9 +232,9 @@ func TestTTL(t *testing.T) {
 			c := resolved(t, WithTTL(d))
 			require.Equal(t, d, c.ttl)
 			require.GreaterOrEqual(t, time.Duration(clock.Millis(d))*time.Millisecond, d)
-			require.Positive(t, c.validity(d))
-			require.Less(t, c.validity(d), d)
-			require.Less(t, c.renewalOf(d), c.validity(d))
+			require.Positive(t, c.Validity(d))
+			require.Less(t, c.Validity(d), d)
+			require.Less(t, c.renewalOf(d), c.Validity(d))
 		})
 	}
 }
@@ -266,8 +266,8 @@ func TestMargin(t *testing.T) {
 	requireInvalid(t, nil, WithTTL(time.Second), WithMargin(988*time.Millisecond))
 	requireInvalid(t, words("WithMargin(988ms)", "WithTTL(1s)"), WithTTL(time.Second), WithMargin(988*time.Millisecond), WithoutRenewal())
 	c := resolved(t, WithTTL(time.Second), WithMargin(988*time.Millisecond-1), WithoutRenewal())
-	require.Equal(t, time.Duration(1), c.validity(c.ttl))
-	require.Zero(t, resolved(t, WithMargin(0)).marginOf(time.Second), "0 is none, not the default")
+	require.Equal(t, time.Duration(1), c.Validity(c.ttl))
+	require.Zero(t, resolved(t, WithMargin(0)).MarginOf(time.Second), "0 is none, not the default")
 	requireInvalid(t, words("WithMargin"), WithMargin(Unlimited))
 }
 
@@ -361,12 +361,12 @@ func FuzzMillis(f *testing.F) {
 // withMargin returns the default settings with a margin.
 func withMargin(margin time.Duration) *config {
 	c := defaults()
-	c.margin = margin
+	c.Margin = margin
 	return &c
 }
 
 // validityOf is the validity of a lease by default settings but for the margin.
-func validityOf(d, margin time.Duration) time.Duration { return withMargin(margin).validity(d) }
+func validityOf(d, margin time.Duration) time.Duration { return withMargin(margin).Validity(d) }
 
 // The arithmetic, written out.
 func TestValidity(t *testing.T) {
@@ -377,19 +377,19 @@ func TestValidity(t *testing.T) {
 		{time.Second, 988 * time.Millisecond, 12 * time.Millisecond, 0},
 		{time.Second, 2 * time.Second, 12 * time.Millisecond, -1012 * time.Millisecond},
 	} {
-		require.Equal(t, c.drift, withMargin(0).driftOf(c.ttl))
-		require.Equal(t, c.validity, validityOf(c.ttl, c.margin))
+		require.Equal(t, c.drift, withMargin(0).Drift(c.ttl))
+		require.Equal(t, c.validity, validityOf(c.ttl, c.Margin))
 	}
 }
 
 func TestDrift(t *testing.T) {
 	c := resolved(t, WithDrift(0.25, 5*time.Millisecond))
-	require.Equal(t, 255*time.Millisecond, c.driftOf(time.Second))
-	require.Equal(t, 645*time.Millisecond, c.validity(time.Second))
-	require.Equal(t, 3*time.Millisecond, resolved(t, WithDrift(0.25, 0)).driftOf(12*time.Millisecond-3), "rounded up")
-	require.Zero(t, resolved(t, WithDrift(0, 0)).driftOf(time.Hour))
-	require.Equal(t, 900*time.Millisecond, resolved(t, WithDrift(0, 0)).validity(time.Second))
-	require.Positive(t, resolved(t, WithDrift(math.Nextafter(0.5, 0), 0), WithTTL(maxTTL), WithoutRenewal()).validity(maxTTL))
+	require.Equal(t, 255*time.Millisecond, c.Drift(time.Second))
+	require.Equal(t, 645*time.Millisecond, c.Validity(time.Second))
+	require.Equal(t, 3*time.Millisecond, resolved(t, WithDrift(0.25, 0)).Drift(12*time.Millisecond-3), "rounded up")
+	require.Zero(t, resolved(t, WithDrift(0, 0)).Drift(time.Hour))
+	require.Equal(t, 900*time.Millisecond, resolved(t, WithDrift(0, 0)).Validity(time.Second))
+	require.Positive(t, resolved(t, WithDrift(math.Nextafter(0.5, 0), 0), WithTTL(maxTTL), WithoutRenewal()).Validity(maxTTL))
 	for _, share := range []float64{math.NaN(), math.Inf(1), math.Inf(-1), -0.01, -math.SmallestNonzeroFloat64, 0.5, 1} {
 		requireInvalid(t, words("WithDrift(", "share"), WithDrift(share, 0))
 	}

@@ -287,7 +287,7 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 	}})
 	switch {
 	case err != nil:
-		return Leader{}, 0, withContext(ctx, unavailable("ask for the leader of", key, err))
+		return Leader{}, 0, failed(ctx, "ask for the leader of", key, err)
 	case leader.Owner == "" || identity.GivenUp(leader.Owner) || identity.IsGroup(leader.Owner):
 		return Leader{}, left, &chain{fmt.Sprintf("holdfast: nobody leads %q", key), []error{ErrNotHeld}}
 	}

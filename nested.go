@@ -52,16 +52,6 @@ func flowWithKey(ctx context.Context, key string) iter.Seq[*Lock] {
 	}
 }
 
-// holdsAny reports whether ctx's flow holds a lock on resource.
-func holdsAny(ctx context.Context, resource any) bool {
-	for k := range flowOf(ctx) {
-		if k.root == nil && k.l.resource == resource {
-			return true
-		}
-	}
-	return false
-}
-
 // inEffect reports whether the lock's context has not been canceled, or its function is still finishing.
 func (k *Lock) inEffect() bool {
 	if k.ctx.Err() == nil {
@@ -313,10 +303,7 @@ func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err er
 		return nil, err
 	}
 	found, err := refusal.Call(func() ([][]deadlock.Edge, error) { return s.Deadlocks(ctx, l.config.prefix) })
-	if err != nil {
-		return nil, withContext(ctx, unavailable("look for deadlocks", l.config.prefix, err))
-	}
-	return deadlockWaits(found), nil
+	return deadlockWaits(found), failed(ctx, "look for deadlocks", l.config.prefix, err)
 }
 
 func deadlockWaits(found [][]deadlock.Edge) (cycles [][]DeadlockWait) {

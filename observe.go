@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -272,11 +271,11 @@ func addLabels(description string, labels map[string]string) string {
 	d := contract.ParseDescription(description)
 	maps.Copy(labels, d.Labels)
 	d.Labels = labels
-	text, err := json.Marshal(d)
-	if err != nil || len(text) > maxLabels+len(d.Announcement) {
+	text := d.String()
+	if len(text) > maxLabels+len(d.Announcement) {
 		return ""
 	}
-	return string(text)
+	return text
 }
 
 // description returns what inspectors see of the lock.

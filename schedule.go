@@ -219,7 +219,7 @@ func (l *Locker) recordedJobs(ctx context.Context, listTicks func(context.Contex
 		return err
 	}})
 	if err != nil {
-		return nil, withContext(ctx, unavailable("list the jobs with the prefix", l.config.prefix, err))
+		return nil, failed(ctx, "list the jobs with the prefix", l.config.prefix, err)
 	}
 	for _, full := range records {
 		key := strings.TrimSuffix(strings.TrimPrefix(full, l.config.prefix), failureSuffix)
@@ -250,11 +250,11 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 	}
 	last, now, err := l.lastTick(ctx, full, attemptLimit)
 	if err != nil {
-		return JobInfo{}, false, withContext(ctx, unavailable("read the latest tick of", key, err))
+		return JobInfo{}, false, failed(ctx, "read the latest tick of", key, err)
 	}
 	failure, _, err := l.lastTick(ctx, full+failureSuffix, attemptLimit)
 	if err != nil {
-		return JobInfo{}, false, withContext(ctx, unavailable("read the latest failure of", key, err))
+		return JobInfo{}, false, failed(ctx, "read the latest failure of", key, err)
 	}
 	info = JobInfo{Key: key, LastTick: last}
 	if !last.IsZero() {
@@ -289,7 +289,7 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
 		err := l.forgetTick(ctx, record, time.Time{})
 		if err != nil {
-			return withContext(ctx, unavailable("forget the latest tick of", key, err))
+			return failed(ctx, "forget the latest tick of", key, err)
 		}
 	}
 	l.updateIndex(ctx, func(ctx context.Context) { l.redis.UnindexJob(ctx, l.config.prefix, key) })

@@ -40,10 +40,7 @@ func (s *Survey) Scan(ctx context.Context) (done float64, err error) {
 		return 0, err
 	}
 	done, err = s.store.Scan(ctx)
-	if err != nil {
-		return done, withContext(ctx, unavailable("scan the keys with the prefix", s.l.config.prefix, err))
-	}
-	return done, nil
+	return done, failed(ctx, "scan the keys with the prefix", s.l.config.prefix, err)
 }
 
 // Locks returns the current state of the locks that it finds, at most 50,000, as [Locker.List] does. It also sets
@@ -66,10 +63,7 @@ func (s *Survey) Locks(ctx context.Context) (locks []LockInfo, err error) {
 		info.Holders[0].Leads = info.Holders[0].Leads || leaders[state.Key]
 		locks = append(locks, info)
 	}
-	if err != nil {
-		return locks, withContext(ctx, unavailable("find the locks with the prefix", s.l.config.prefix, err))
-	}
-	return locks, nil
+	return locks, failed(ctx, "find the locks with the prefix", s.l.config.prefix, err)
 }
 
 // Deadlocks is [Locker.Deadlocks] among the result of [Survey.Locks].
@@ -84,10 +78,7 @@ func (s *Survey) Deadlocks(ctx context.Context, locks []LockInfo) ([][]DeadlockW
 		}
 	}
 	found, err := s.store.Deadlocks(ctx, keys)
-	if err != nil {
-		return nil, withContext(ctx, unavailable("look for deadlocks", s.l.config.prefix, err))
-	}
-	return deadlockWaits(found), nil
+	return deadlockWaits(found), failed(ctx, "look for deadlocks", s.l.config.prefix, err)
 }
 
 // Jobs is [Locker.Jobs] for the jobs that the Survey finds, or for those with these keys. locks is the result of

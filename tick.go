@@ -139,7 +139,7 @@ func (j *job) auxiliaryConfig() *config {
 	cfg.observers, cfg.description, cfg.reentrant = nil, "", false
 	cfg.minHold, cfg.maxHold, cfg.maxWaiters = 0, Unlimited, 0
 	if cfg.noRenewal { // it must outlast a wait
-		cfg.noRenewal, cfg.renewEvery, cfg.margin = false, 0, defaults().margin
+		cfg.noRenewal, cfg.renewEvery, cfg.Margin = false, 0, defaults().Margin
 	}
 	return cfg
 }
@@ -412,7 +412,7 @@ func (j *job) retry(ctx context.Context, op string, try func() error) error {
 		}
 	}
 	if err != nil {
-		return nestedSkip(withContext(ctx, unavailable(op, j.key, err))) // the cause of ctx may be another job's skip
+		return nestedSkip(failed(ctx, op, j.key, err)) // the cause of ctx may be another job's skip
 	}
 	return nil
 }

@@ -131,7 +131,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	case handOverQueue:
 		a.queued = true
 		return l.redis.Queue.Join(queue.Waiter{
-			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.terms(), RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
+			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.Terms, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(holds)},
 		})
 	case leaderFeed:

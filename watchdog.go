@@ -3,7 +3,6 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
@@ -134,7 +133,7 @@ func (k *Lock) expiry() clock.Instant { return k.validUntil().Add(k.extraForRead
 func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock) {
 	for k, due := l.watch.expiries.Due(now); due; k, due = l.watch.expiries.Due(now) {
 		if !k.held() && k.extraForRead().overtime == 0 {
-			k.extraForWrite().overtime = max(k.ttl-k.config.validity(k.ttl), time.Nanosecond)
+			k.extraForWrite().overtime = max(k.ttl-k.config.Validity(k.ttl), time.Nanosecond)
 			l.watch.expiries.Moved(k)
 			continue
 		}
@@ -241,8 +240,13 @@ func (d *watchdog) maySend(k *Lock, now clock.Instant) bool {
 
 // renewAll sends one batch, in a call for each server and each number of replicas that must acknowledge it.
 func (l *Locker) renewAll(batch []renewing) {
+	byAck := make(map[redisstore.Acknowledgement][]renewing, 1)
+	for _, r := range batch {
+		ack := r.k.acknowledgement()
+		byAck[ack] = append(byAck[ack], r)
+	}
 	var parts [][]renewing
-	for _, alike := range byAcknowledgement(batch) {
+	for _, alike := range byAck {
 		parts = append(parts, byServer(l, alike, func(r renewing) string { return r.k.key })...)
 	}
 	l.mu.Lock()
@@ -252,16 +256,6 @@ func (l *Locker) renewAll(batch []renewing) {
 		l.group.Start(func() { l.renew(part) }) // ends with the store's answer
 	}
 	l.renew(parts[0])
-}
-
-// byAcknowledgement splits a batch by the replicas that must acknowledge its renewals.
-func byAcknowledgement(batch []renewing) [][]renewing {
-	parts := make(map[redisstore.Acknowledgement][]renewing, 1)
-	for _, r := range batch {
-		ack := r.k.acknowledgement()
-		parts[ack] = append(parts[ack], r)
-	}
-	return slices.Collect(maps.Values(parts))
 }
 
 // renew sends one call and takes in its results. A lock that has been released or
@@ -324,7 +318,7 @@ func (k *Lock) swapFlight(old, next *flight) bool {
 // renewedLate reports whether a renewal that is confirmed now has used up more than an eighth of the
 // time between when it was due and the end of validity; l.mu is held.
 func (k *Lock) renewedLate(now clock.Instant) bool {
-	spare := k.config.validity(k.ttl) - k.renewEvery()
+	spare := k.config.Validity(k.ttl) - k.renewEvery()
 	return k.validUntil().Sub(now) < spare-spare/8 && k.validUntil() < k.holdEnd && now.Sub(k.since) > k.renewEvery()
 }
 

@@ -117,9 +117,7 @@ func update(ctx context.Context, store Versioned, name string, token Token, rule
 		}
 		tried = append(tried, o.Stamp)
 		pause := min(firstBackoff<<min(n, 10), maxBackoff)
-		select {
-		case <-time.After(mathrand.N(pause) + 1):
-		case <-ctx.Done():
+		if !bound.Sleep(ctx, mathrand.N(pause)+1) {
 			return fmt.Errorf("fencing: write %q: %w", plain.Short(name), errors.Join(bound.Err(ctx), ErrConflict))
 		}
 	}

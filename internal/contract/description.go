@@ -18,3 +18,9 @@ func ParseDescription(text string) (d Description) {
 	_ = json.Unmarshal([]byte(text), &d)
 	return d
 }
+
+// String returns the description as it is stored.
+func (d Description) String() string {
+	text, _ := json.Marshal(d) // strings and numbers
+	return string(text)
+}
