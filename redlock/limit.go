@@ -31,7 +31,7 @@ func (c *lockArgs) inSlot(limit int) {
 	slot := slotOf(c.value)
 	companions, _ := keyspace.CompanionsOf(c.key) // the Locker has checked that there are some
 	key := companions.Named("slot:" + slot)
-	c.keyArg, c.fenceArg = key, fenceOf(key)
+	c.keyArg, c.fenceArg = key, keyspace.Fence(key)
 	c.wrapping = &wrapping{slotted, []any{c.key, companions.Named("slots")}, []any{slot, limit}}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -75,7 +76,7 @@ type wrapping struct {
 func newLockArgs(key, value string, token int64) lockArgs {
 	var fence any
 	if token != 0 {
-		fence = fenceOf(key)
+		fence = keyspace.Fence(key)
 	}
 	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key)}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
 // The tests in this file run on virtual time.
@@ -22,7 +23,7 @@ func TestContestedGrantIsRestored(t *testing.T) {
 			virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 				l, third := x.warm(x.locker()), x.only(2)
 				rival := acquire(t, third.direct(), "k", opts...)
-				third.servers.do(t, "set", fenceOf("k"), time.Now().Add(time.Second).UnixMicro()) // its token was greater
+				third.servers.do(t, "set", keyspace.Fence("k"), time.Now().Add(time.Second).UnixMicro()) // its token was greater
 				third.proxies.slow(refusalIsLate)
 				k := acquire(t, l, "k", opts...)
 				time.Sleep(200 * time.Millisecond)

@@ -8,17 +8,10 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/quorum"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
 // floorKey is the key of the number below which an instance accepts no token.
 const floorKey = "holdfast:floor"
-
-// fenceOf returns the key of a lock's fence counter.
-func fenceOf(key string) string {
-	fence, _ := keyspace.Companion(key, "fence") // the Locker has checked that there is one
-	return fence
-}
 
 // fencedValue returns the value of a lock with a token.
 func fencedValue(owner string, token int64) string { return owner + ":" + strconv.FormatInt(token, 10) }

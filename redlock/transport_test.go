@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
 // linkTo returns the transport to a durable server, as a Locker has it.
@@ -61,8 +62,8 @@ func draw(r *rand.Rand) request {
 func disturbance(r *rand.Rand) []any {
 	key := []string{"a", "b{x}"}[r.IntN(2)]
 	return [][]any{
-		{"del", key}, {"set", key, "other", "ex", 3600}, {"del", fenceOf(key)}, {"set", floorKey, r.IntN(8)}, {"set", fenceOf(key), "many"},
-		{"del", key, floorKey}, {"set", key, "data"}, {"hset", key, "f", "v"}, {"hset", fenceOf(key), "f", "v"}, {"pexpire", key, 2 * linkTTL.Milliseconds()},
+		{"del", key}, {"set", key, "other", "ex", 3600}, {"del", keyspace.Fence(key)}, {"set", floorKey, r.IntN(8)}, {"set", keyspace.Fence(key), "many"},
+		{"del", key, floorKey}, {"set", key, "data"}, {"hset", key, "f", "v"}, {"hset", keyspace.Fence(key), "f", "v"}, {"pexpire", key, 2 * linkTTL.Milliseconds()},
 	}[r.IntN(10)]
 }
 
@@ -93,7 +94,7 @@ func TestTransports(t *testing.T) {
 	real, memory := startServers(t, 1)[0], memredis.Start(t, faultproxy.NewMemory(), "127.0.0.1:1")
 	seed := rand.Uint64()
 	t.Log("seed", seed)
-	keys := []string{"a", "b{x}", "c", fenceOf("a"), fenceOf("b{x}"), floorKey}
+	keys := []string{"a", "b{x}", "c", keyspace.Fence("a"), keyspace.Fence("b{x}"), floorKey}
 	for run := range uint64(max(3, atRandom(20))) {
 		r := rand.New(rand.NewPCG(seed, run))
 		admins := []*redis.Client{real.Admin(), memory.Admin()}
@@ -154,9 +155,9 @@ func TestTransportsMeetOtherTypes(t *testing.T) {
 	require.Equal(t, codeTaken, ask(opExtend, 0).code)
 	require.Equal(t, []any{codeTaken}, ask(opRenew, 0).list)
 	require.Equal(t, []string{"1"}, a.LRange(t.Context(), "k", 0, -1).Val())
-	require.NoError(t, a.Del(t.Context(), "k", fenceOf("k")).Err())
+	require.NoError(t, a.Del(t.Context(), "k", keyspace.Fence("k")).Err())
 
-	for _, key := range []string{fenceOf("k"), floorKey} {
+	for _, key := range []string{keyspace.Fence("k"), floorKey} {
 		require.NoError(t, a.Set(t.Context(), key, "many", 0).Err())
 		r := ask(opAcquire, 5)
 		require.ErrorContains(t, r.err, "not a number", key)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -169,7 +170,7 @@ func TestFloorAfterReturn(t *testing.T) {
 		lead := time.UnixMicro(floor).Sub(started)
 		require.Greater(t, lead, ttl-2*time.Second, "a second that is not full, and one that is cut off")
 		require.Less(t, lead, ttl+3*time.Second)
-		counter, err := s.Admin().Get(t.Context(), fenceOf("k")).Int64()
+		counter, err := s.Admin().Get(t.Context(), keyspace.Fence("k")).Int64()
 		require.NoError(t, err)
 		require.Greater(t, counter, floor)
 	})

@@ -74,7 +74,7 @@ func (s *server) checkCluster(ctx context.Context) {
 	if !s.inCluster() {
 		return
 	}
-	if s.single {
+	if inner := s.x.client.Inner; inner != wire.Cluster && inner != wire.Wrapper {
 		s.add("cluster", Bad, "It is a member of a Cluster, and the client is not one for Clusters. "+
 			"Locks whose keys live on other members are refused: use redis.NewClusterClient.")
 	}

@@ -169,7 +169,6 @@ func (x *examination) visit(ctx context.Context, primary wire.Server, passwords 
 		x: x, c: primary, key: x.Prefix + x.keyName(0), secrets: passwords, info: map[string]string{},
 		name: cmp.Or(addressOf(primary.Addr()), "the server"), cluster: x.client.Inner == wire.Cluster,
 	}
-	s.single = !s.cluster && x.client.Inner != wire.Wrapper
 	x.mu.Lock()
 	x.servers = append(x.servers, s)
 	x.mu.Unlock()

@@ -140,8 +140,7 @@ func (t *trial) isGrant(message string) bool { return strings.HasSuffix(message,
 
 // runFence draws a token.
 func (t *trial) runFence(ctx context.Context) error {
-	c, _ := keyspace.CompanionsOf(t.key)
-	return t.runScript(ctx, fenceScript, []string{c.Fence}, trialMillis).Err
+	return t.runScript(ctx, fenceScript, []string{keyspace.Fence(t.key)}, trialMillis).Err
 }
 
 // runNote records a wait under the field "1".

@@ -28,7 +28,6 @@ type server struct {
 	key     string   // of a lock to try; "": none with the prefix lives here
 	secrets []string // must not be told
 	cluster bool     // the client is one for clusters
-	single  bool     // the client is surely not one for clusters
 
 	info    map[string]string // of INFO, and what stands in for it
 	noInfo  string            // why INFO said nothing; "": it may just lack something

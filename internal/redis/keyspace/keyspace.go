@@ -54,6 +54,12 @@ func Companion(key, suffix string) (string, bool) {
 	return "{" + key + "}:" + suffix, true
 }
 
+// Fence returns the key of the fence counter of a lock that is known to have companions.
+func Fence(key string) string {
+	fence, _ := Companion(key, "fence")
+	return fence
+}
+
 // Tick returns the key of a job's latest tick. It shares no script with a lock, and so needs no slot of one.
 func Tick(key string) string { return key + tickSuffix }
 

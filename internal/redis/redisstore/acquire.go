@@ -106,8 +106,8 @@ func acquireArgs(r store.Request, about string) (keys int, args []any) {
 	args = append(make([]any, 0, 8), r.Key)
 	token := "0"
 	if r.Fencing {
-		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
-		if args, token = append(args, fence), ""; r.ClockFloor {
+		args, token = append(args, keyspace.Fence(r.Key)), ""
+		if r.ClockFloor {
 			token = "1"
 		}
 	}
@@ -173,8 +173,7 @@ func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g sto
 	s.failover.Activate()
 	args := []any{r.Key}
 	if r.Fencing {
-		fence, _ := keyspace.Companion(r.Key, "fence") // checked before the call was made
-		args = append(args, fence, claimKey(r.Key))
+		args = append(args, keyspace.Fence(r.Key), claimKey(r.Key))
 	}
 	changes := s.failover.Changes()
 	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)

@@ -80,8 +80,7 @@ func (s *Store) takeAll(ctx context.Context, r store.Request, leases []store.Lea
 		var keys, counters, owners []any
 		for _, i := range group {
 			if keys, owners = append(keys, leases[i].Key), append(owners, leases[i].Owner); r.Fencing {
-				fence, _ := keyspace.Companion(leases[i].Key, "fence") // checked before the call was made
-				counters = append(counters, fence)
+				counters = append(counters, keyspace.Fence(leases[i].Key))
 			}
 		}
 		owners[0] = ownerArg

@@ -69,10 +69,6 @@ func (r restorer) GapChanged(gap failover.Gap, open bool) {
 	r.s.events.GapChanged(string(gap), gap.Text(), open)
 }
 
-func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Write) []failover.Write {
-	return r.s.repeat(ctx, runID, writes)
-}
-
 func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Restoring, first bool) []error {
 	s := r.s
 	leases, errs := make([]store.Lease, len(locks)), make([]error, len(locks))

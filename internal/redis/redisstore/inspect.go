@@ -52,23 +52,20 @@ func readSorted(key string) wire.Command { return wire.New("zrange", key, 0, -1,
 // ReadOnly sends one to a replica unless it contains a write or a script.
 func readTime(key string) wire.Command { return timeScript.Command(true, 1, key) }
 
-// primaryReader sends reads that a lagging replica must not answer. Those of one batch are for one server.
-type primaryReader struct{ s *Store }
+// readFunc sends reads, and returns a reply for each.
+type readFunc func(ctx context.Context, reads []wire.Command) []wire.Reply
 
-func (r primaryReader) Send(ctx context.Context, read wire.Command) wire.Reply {
-	return r.SendAll(ctx, []wire.Command{read})[0]
-}
-
-func (r primaryReader) SendAll(ctx context.Context, reads []wire.Command) []wire.Reply {
+// readPrimary sends reads that a lagging replica must not answer. They are for one server.
+func (s *Store) readPrimary(ctx context.Context, reads []wire.Command) []wire.Reply {
 	n := len(reads)
-	if r.s.traits.Kind.Sharded() {
+	if s.traits.Kind.Sharded() {
 		reads = append(reads[:n:n], readTime(reads[0].FirstKey()))
 	}
-	return r.s.reading.SendAll(ctx, reads)[:n]
+	return s.reading.SendAll(ctx, reads)[:n]
 }
 
 func (s *Store) fromPrimary(ctx context.Context, read wire.Command) wire.Reply {
-	return primaryReader{s}.Send(ctx, read)
+	return s.readPrimary(ctx, []wire.Command{read})[0]
 }
 
 // value returns what readValue has read of a lock's value, or "" if there is none, as read.lua does.

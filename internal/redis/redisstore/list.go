@@ -35,9 +35,7 @@ func (s *Store) scan(ctx context.Context, match string, page func(c wire.Server,
 			if err == nil && !more {
 				return nil
 			}
-			if failed == nil {
-				failed = err
-			}
+			failed = cmp.Or(failed, err)
 			if cursor = next; err != nil || cursor == 0 {
 				break
 			}
@@ -69,9 +67,9 @@ type listPage struct {
 }
 
 // readPage is holders, but returns when ctx is canceled.
-func (s *Store) readPage(ctx context.Context, from wire.Sender, keys []string) (listPage, error) {
+func (s *Store) readPage(ctx context.Context, send readFunc, keys []string) (listPage, error) {
 	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
-		p.held, p.unread, err = s.holders(ctx, from, keys)
+		p.held, p.unread, err = s.holders(ctx, send, keys)
 		return p, err
 	})
 }
@@ -80,13 +78,11 @@ func (s *Store) readPage(ctx context.Context, from wire.Sender, keys []string) (
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
 	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c wire.Server, keys []string) (bool, error) {
-		found, err := s.readPage(ctx, c, keys)
+		found, err := s.readPage(ctx, c.SendAll, keys)
 		if err != nil {
 			return false, err
 		}
-		if unread == nil {
-			unread = found.unread
-		}
+		unread = cmp.Or(unread, found.unread)
 		for _, info := range found.held {
 			if !yield(info) {
 				return false, nil
@@ -94,10 +90,7 @@ func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(sto
 		}
 		return true, nil
 	})
-	if err == nil {
-		err = s.grade(unread)
-	}
-	return err
+	return cmp.Or(err, s.grade(unread))
 }
 
 // pagesBeforeRoll is from how many pages on a roll call replaces the scan for queues, which also finds waiters that cannot answer.
@@ -128,7 +121,7 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 }
 
 // readValues sends readValue for each key.
-func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Reply {
+func readValues(ctx context.Context, send readFunc, keys []string) []wire.Reply {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -136,12 +129,12 @@ func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Rep
 	for i, key := range keys {
 		cmds[i] = readValue(key)
 	}
-	return from.SendAll(ctx, cmds)
+	return send(ctx, cmds)
 }
 
 // locksAmong returns the keys whose values are those of a Locker, and why one could not be read.
 func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []string, err error) {
-	for i, read := range readValues(ctx, c, keys) {
+	for i, read := range readValues(ctx, c.SendAll, keys) {
 		if identity.IsOwner(read.Text()) {
 			locks = append(locks, keys[i])
 		}
@@ -153,9 +146,9 @@ func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []stri
 }
 
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (held []store.LockState, unread, err error) {
-	values := readValues(ctx, from, keys)
-	lefts, queues := s.readLeases(ctx, from, keys, values)
+func (s *Store) holders(ctx context.Context, send readFunc, keys []string) (held []store.LockState, unread, err error) {
+	values := readValues(ctx, send, keys)
+	lefts, queues := s.readLeases(ctx, send, keys, values)
 	for i, key := range keys {
 		left, isLock := lefts[key]
 		err := cmp.Or(values[i].Err, left.Err)
@@ -175,11 +168,11 @@ func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (h
 			unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, s.addWaiters(ctx, from, held, queues)
+	return held, unread, s.addWaiters(ctx, send, held, queues)
 }
 
 // readLeases returns, by key, the PTTL and the queue of the keys whose values are those of a Locker.
-func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
+func (s *Store) readLeases(ctx context.Context, send readFunc, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
 	var locks []string
 	var cmds []wire.Command
 	for i, key := range keys {
@@ -195,7 +188,7 @@ func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string,
 		return nil, nil
 	}
 	lefts, queues = make(map[string]wire.Reply), make(map[string]wire.Reply)
-	replies := from.SendAll(ctx, cmds)
+	replies := send(ctx, cmds)
 	for _, key := range locks {
 		lefts[key], replies = replies[0], replies[1:]
 		if keyspace.HasCompanions(key) {
@@ -207,7 +200,7 @@ func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string,
 
 // addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
 // refuses to show counts as empty: listing locks does not require permission to read it.
-func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.LockState, queues map[string]wire.Reply) error {
+func (s *Store) addWaiters(ctx context.Context, send readFunc, held []store.LockState, queues map[string]wire.Reply) error {
 	var awaited []*store.LockState
 	var cmds []wire.Command
 	for i := range held {
@@ -219,7 +212,7 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 	if len(awaited) == 0 {
 		return nil
 	}
-	replies := from.SendAll(ctx, append(cmds, readTime(awaited[0].Key)))
+	replies := send(ctx, append(cmds, readTime(awaited[0].Key)))
 	err := wire.FirstError(replies)
 	if err != nil && !refusal.IsReply(err) {
 		return err

@@ -47,8 +47,9 @@ type withdrawal struct {
 	until clock.Instant
 }
 
-// repeat is [failover.Store.Repeat].
-func (s *Store) repeat(ctx context.Context, runID string, writes []failover.Write) (failed []failover.Write) {
+// Repeat implements [failover.Store].
+func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Write) (failed []failover.Write) {
+	s := r.s
 	errs := make([]error, len(writes))
 	var withdrawals []withdrawal
 	others := make(map[*script.Script][]int)
@@ -102,8 +103,7 @@ func (s *Store) invocationFor(w failover.Write) *invocation {
 	case failover.RecordedTick:
 		return &invocation{keys: 1, args: []any{keyspace.Tick(w.Key), w.Value, clock.Millis(w.Keep)}}
 	}
-	fence, _ := keyspace.Companion(w.Key, "fence") // a token was drawn from it
-	return &invocation{keys: 1, args: []any{fence, w.Value, w.Kind == failover.DrewExpiring}}
+	return &invocation{keys: 1, args: []any{keyspace.Fence(w.Key), w.Value, w.Kind == failover.DrewExpiring}}
 }
 
 // withdraw runs withdraw.lua, and notes failures in errs, by write. A lock that cannot be named together with its queue

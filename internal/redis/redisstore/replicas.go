@@ -51,17 +51,13 @@ func (s *Store) ExtendAcknowledged(ctx context.Context, l store.Lease, ack Ackno
 // acknowledge calls write on one connection. If that has renewed a lease, it waits for the replicas, and returns an
 // error unless enough have acknowledged it.
 func (s *Store) acknowledge(ctx context.Context, ack Acknowledgement, write func(wire.Pinned) renewal) (renewal, error) {
-	type outcome struct {
-		result renewal
-		err    error
-	}
 	s.group.Add()
-	o, err := bound.Call(ctx, func() (o outcome, _ error) {
+	return bound.Call(ctx, func() (r renewal, err error) {
 		defer s.group.Done()
-		err := s.client.Pin(ctx, wire.Renewals, func(conn wire.Pinned) error {
-			o.result = write(conn)
-			if !slices.Contains(o.result.results, nil) {
-				return o.result.results[0] // it may be that there was no connection
+		err = s.client.Pin(ctx, wire.Renewals, func(conn wire.Pinned) error {
+			r = write(conn)
+			if !slices.Contains(r.results, nil) {
+				return r.results[0] // it may be that there was no connection
 			}
 			acked, err := conn.Wait(ctx, ack.Replicas, ack.Limit)
 			if err == nil && acked < int64(ack.Replicas) {
@@ -69,13 +65,12 @@ func (s *Store) acknowledge(ctx context.Context, ack Acknowledgement, write func
 			}
 			if err != nil {
 				s.client.Reload() // the primary may have been replaced
-				o.err = &unacknowledgedError{s.grade(err)}
+				return &unacknowledgedError{s.grade(err)}
 			}
 			return nil
 		})
-		return o, err
+		return r, err
 	})
-	return o.result, cmp.Or(err, o.err)
 }
 
 // unacknowledgedError is the error of a write that has run on the primary, whatever WAIT has replied.

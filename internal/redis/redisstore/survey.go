@@ -216,7 +216,7 @@ func (v *Survey) read(ctx context.Context, known map[string]role) (held []store.
 func (s *Store) readLocks(ctx context.Context, keys []string) (held []store.LockState, err error) {
 	var unread error
 	for batch := range slices.Chunk(slices.Clone(keys), readBatch) {
-		page, err := s.readPage(ctx, primaryReader{s}, batch)
+		page, err := s.readPage(ctx, s.readPrimary, batch)
 		if err != nil {
 			return held, s.grade(err)
 		}
