@@ -378,7 +378,7 @@ func TestValidity(t *testing.T) {
 		{time.Second, 2 * time.Second, 12 * time.Millisecond, -1012 * time.Millisecond},
 	} {
 		require.Equal(t, c.drift, withMargin(0).Drift(c.ttl))
-		require.Equal(t, c.validity, validityOf(c.ttl, c.Margin))
+		require.Equal(t, c.validity, validityOf(c.ttl, c.margin))
 	}
 }
 
