@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -112,7 +111,8 @@ func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
 }
 
 func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error) {
-	if err := l.checkInspector(ctx, what); err != nil {
+	inspector, err := need[store.Inspector](ctx, l, what)
+	if err != nil {
 		return LockInfo{}, err
 	}
 	full, err := l.config.fullKey(key)
@@ -121,32 +121,12 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	}
 	limited, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
-	var found store.LockState
-	err = refusal.Contain(func() (err error) {
-		found, err = l.features.inspector.Inspect(limited, full)
-		return err
-	})
+	found, err := refusal.Call(func() (store.LockState, error) { return inspector.Inspect(limited, full) })
 	if err != nil {
-		return LockInfo{}, withContext(ctx, unavailable(strings.ToLower(what), key, err))
+		return LockInfo{}, failed(ctx, strings.ToLower(what), key, err)
 	}
 	found.Key = full
 	return l.lockInfo(found), nil
-}
-
-func (l *Locker) checkInspector(ctx context.Context, method string) error {
-	err := l.check(ctx)
-	if err == nil && l.features.inspector == nil {
-		return unsupported(method)
-	}
-	return err
-}
-
-func (l *Locker) checkBreaker(ctx context.Context, method string) error {
-	err := l.check(ctx)
-	if err == nil && l.features.breaker == nil {
-		return unsupported(method)
-	}
-	return err
 }
 
 func (l *Locker) lockInfo(found store.LockState) LockInfo {
@@ -189,7 +169,7 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 // incomplete: if one master fails, List still asks the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
-		err := l.checkInspector(ctx, "List")
+		inspector, err := need[store.Inspector](ctx, l, "List")
 		switch {
 		case err != nil:
 		case pattern == "":
@@ -202,7 +182,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return
 		}
 		stopped := false
-		err = l.features.inspector.List(ctx, l.config.prefix, pattern, func(found store.LockState) bool {
+		err = inspector.List(ctx, l.config.prefix, pattern, func(found store.LockState) bool {
 			info := l.lockInfo(found)
 			if !strings.Contains(info.Key, holderKey) { // a key of ReleaseHolder is no lock of anybody's
 				stopped = !yield(info, nil)
@@ -210,7 +190,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return !stopped
 		})
 		if err != nil && !stopped {
-			yield(LockInfo{}, withContext(ctx, unavailable("list", pattern, err)))
+			yield(LockInfo{}, failed(ctx, "list", pattern, err))
 		}
 	}
 }
@@ -228,14 +208,14 @@ func (c *config) describeLeader() {
 // setDescription stores a, and records in it whether the lock draws a token from the counter beside it.
 func (c *config) setDescription(a contract.Description) {
 	a.NoToken = !c.fencing || c.source != nil
-	text, _ := json.Marshal(a) // strings and numbers
-	c.description = string(text)
+	c.description = a.String()
 }
 
 // writeLabels writes the labels of locks that have some, if the store does not keep them by itself. What cannot be
 // told is left out: only what Inspect shows depends on it.
 func (l *Locker) writeLabels(locks ...*Lock) {
-	if len(locks) == 0 || l.features.describer == nil {
+	describer, ok := l.store.(contract.Describer)
+	if len(locks) == 0 || !ok {
 		return
 	}
 	var all []contract.Described
@@ -245,7 +225,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 	l.group.Start(func() { // ends with describeTime
 		ctx, cancel := context.WithTimeout(l.open, describeTime)
 		defer cancel()
-		_ = refusal.Contain(func() error { l.features.describer.Describe(ctx, all); return nil })
+		_ = refusal.Contain(func() error { describer.Describe(ctx, all); return nil })
 	})
 }
 
@@ -259,7 +239,8 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
 // ErrUnavailable.
 func (l *Locker) Break(ctx context.Context, key, owner string) error {
-	if err := cmp.Or(checkOwner("Break", owner), l.checkBreaker(ctx, "Break")); err != nil {
+	_, err := need[store.Breaker](ctx, l, "Break")
+	if err := cmp.Or(checkOwner("Break", owner), err); err != nil {
 		return err
 	}
 	end := time.Now().Add(inspectLimit)
@@ -275,18 +256,14 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	limited, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	err = l.breakLease(limited, Lease{Key: l.config.prefix + key, Owner: owner, Kind: now.kindOf(owner)})
-	var lost *LostError
-	switch {
-	case errors.As(err, &lost):
+	if _, lost := errors.AsType[*LostError](err); lost {
 		other := ""
 		if now.Owner != "" && now.Owner != owner {
 			other = fmt.Sprintf(", but by %q", now.Owner)
 		}
 		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, plain.Short(owner), other, ErrNotHeld)
-	case err != nil:
-		return withContext(ctx, unavailable("break", key, err))
 	}
-	return nil
+	return failed(ctx, "break", key, err)
 }
 
 // breakLease takes a lock away, within inspectLimit, and returns the store's error.
@@ -294,7 +271,7 @@ func (l *Locker) breakLease(ctx context.Context, lease Lease) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
 	defer l.turns.Wake(lease.Key)
-	return refusal.Contain(func() error { return l.features.breaker.Break(ctx, lease) })
+	return refusal.Contain(func() error { return l.store.(store.Breaker).Break(ctx, lease) })
 }
 
 // kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.
@@ -347,7 +324,7 @@ func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
 }
 
 func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
-	if err := l.checkBreaker(ctx, what); err != nil {
+	if _, err := need[store.Breaker](ctx, l, what); err != nil {
 		return err
 	}
 	var c config
@@ -360,7 +337,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	case l.takingName <- struct{}{}:
 		defer func() { <-l.takingName }()
 	case <-ctx.Done():
-		return withContext(ctx, unavailable("use the name", holder, errNotAsked))
+		return failed(ctx, "use the name", holder, errNotAsked)
 	}
 	l.mu.Lock()
 	known := l.nameLocks[holder]
@@ -423,7 +400,7 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 			case err == nil:
 				n++
 			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
-				return n, withContext(ctx, unavailable("break", info.Key, err))
+				return n, failed(ctx, "break", info.Key, err)
 			}
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Schedule is the planned times of a job. The schedules of robfig/cron implement it.
@@ -157,11 +157,11 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 		return nil, err
 	}
 	listsAll := len(keys) == 0
-	if l.features.ticks == nil || (listsAll && l.features.tickLister == nil) {
+	if !supports[store.TickStore](l) || (listsAll && !supports[store.TickLister](l)) {
 		return nil, unsupported("Jobs")
 	}
 	tickHolders := make(map[string]string)
-	if l.features.inspector != nil {
+	if supports[store.Inspector](l) {
 		for info, err := range l.List(ctx, "?*"+tickInfix+"*") {
 			if err != nil {
 				return nil, err
@@ -170,7 +170,7 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 		}
 	}
 	return l.jobs(ctx, keys, tickHolders, func(ctx context.Context) ([]string, error) {
-		return l.features.tickLister.ListTicks(ctx, l.config.prefix)
+		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
 	})
 }
 
@@ -219,7 +219,7 @@ func (l *Locker) recordedJobs(ctx context.Context, listTicks func(context.Contex
 		return err
 	}})
 	if err != nil {
-		return nil, withContext(ctx, unavailable("list the jobs with the prefix", l.config.prefix, err))
+		return nil, failed(ctx, "list the jobs with the prefix", l.config.prefix, err)
 	}
 	for _, full := range records {
 		key := strings.TrimSuffix(strings.TrimPrefix(full, l.config.prefix), failureSuffix)
@@ -250,11 +250,11 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 	}
 	last, now, err := l.lastTick(ctx, full, attemptLimit)
 	if err != nil {
-		return JobInfo{}, false, withContext(ctx, unavailable("read the latest tick of", key, err))
+		return JobInfo{}, false, failed(ctx, "read the latest tick of", key, err)
 	}
 	failure, _, err := l.lastTick(ctx, full+failureSuffix, attemptLimit)
 	if err != nil {
-		return JobInfo{}, false, withContext(ctx, unavailable("read the latest failure of", key, err))
+		return JobInfo{}, false, failed(ctx, "read the latest failure of", key, err)
 	}
 	info = JobInfo{Key: key, LastTick: last}
 	if !last.IsZero() {
@@ -263,7 +263,7 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 	if !failure.Equal(attempted) {
 		info.LastFailure = failure
 	}
-	if l.features.leaders != nil {
+	if supports[store.LeaderReader](l) {
 		holder, err := l.Leader(ctx, key)
 		if err != nil && !errors.Is(err, ErrNotHeld) {
 			return JobInfo{}, false, err
@@ -279,11 +279,8 @@ func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorde
 //
 // Errors: [ErrUnavailable]; [ErrInvalid], also for a store that cannot forget ticks.
 func (l *Locker) ForgetTick(ctx context.Context, key string) error {
-	if err := l.check(ctx); err != nil {
+	if _, err := need[store.TickForgetter](ctx, l, "ForgetTick"); err != nil {
 		return err
-	}
-	if l.features.tickForgetter == nil {
-		return unsupported("ForgetTick")
 	}
 	full, err := l.config.fullKey(key)
 	if err != nil {
@@ -292,9 +289,9 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
 		err := l.forgetTick(ctx, record, time.Time{})
 		if err != nil {
-			return withContext(ctx, unavailable("forget the latest tick of", key, err))
+			return failed(ctx, "forget the latest tick of", key, err)
 		}
 	}
-	l.updateIndex(ctx, func(ctx context.Context, s contract.Surveyor) { s.UnindexJob(ctx, l.config.prefix, key) })
+	l.updateIndex(ctx, func(ctx context.Context) { l.redis.UnindexJob(ctx, l.config.prefix, key) })
 	return nil
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -20,18 +20,16 @@ import (
 // A Survey is safe for concurrent use and needs no closing. Its methods return [ErrUnavailable] if the server fails, or [ErrClosed].
 type Survey struct {
 	l     *Locker
-	store contract.Survey
+	store *redisstore.Survey
 }
 
 // Survey begins a [Survey]. It returns ErrInvalid unless the store is one Redis.
 func (l *Locker) Survey() (*Survey, error) {
-	if err := l.check(context.Background()); err != nil {
+	s, err := need[*redisstore.Store](context.Background(), l, "Survey")
+	if err != nil {
 		return nil, err
 	}
-	if l.features.surveyor == nil {
-		return nil, unsupported("Survey")
-	}
-	return &Survey{l: l, store: l.features.surveyor.Survey(l.config.prefix)}, nil
+	return &Survey{l: l, store: s.Survey(l.config.prefix)}, nil
 }
 
 // Scan goes through the next 10,000 keys of each primary, which takes the server 10 to 20 ms, and remembers the locks and jobs among
@@ -42,10 +40,7 @@ func (s *Survey) Scan(ctx context.Context) (done float64, err error) {
 		return 0, err
 	}
 	done, err = s.store.Scan(ctx)
-	if err != nil {
-		return done, withContext(ctx, unavailable("scan the keys with the prefix", s.l.config.prefix, err))
-	}
-	return done, nil
+	return done, failed(ctx, "scan the keys with the prefix", s.l.config.prefix, err)
 }
 
 // Locks returns the current state of the locks that it finds, at most 50,000, as [Locker.List] does. It also sets
@@ -68,10 +63,7 @@ func (s *Survey) Locks(ctx context.Context) (locks []LockInfo, err error) {
 		info.Holders[0].Leads = info.Holders[0].Leads || leaders[state.Key]
 		locks = append(locks, info)
 	}
-	if err != nil {
-		return locks, withContext(ctx, unavailable("find the locks with the prefix", s.l.config.prefix, err))
-	}
-	return locks, nil
+	return locks, failed(ctx, "find the locks with the prefix", s.l.config.prefix, err)
 }
 
 // Deadlocks is [Locker.Deadlocks] among the result of [Survey.Locks].
@@ -86,10 +78,7 @@ func (s *Survey) Deadlocks(ctx context.Context, locks []LockInfo) ([][]DeadlockW
 		}
 	}
 	found, err := s.store.Deadlocks(ctx, keys)
-	if err != nil {
-		return nil, withContext(ctx, unavailable("look for deadlocks", s.l.config.prefix, err))
-	}
-	return deadlockWaits(found), nil
+	return deadlockWaits(found), failed(ctx, "look for deadlocks", s.l.config.prefix, err)
 }
 
 // Jobs is [Locker.Jobs] for the jobs that the Survey finds, or for those with these keys. locks is the result of
@@ -110,16 +99,16 @@ const indexTimeout = time.Second
 
 // index lets surveys find the job for as long as its record is kept.
 func (j *job) index(ctx context.Context, keep time.Duration) {
-	j.l.updateIndex(ctx, func(ctx context.Context, s contract.Surveyor) { s.IndexJob(ctx, j.cfg.prefix, j.key, keep) })
+	j.l.updateIndex(ctx, func(ctx context.Context) { j.l.redis.IndexJob(ctx, j.cfg.prefix, j.key, keep) })
 }
 
 // updateIndex calls update if the store has an index of jobs. After a failure a scan still finds the job.
-func (l *Locker) updateIndex(ctx context.Context, update func(context.Context, contract.Surveyor)) {
-	if l.features.surveyor == nil {
+func (l *Locker) updateIndex(ctx context.Context, update func(context.Context)) {
+	if l.redis == nil {
 		return
 	}
 	_, _ = l.run(&call{op: opOther, caller: ctx, limit: indexTimeout, other: func(ctx context.Context) error {
-		update(ctx, l.features.surveyor)
+		update(ctx)
 		return nil
 	}})
 }
@@ -132,7 +121,7 @@ type attendance struct {
 
 // attendSurveys keeps the attendance up to date; l.mu is held.
 func (l *Locker) attendSurveys(now clock.Instant) {
-	a, surveyor := &l.watch.attendance, l.features.surveyor
+	a, surveyor := &l.watch.attendance, l.redis
 	if a.lock != nil && !a.lock.held() {
 		surveyor.Attend(false)
 		a.lock = nil

@@ -9,8 +9,10 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -86,7 +88,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 	switch {
 	case err != nil:
 		return err
-	case l.features.ticks == nil:
+	case !supports[store.TickStore](l):
 		return invalid("OnSchedule, ForTick, EachTick: this store cannot remember ticks")
 	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
 		return ErrClosed
@@ -137,7 +139,7 @@ func (j *job) auxiliaryConfig() *config {
 	cfg.observers, cfg.description, cfg.reentrant = nil, "", false
 	cfg.minHold, cfg.maxHold, cfg.maxWaiters = 0, Unlimited, 0
 	if cfg.noRenewal { // it must outlast a wait
-		cfg.noRenewal, cfg.renewEvery, cfg.margin = false, 0, defaults().margin
+		cfg.noRenewal, cfg.renewEvery, cfg.Margin = false, 0, defaults().Margin
 	}
 	return cfg
 }
@@ -202,7 +204,7 @@ func (j *job) acquire(ctx context.Context, key string, cfg *config) (*Lock, erro
 // skipIfHeld makes the error of an acquisition match ErrTickSkipped if somebody else has the lock.
 func skipIfHeld(err error) error {
 	if errors.Is(err, ErrUnavailable) {
-		return nestedSkip{err}
+		return nestedSkip(err)
 	}
 	if !errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrDeadlock) {
 		return err
@@ -233,7 +235,7 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 	}
 	err = j.attempt(ctx, r, fn)
 	if errors.Is(err, ErrTickSkipped) {
-		return nestedSkip{err}
+		return nestedSkip(err)
 	}
 	if err != nil {
 		return err
@@ -258,15 +260,9 @@ func (j *job) attempt(ctx context.Context, r tickRecord, fn func(context.Context
 	return err
 }
 
-// nestedSkip is an error that may match ErrTickSkipped because of another job. It hides
+// nestedSkip is for an error that may match ErrTickSkipped because of another job. It hides
 // that, and nothing else: this job has failed.
-type nestedSkip struct{ error }
-
-func (e nestedSkip) Is(target error) bool {
-	return target != ErrTickSkipped && errors.Is(e.error, target) //nolint:errorlint // as in all methods Is
-}
-
-func (e nestedSkip) As(target any) bool { return errors.As(e.error, target) }
+func nestedSkip(err error) error { return contract.Except(err, ErrTickSkipped) }
 
 // findTick reads the record, and sets j.tick by the server's clock at the time when Do was called.
 func (j *job) findTick(ctx context.Context) (tickRecord, error) {
@@ -358,8 +354,8 @@ func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
 	if j.tick.IsZero() {
 		return r, j.skip("is not run: its first planned time has not come")
 	}
-	trustsClock := j.cfg.schedule != nil || (j.cfg.tickEvery > 0 && !j.l.features.clockless)
-	if trustsClock && j.l.features.tickForgetter != nil && r.last.After(j.horizon(r.now)) {
+	trustsClock := j.cfg.schedule != nil || (j.cfg.tickEvery > 0 && !supports[store.Clockless](j.l))
+	if trustsClock && supports[store.TickForgetter](j.l) && r.last.After(j.horizon(r.now)) {
 		own, err := j.read(ctx, j.full+ownRecordSuffix)
 		if err != nil {
 			return r, err
@@ -416,7 +412,7 @@ func (j *job) retry(ctx context.Context, op string, try func() error) error {
 		}
 	}
 	if err != nil {
-		return nestedSkip{withContext(ctx, unavailable(op, j.key, err))} // the cause of ctx may be another job's skip
+		return nestedSkip(failed(ctx, op, j.key, err)) // the cause of ctx may be another job's skip
 	}
 	return nil
 }
@@ -448,7 +444,7 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 		time.Sleep(schedule.Pause(n))
 	}
 	j.status.LastSuccess = j.tick
-	if j.cfg.schedule != nil && j.l.features.tickForgetter != nil {
+	if j.cfg.schedule != nil && supports[store.TickForgetter](j.l) {
 		_ = j.recordOnce(ctx, j.full+ownRecordSuffix, j.tick, keep)
 	}
 	j.index(ctx, keep)
@@ -485,7 +481,7 @@ func (j *job) recordAttemptSoon(ctx context.Context, r tickRecord) (stop func())
 // recordOnce makes one call of [store.TickStore.RecordTick].
 func (j *job) recordOnce(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	_, err := j.l.run(&call{op: opOther, caller: ctx, limit: releaseLimit / 3, other: func(ctx context.Context) error {
-		return j.l.features.ticks.RecordTick(ctx, key, tick, keep)
+		return j.l.store.(store.TickStore).RecordTick(ctx, key, tick, keep)
 	}})
 	return err
 }
@@ -494,7 +490,7 @@ func (j *job) recordOnce(ctx context.Context, key string, tick time.Time, keep t
 func (l *Locker) lastTick(ctx context.Context, key string, limit time.Duration) (time.Time, time.Time, error) {
 	var last, now time.Time
 	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: limit, other: func(ctx context.Context) (err error) {
-		last, now, err = l.features.ticks.LastTick(ctx, key)
+		last, now, err = l.store.(store.TickStore).LastTick(ctx, key)
 		return err
 	}})
 	if err != nil {
@@ -506,7 +502,7 @@ func (l *Locker) lastTick(ctx context.Context, key string, limit time.Duration) 
 // forgetTick makes one call of [store.TickForgetter.ForgetTick].
 func (l *Locker) forgetTick(ctx context.Context, key string, from time.Time) error {
 	_, err := l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
-		return l.features.tickForgetter.ForgetTick(ctx, key, from)
+		return l.store.(store.TickForgetter).ForgetTick(ctx, key, from)
 	}})
 	return err
 }

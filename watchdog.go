@@ -3,13 +3,14 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -110,8 +111,8 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 		d.byOwner = nil
 	}
 	d.running, d.idle = !none || !d.idle && l.open.Err() == nil, none
-	if l.features.connections != nil {
-		l.features.connections.Holding(!none)
+	if l.redis != nil {
+		l.redis.Holding(!none)
 	}
 	sleep, more = d.next.Sub(now), d.running
 	l.mu.Unlock()
@@ -132,7 +133,7 @@ func (k *Lock) expiry() clock.Instant { return k.validUntil().Add(k.extraForRead
 func (l *Locker) takeExpired(now clock.Instant) (lost []*Lock) {
 	for k, due := l.watch.expiries.Due(now); due; k, due = l.watch.expiries.Due(now) {
 		if !k.held() && k.extraForRead().overtime == 0 {
-			k.extraForWrite().overtime = max(k.ttl-k.config.validity(k.ttl), time.Nanosecond)
+			k.extraForWrite().overtime = max(k.ttl-k.config.Validity(k.ttl), time.Nanosecond)
 			l.watch.expiries.Moved(k)
 			continue
 		}
@@ -239,8 +240,13 @@ func (d *watchdog) maySend(k *Lock, now clock.Instant) bool {
 
 // renewAll sends one batch, in a call for each server and each number of replicas that must acknowledge it.
 func (l *Locker) renewAll(batch []renewing) {
+	byAck := make(map[redisstore.Acknowledgement][]renewing, 1)
+	for _, r := range batch {
+		ack := r.k.acknowledgement()
+		byAck[ack] = append(byAck[ack], r)
+	}
 	var parts [][]renewing
-	for _, alike := range byAcknowledgement(batch) {
+	for _, alike := range byAck {
 		parts = append(parts, byServer(l, alike, func(r renewing) string { return r.k.key })...)
 	}
 	l.mu.Lock()
@@ -250,16 +256,6 @@ func (l *Locker) renewAll(batch []renewing) {
 		l.group.Start(func() { l.renew(part) }) // ends with the store's answer
 	}
 	l.renew(parts[0])
-}
-
-// byAcknowledgement splits a batch by the replicas that must acknowledge its renewals.
-func byAcknowledgement(batch []renewing) [][]renewing {
-	parts := make(map[contract.Acknowledgement][]renewing, 1)
-	for _, r := range batch {
-		ack := r.k.config.acknowledgement()
-		parts[ack] = append(parts[ack], r)
-	}
-	return slices.Collect(maps.Values(parts))
 }
 
 // renew sends one call and takes in its results. A lock that has been released or
@@ -283,7 +279,7 @@ func (l *Locker) renew(batch []renewing) {
 	if context.AfterFunc(ctx, l.freeCall); len(batch) == 0 {
 		return
 	}
-	results, overlong := l.askRenew(batch[0].k.config.acknowledged(ctx), leases)
+	results, overlong := l.askRenew(ctx, leases, batch[0].k.acknowledgement())
 
 	l.mu.Lock()
 	now, share := clock.Now(), rand.Float64() // one share for all, so that they go on sharing calls
@@ -322,7 +318,7 @@ func (k *Lock) swapFlight(old, next *flight) bool {
 // renewedLate reports whether a renewal that is confirmed now has used up more than an eighth of the
 // time between when it was due and the end of validity; l.mu is held.
 func (k *Lock) renewedLate(now clock.Instant) bool {
-	spare := k.config.validity(k.ttl) - k.renewEvery()
+	spare := k.config.Validity(k.ttl) - k.renewEvery()
 	return k.validUntil().Sub(now) < spare-spare/8 && k.validUntil() < k.holdEnd && now.Sub(k.since) > k.renewEvery()
 }
 
@@ -361,7 +357,7 @@ func (l *Locker) retryRenewal(k *Lock, now clock.Instant, share float64, err err
 	k.extraForWrite().renewalErr = contract.MoreInformative(k.extraForRead().renewalErr, err)
 	pause := schedule.Jitter(int(k.tries), k.renewEvery()/8+1, k.renewEvery()/2+1, share)
 	l.renewBy(k, now.Add(max(min(pause, k.validUntil().Sub(now)/2), minRenewal)))
-	k.observeRenewal(now, opaqueContext{err})
+	k.observeRenewal(now, opaqueContext(err))
 }
 
 func (k *Lock) renewEvery() time.Duration { return k.config.renewalOf(k.ttl) }
@@ -396,12 +392,7 @@ func (l *Locker) setValidity(k *Lock, until clock.Instant) {
 }
 
 // wakeWatchdog makes the watchdog look again.
-func (l *Locker) wakeWatchdog() {
-	select {
-	case l.watch.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *Locker) wakeWatchdog() { notify.Wake(l.watch.wake) }
 
 // tryLimit bounds a call for a held lock by half of its validity: one lost reply must not cost the lock.
 func (k *Lock) tryLimit(now clock.Instant) time.Duration {
@@ -418,7 +409,7 @@ const subscribeAfter = 500 * time.Millisecond
 
 // listenForBreaks keeps a subscription while a lock is held for long; l.mu is held.
 func (l *Locker) listenForBreaks(now clock.Instant) {
-	d, listener := &l.watch, l.features.breakListener
+	d, listener := &l.watch, l.redis
 	if d.listensFor != nil && !d.listensFor.held() {
 		listener.Unsubscribe(d.channel)
 		d.listensFor, d.channel = nil, ""
@@ -490,7 +481,7 @@ func (l *Locker) verify(locks []*Lock) {
 				leases[i] = Lease{Key: k.key, Owner: k.owner, Kind: k.kind(), TTL: max(k.validUntil().Sub(now), time.Millisecond)}
 			}
 			ctx, cancel := context.WithTimeout(l.open, attemptLimit)
-			results, _ := l.askRenew(ctx, leases)
+			results, _ := l.askRenew(ctx, leases, redisstore.Acknowledgement{})
 			cancel()
 			for i, err := range results {
 				l.loseIfTold(batch[i], leases[i], err)

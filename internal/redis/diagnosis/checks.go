@@ -74,13 +74,13 @@ func (s *server) checkCluster(ctx context.Context) {
 	if !s.inCluster() {
 		return
 	}
-	if s.single {
+	if inner := s.x.client.Inner; inner != wire.Cluster && inner != wire.Wrapper {
 		s.add("cluster", Bad, "It is a member of a Cluster, and the client is not one for Clusters. "+
 			"Locks whose keys live on other members are refused: use redis.NewClusterClient.")
 	}
 	text, err := s.text(ctx, "cluster", "info")
 	if err != nil {
-		if _, refused := refusal.Text(err); !refused {
+		if !refusal.IsReply(err) {
 			s.fail(err)
 			return
 		}

@@ -28,7 +28,6 @@ type server struct {
 	key     string   // of a lock to try; "": none with the prefix lives here
 	secrets []string // must not be told
 	cluster bool     // the client is one for clusters
-	single  bool     // the client is surely not one for clusters
 
 	info    map[string]string // of INFO, and what stands in for it
 	noInfo  string            // why INFO said nothing; "": it may just lack something
@@ -214,7 +213,7 @@ func setupAdvice(said string) string {
 // hello asks for what every user may know, since Redis 6.
 func (s *server) hello(ctx context.Context) {
 	reply := s.c.Send(ctx, wire.New("hello"))
-	if _, refused := refusal.Text(reply.Err); reply.Err != nil && !refused {
+	if reply.Err != nil && !refusal.IsReply(reply.Err) {
 		s.fail(reply.Err)
 		return
 	}
@@ -253,7 +252,7 @@ func (s *server) setting(ctx context.Context, field, name string) (value, why st
 	if err == nil {
 		return "", "CONFIG does not have " + name
 	}
-	if _, refused := refusal.Text(err); !refused {
+	if !refusal.IsReply(err) {
 		s.fail(err)
 		return "", "CONFIG GET " + name + " was not answered"
 	}

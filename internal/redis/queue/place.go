@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/lease"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
@@ -118,8 +119,8 @@ func (p *Place) Call(ctx context.Context) (store.Grant, error) {
 	c.Ticket = p.ticket
 	c.Follows = c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil
 	q.mu.Unlock()
-	var a Answer
-	if err := refusal.Contain(func() error { a = q.server.Wait(ctx, c); return nil }); err != nil {
+	a, err := refusal.Call(func() (Answer, error) { return q.server.Wait(ctx, c), nil })
+	if err != nil {
 		a.Err = err
 	}
 	q.mu.Lock()
@@ -178,9 +179,4 @@ func (p *Place) setQueued(queued bool) {
 	}
 }
 
-func (p *Place) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
+func (p *Place) wakeUp() { notify.Wake(p.wake) }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -41,7 +42,7 @@ const (
 	maxSpread              = 100 * time.Millisecond
 )
 
-// Follower follows the lock of one key. Its methods are for one goroutine.
+// Follower follows the lock of one key. A candidate uses it as its [contract.Place]. Its methods are for one goroutine.
 type Follower struct {
 	s         *Store
 	key       string
@@ -69,7 +70,7 @@ type followers struct {
 func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(key) + "}:lead:" + key }
 
 // Follow begins to follow the lock of key. Close must end that.
-func (s *Store) Follow(key string) contract.Follower {
+func (s *Store) Follow(key string) *Follower {
 	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
 	s.followers.mu.Lock()
 	defer s.followers.mu.Unlock()
@@ -273,10 +274,7 @@ func (set *followers) tell(channel, text string) {
 		switch {
 		case !isHeartbeat:
 			f.stale, f.spread = true, min(time.Duration(receivers)*time.Millisecond/attemptsPerMillisecond, maxSpread)
-			select {
-			case f.changed <- struct{}{}:
-			default:
-			}
+			notify.Wake(f.changed)
 		case owner == f.leader:
 			f.dropHeartbeat()
 			f.heartbeat <- time.Duration(ms) * time.Millisecond

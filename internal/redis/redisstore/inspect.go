@@ -52,29 +52,26 @@ func readSorted(key string) wire.Command { return wire.New("zrange", key, 0, -1,
 // ReadOnly sends one to a replica unless it contains a write or a script.
 func readTime(key string) wire.Command { return timeScript.Command(true, 1, key) }
 
-// primaryReader sends reads that a lagging replica must not answer. Those of one batch are for one server.
-type primaryReader struct{ s *Store }
+// readFunc sends reads, and returns a reply for each.
+type readFunc func(ctx context.Context, reads []wire.Command) []wire.Reply
 
-func (r primaryReader) Send(ctx context.Context, read wire.Command) wire.Reply {
-	return r.SendAll(ctx, []wire.Command{read})[0]
-}
-
-func (r primaryReader) SendAll(ctx context.Context, reads []wire.Command) []wire.Reply {
+// readPrimary sends reads that a lagging replica must not answer. They are for one server.
+func (s *Store) readPrimary(ctx context.Context, reads []wire.Command) []wire.Reply {
 	n := len(reads)
-	if r.s.traits.Kind.Sharded() {
+	if s.traits.Kind.Sharded() {
 		reads = append(reads[:n:n], readTime(reads[0].FirstKey()))
 	}
-	return r.s.reading.SendAll(ctx, reads)[:n]
+	return s.reading.SendAll(ctx, reads)[:n]
 }
 
 func (s *Store) fromPrimary(ctx context.Context, read wire.Command) wire.Reply {
-	return primaryReader{s}.Send(ctx, read)
+	return s.readPrimary(ctx, []wire.Command{read})[0]
 }
 
 // value returns what readValue has read of a lock's value, or "" if there is none, as read.lua does.
 // Longer data is cut, and so is never taken for an owner.
 func (s *Store) value(ctx context.Context, read wire.Reply, key string) (string, error) {
-	if _, refused := refusal.Text(read.Err); refused && !isData(read.Err) {
+	if refusal.IsReply(read.Err) && !isData(read.Err) {
 		read = s.fromPrimary(ctx, wire.New("get", key))
 	}
 	value := read.Text()
@@ -143,7 +140,7 @@ func (s *Store) Leader(ctx context.Context, key string) (store.Leader, error) {
 	return leader, err
 }
 
-// LeaderAndTTL implements [contract.LeaderFeed], by one command and with the permissions of a service.
+// LeaderAndTTL is Leader, and also returns what is left of the lease. It needs one command, and the permissions of a service.
 func (s *Store) LeaderAndTTL(ctx context.Context, key string) (store.Leader, time.Duration, error) {
 	c, ok := s.companions(key)
 	if !ok {

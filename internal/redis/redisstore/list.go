@@ -36,9 +36,7 @@ func (s *Store) scan(ctx context.Context, match string, page func(c wire.Server,
 			if err == nil && !more {
 				return nil
 			}
-			if failed == nil {
-				failed = err
-			}
+			failed = cmp.Or(failed, err)
 			if cursor = next; err != nil || cursor == 0 {
 				break
 			}
@@ -70,9 +68,9 @@ type listPage struct {
 }
 
 // readPage is holders, but returns when ctx is canceled.
-func (s *Store) readPage(ctx context.Context, from wire.Sender, keys []string) (listPage, error) {
+func (s *Store) readPage(ctx context.Context, send readFunc, keys []string) (listPage, error) {
 	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
-		p.held, p.unread, err = s.holders(ctx, from, keys)
+		p.held, p.unread, err = s.holders(ctx, send, keys)
 		return p, err
 	})
 }
@@ -81,13 +79,11 @@ func (s *Store) readPage(ctx context.Context, from wire.Sender, keys []string) (
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
 	err := s.scan(ctx, keyspace.QuoteGlob(prefix)+pattern, func(c wire.Server, keys []string) (bool, error) {
-		found, err := s.readPage(ctx, c, keys)
+		found, err := s.readPage(ctx, c.SendAll, keys)
 		if err != nil {
 			return false, err
 		}
-		if unread == nil {
-			unread = found.unread
-		}
+		unread = cmp.Or(unread, found.unread)
 		for _, info := range found.held {
 			if !yield(info) {
 				return false, nil
@@ -95,10 +91,7 @@ func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(sto
 		}
 		return true, nil
 	})
-	if err == nil {
-		err = s.grade(unread)
-	}
-	return err
+	return cmp.Or(err, s.grade(unread))
 }
 
 // pagesBeforeRoll is from how many pages on a roll call replaces the scan for queues, which also finds waiters that cannot answer.
@@ -129,7 +122,7 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 }
 
 // readValues sends readValue for each key.
-func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Reply {
+func readValues(ctx context.Context, send readFunc, keys []string) []wire.Reply {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -137,15 +130,15 @@ func readValues(ctx context.Context, from wire.Sender, keys []string) []wire.Rep
 	for i, key := range keys {
 		cmds[i] = readValue(key)
 	}
-	return from.SendAll(ctx, cmds)
+	return send(ctx, cmds)
 }
 
 // locksAmong returns the keys whose values are those of a Locker or are on another server, and why one could not be read.
 func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []string, err error) {
-	for i, read := range readValues(ctx, c, keys) {
+	for i, read := range readValues(ctx, c.SendAll, keys) {
 		if identity.IsOwner(read.Text()) || isRedirect(read) {
 			locks = append(locks, keys[i])
-		} else if err == nil && read.Err != nil && !isNoLock(read.Err) {
+		} else if err == nil && read.Err != nil && !isData(read.Err) {
 			err = fmt.Errorf("%q: %w", keys[i], read.Err)
 		}
 	}
@@ -153,17 +146,17 @@ func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []stri
 }
 
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (held []store.LockState, unread, err error) {
-	values := readValues(ctx, from, keys)
-	if from != s.ordinary && slices.ContainsFunc(values, isRedirect) { // after a failover, or during a resharding
+func (s *Store) holders(ctx context.Context, send readFunc, keys []string) (held []store.LockState, unread, err error) {
+	values := readValues(ctx, send, keys)
+	if slices.ContainsFunc(values, isRedirect) { // after a failover, or during a resharding
 		s.client.Reload()
-		return s.holders(ctx, s.ordinary, keys)
+		send = s.ordinary.SendAll
+		values = readValues(ctx, send, keys)
 	}
-	lefts, queues := s.readLeases(ctx, from, keys, values)
+	lefts, queues := s.readLeases(ctx, send, keys, values)
 	for i, key := range keys {
 		left, isLock := lefts[key]
 		err := cmp.Or(values[i].Err, left.Err)
-		_, refused := refusal.Text(err)
 		switch {
 		case err == nil:
 			if isLock && left.TTL() != gone {
@@ -173,18 +166,18 @@ func (s *Store) holders(ctx context.Context, from wire.Sender, keys []string) (h
 				}
 				held = append(held, store.LockState{Key: key, Holders: holders})
 			}
-		case isNoLock(err):
-		case !refused:
+		case isData(err):
+		case !refusal.IsReply(err):
 			return nil, nil, err
 		case unread == nil:
 			unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, s.addWaiters(ctx, from, held, queues)
+	return held, unread, s.addWaiters(ctx, send, held, queues)
 }
 
 // readLeases returns, by key, the PTTL and the queue of the keys whose values are those of a Locker.
-func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
+func (s *Store) readLeases(ctx context.Context, send readFunc, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
 	var locks []string
 	var cmds []wire.Command
 	for i, key := range keys {
@@ -200,7 +193,7 @@ func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string,
 		return nil, nil
 	}
 	lefts, queues = make(map[string]wire.Reply), make(map[string]wire.Reply)
-	replies := from.SendAll(ctx, cmds)
+	replies := send(ctx, cmds)
 	for _, key := range locks {
 		lefts[key], replies = replies[0], replies[1:]
 		if keyspace.HasCompanions(key) {
@@ -212,7 +205,7 @@ func (s *Store) readLeases(ctx context.Context, from wire.Sender, keys []string,
 
 // addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
 // refuses to show counts as empty: listing locks does not require permission to read it.
-func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.LockState, queues map[string]wire.Reply) error {
+func (s *Store) addWaiters(ctx context.Context, send readFunc, held []store.LockState, queues map[string]wire.Reply) error {
 	var awaited []*store.LockState
 	var cmds []wire.Command
 	for i := range held {
@@ -224,9 +217,9 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 	if len(awaited) == 0 {
 		return nil
 	}
-	replies := from.SendAll(ctx, append(cmds, readTime(awaited[0].Key)))
+	replies := send(ctx, append(cmds, readTime(awaited[0].Key)))
 	err := wire.FirstError(replies)
-	if _, refused := refusal.Text(err); err != nil && !refused {
+	if err != nil && !refusal.IsReply(err) {
 		return err
 	}
 	now := time.UnixMicro(replies[len(awaited)].Int())
@@ -235,8 +228,5 @@ func (s *Store) addWaiters(ctx context.Context, from wire.Sender, held []store.L
 	}
 	return nil
 }
-
-// isNoLock reports whether err is the reply for a key that is no string.
-func isNoLock(err error) bool { return refusal.Has(err, "WRONGTYPE") }
 
 func isRedirect(r wire.Reply) bool { return refusal.Redirected(r.Err) }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -156,7 +157,7 @@ func (s *Store) countSubscribers(ctx context.Context) (a audience, err error) {
 	for _, c := range primaries {
 		replies := c.SendAll(ctx, []wire.Command{wire.New("pubsub", "numsub", rollChannel), wire.New("info", "replication")})
 		n, _ := strconv.Atoi(replies[0].Hash()[rollChannel])
-		if _, refused := refusal.Text(replies[0].Err); refused { // PUBLISH counts too many rather than too few
+		if refusal.IsReply(replies[0].Err) { // PUBLISH counts too many rather than too few
 			replies[0] = c.Send(ctx, wire.New("publish", rollChannel, ""))
 			n = int(replies[0].Int())
 		}
@@ -248,10 +249,7 @@ func (all *rolls) receive(text string) {
 	r.add(a.Holds, roleHeld)
 	r.answers++
 	r.omitted += a.Omitted
-	select {
-	case r.arrived <- struct{}{}:
-	default:
-	}
+	notify.Wake(r.arrived)
 }
 
 func (r *roll) add(keys [][]byte, as role) {

@@ -87,16 +87,8 @@ var (
 	_ store.RenewMeasurer = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
 
-	_ contract.HandOverQueue = (*Store)(nil)
-	_ contract.BriefReleaser = (*Store)(nil)
-	_ contract.BatchAcquirer = (*Store)(nil)
-	_ contract.Describer     = (*Store)(nil)
-	_ contract.BreakListener = (*Store)(nil)
-	_ contract.LeaderFeed    = (*Store)(nil)
-	_ contract.Connections   = (*Store)(nil)
-	_ contract.Restorer      = (*Store)(nil)
-	_ contract.Surveyor      = (*Store)(nil)
-	_ deadlock.Store         = (*Store)(nil)
+	_ contract.Describer = (*Store)(nil)
+	_ deadlock.Store     = (*Store)(nil)
 )
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and
@@ -111,11 +103,8 @@ func New(ctx context.Context, adapter *route.Adapter, g *group.Group, events Eve
 	s.Queue = queue.New(ctx, s, g, events.Failing)
 	s.listener = listen.New(listen.Config{
 		Locate: s.locate, Message: s.message, Subscribed: s.subscribed, Failed: s.subscriptionFailed, Passenger: rollChannel,
-		KeepUnused: s.traits.KeepsConns, Group: g,
+		KeepUnused: s.traits.KeepsConns, Disabled: s.traits.NoPubSub, Group: g,
 	})
-	if s.traits.NoPubSub {
-		s.listener.Disable()
-	}
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
 }
@@ -155,26 +144,16 @@ func (s *Store) Holding(locks bool) {
 	s.failover.Holding(locks)
 }
 
-// OneServer implements [contract.Connections].
-func (s *Store) OneServer() bool { return !s.traits.Kind.Sharded() }
-
-// SharesWrites implements [contract.Connections].
-func (s *Store) SharesWrites() bool { return s.traits.SharesWrites }
-
 // HeedsContext tells the Locker that it need not call from another goroutine.
 func (s *Store) HeedsContext() {}
 
 // ServerOf returns what stands for the server of key, or nil: keys whose server is not known go together.
-func (s *Store) ServerOf(ctx context.Context, key string) (server any) {
-	if s.traits.Kind.Sharded() {
-		_ = refusal.Contain(func() error { // a client that panics here does so in the call, too
-			client, err := s.client.ServerOf(ctx, key)
-			if err == nil {
-				server = client
-			}
-			return err
-		})
+func (s *Store) ServerOf(ctx context.Context, key string) any {
+	if !s.traits.Kind.Sharded() {
+		return nil
 	}
+	// A client that panics here does so in the call, too.
+	server, _ := refusal.Call(func() (wire.Server, error) { return s.client.ServerOf(ctx, key) })
 	return server
 }
 
