@@ -72,6 +72,7 @@ type grace struct {
 	ignoresOutage        bool
 	neverDoubts          bool
 	ignoresStamps        bool
+	forgetsEarlier       bool // an unfinished restoration, at the next change
 
 	m       *server.Machine
 	keys    []string

@@ -126,7 +126,7 @@ func (x *grace) recordRequest(p *process, i, target uint8, wasIdentified bool) c
 	sawOutage := active && x.startedInOutage(target) && !x.ignoresOutage
 	c.replaced = p.connected || sawOutage || (x.promotionBeginsGrace && x.promoted(target))
 	c.onlyReads = !active && !c.replaced && !x.readerWritesRecord
-	c.doubtful = wasIdentified && x.runID(target) != x.runID(p.on) && !x.neverDoubts
+	c.doubtful = wasIdentified && !x.neverDoubts
 	return c
 }
 
@@ -158,7 +158,7 @@ func (x *grace) connect(s *graceState, i, target uint8, wasIdentified bool) {
 	}
 	primary.doubted = primary.doubted || c.doubtful
 	if p.stage == holds {
-		p.restorations[target] = x.newRestoration(&before, primary, reply)
+		p.restorations[target] = x.newRestoration(s, &before, primary, reply)
 	}
 	p.repeats = 1<<p.try - 1
 	primary.heardOf |= 1 << target
@@ -171,13 +171,16 @@ func sinceEpoch(unixMilli any) int32 { return int32(unixMilli.(int64) - epoch.Mi
 
 // newRestoration decides, from the reply of primary.lua, whether a holder may put its lock back. p is the holder as it
 // was on its former primary.
-func (x *grace) newRestoration(p *process, to *primary, reply []any) restoration {
-	saved := p.stamp != 0 && int64(p.stamp) <= reply[5].(int64) && !x.ignoresStamps
+func (x *grace) newRestoration(s *graceState, p *process, to *primary, reply []any) restoration {
+	earlier := p.restorations[p.on] // as in restoration.stateForSuccessor
+	unconfirmed := earlier.pending && earlier.try == p.try && !x.forgetsEarlier
+	doubtful := unconfirmed && (!earlier.follows || s.now >= p.opensAt)
+	saved := !unconfirmed && p.stamp != 0 && int64(p.stamp) <= reply[5].(int64) && !x.ignoresStamps
 	if saved {
 		x.tally["a stamp shows that the new primary has got the lock"]++
 	}
 	r := restoration{pending: true, try: p.try, until: math.MinInt32, from: max(p.on, p.heldOn), heardOf: to.heardOf, doubted: to.doubted}
-	r.follows = (reply[4] == int64(1) || x.ignoresFollows) && !saved
+	r.follows = (reply[4] == int64(1) || x.ignoresFollows) && !saved && !doubtful
 	switch {
 	case r.follows && x.putsBackAfterGrace:
 		r.until = math.MaxInt32

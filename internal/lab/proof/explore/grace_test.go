@@ -40,12 +40,18 @@ func TestGrace(t *testing.T) {
 	add("a restart, with newcomers from the outage", grace{processes: 3, tries: 1, changes: oneRestart, outage: true})
 	add("a promoted server is replaced", grace{processes: 2, tries: 1, changes: onePromotion, wasPromoted: true})
 	add("a promotion, with stamps", grace{processes: 2, tries: 2, changes: onePromotion, stamps: true})
+	add("two promotions, with stamps", grace{processes: 2, tries: 1, changes: twoPromotions, stamps: true})
 	maps.Copy(cases, map[string]*grace{
 		"a promoted server is flushed": {processes: 3, tries: 1, wasPromoted: true, reader: true, flushes: true, promised: healthyHasNoGrace},
 
 		"a promotion behind a proxy": {processes: 2, tries: 1, changes: onePromotion, queues: true, proxy: true, late: true, promised: behindProxy},
 		"a restart behind a proxy":   {processes: 2, tries: 1, changes: oneRestart, outage: true, proxy: true, late: true, promised: behindProxy},
 		"a doubt reaches the others": {processes: 2, tries: 1, changes: onePromotion, proxy: true, redials: true, late: true, promised: noPutBackAfterDoubt},
+
+		"a failback behind a proxy":          {processes: 2, tries: 1, changes: []change{promotion, failback}, proxy: true, promised: always},
+		"a clock behind, behind a proxy":     {processes: 3, tries: 1, changes: oneRestart, proxy: true, outage: true, behind: true, promised: always},
+		"late on the first of two primaries": {processes: 2, tries: 1, changes: twoPromotions, late: true, promised: noPutBackAfterUnrestored},
+		"a deletion and two promotions":      {processes: 2, tries: 1, changes: twoPromotions, stamps: true, deletes: true, promised: always | noPutBackAfterDelete},
 
 		"a deletion and a promotion": {processes: 2, tries: 1, changes: onePromotion, stamps: true, deletes: true, late: true, promised: always | noPutBackAfterDelete},
 		"a deletion and a restart":   {processes: 2, tries: 1, changes: oneRestart, stamps: true, deletes: true, late: true, promised: always | noPutBackAfterDelete},
@@ -106,11 +112,14 @@ func TestGraceVariations(t *testing.T) {
 // Each rule that an earlier version had in place of today's breaks a promise.
 func TestGraceEarlierRules(t *testing.T) {
 	exploreBreaks(t, map[string]graceBreak{
-		"a promotion alone begins a grace":           {healthyHasNoGrace, grace{processes: 2, tries: 1, wasPromoted: true, promotionBeginsGrace: true}},
-		"a reader writes a first record":             {holderKeepsLock, grace{processes: 2, tries: 1, changes: oneRestart, reader: true, readerWritesRecord: true}},
-		"a newcomer from the outage begins no grace": {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, outage: true, ignoresOutage: true}},
-		"putting back behind a proxy":                {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true, neverDoubts: true}},
-		"putting back a deleted lock":                {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: oneRestart, stamps: true, deletes: true, ignoresStamps: true}},
+		"a promotion alone begins a grace":               {healthyHasNoGrace, grace{processes: 2, tries: 1, wasPromoted: true, promotionBeginsGrace: true}},
+		"a reader writes a first record":                 {holderKeepsLock, grace{processes: 2, tries: 1, changes: oneRestart, reader: true, readerWritesRecord: true}},
+		"a newcomer from the outage begins no grace":     {oneHolder, grace{processes: 2, tries: 1, changes: oneRestart, outage: true, ignoresOutage: true}},
+		"putting back behind a proxy":                    {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true, neverDoubts: true}},
+		"putting back a deleted lock":                    {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: oneRestart, stamps: true, deletes: true, ignoresStamps: true}},
+		"a second change forgets that a holder was late": {noPutBackAfterUnrestored, grace{processes: 2, tries: 1, changes: twoPromotions, late: true, forgetsEarlier: true}},
+		"a second change forgets a stamp":                {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: twoPromotions, stamps: true, deletes: true, forgetsEarlier: true}},
+		"a stamp counts for an unrestored lock":          {holderKeepsLock, grace{processes: 2, tries: 1, changes: twoPromotions, stamps: true, forgetsEarlier: true}},
 	})
 }
 
@@ -124,8 +133,9 @@ func TestGraceLimits(t *testing.T) {
 		"a missed primary's clock was far behind":           {noPutBackAfterKnownPrimary, grace{processes: 2, tries: 1, changes: twoPromotions, late: true, behind: true}},
 		"the record is flushed before a late holder comes":  {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, late: true, flushes: true}},
 
-		"behind a proxy, a holder is told late":          {oneHolder, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true}},
-		"a lock is deleted before a stamp is replicated": {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: onePromotion, stamps: true, deletesEarly: true}},
+		"behind a proxy, a holder is told late":            {oneHolder, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true}},
+		"a new connection through a proxy raises no doubt": {noPutBackAfterGrant, grace{processes: 2, tries: 1, changes: onePromotion, proxy: true, redials: true}},
+		"a lock is deleted before a stamp is replicated":   {noPutBackAfterDelete, grace{processes: 2, tries: 1, changes: onePromotion, stamps: true, deletesEarly: true}},
 	}
 	for release := 1; release <= 3; release++ {
 		x := grace{processes: 2, tries: 1, changes: onePromotion, queues: true, releases: [maxProcesses]int{0, release}}
@@ -133,28 +143,4 @@ func TestGraceLimits(t *testing.T) {
 		cases[fmt.Sprintf("release %d has had a lock that is put back", release)] = graceBreak{noPutBackAfterAnyGrant, x}
 	}
 	exploreBreaks(t, cases)
-}
-
-// Where the protocol falls short of its own rules. A case that is cured belongs in TestGrace.
-func TestGraceFaults(t *testing.T) {
-	exploreBreaks(t, map[string]graceBreak{
-		"a new connection through a proxy raises no doubt": {noPutBackAfterGrant, grace{
-			processes: 2, tries: 1, changes: onePromotion, proxy: true, redials: true,
-		}},
-		"a failback behind a proxy raises no doubt": {noPutBackAfterGrant, grace{
-			processes: 2, tries: 1, changes: []change{promotion, failback}, proxy: true,
-		}},
-		"a clock that is behind cancels a doubt": {noPutBackAfterGrant, grace{
-			processes: 3, tries: 1, changes: oneRestart, proxy: true, outage: true, behind: true,
-		}},
-		"a second change forgets that a holder was late": {noPutBackAfterUnrestored, grace{
-			processes: 2, tries: 1, changes: twoPromotions, late: true,
-		}},
-		"a second change forgets a stamp": {noPutBackAfterDelete, grace{
-			processes: 2, tries: 1, changes: twoPromotions, stamps: true, deletes: true,
-		}},
-		"a stamp counts for a lock that is not restored yet": {holderKeepsLock, grace{
-			processes: 2, tries: 1, changes: twoPromotions, stamps: true,
-		}},
-	})
 }
