@@ -118,21 +118,16 @@ func (t *Tracker) recentRestorations() []*restoration {
 
 func (t *Tracker) setRestorations(all []*restoration) { t.restorations.Store(&all) }
 
-// deadline returns when the holders are told whose locks are not restored, or 0 if there is no grace to end.
-func (r *restoration) deadline() clock.Instant {
-	if r.primary.graceOverAt == 0 {
-		return 0
-	}
-	return r.primary.graceLastsUntil.Add(-retryPause)
-}
-
 // run restores locks that are on one server. The value of an earlier holder is in a lock's way until that holder's process
 // has repeated its release, so it tries again and again.
 func (r *restoration) run(pending []Restoring) {
 	p := r.primary
 	end := max(p.foundAt, p.graceOverAt).Add(restoreLimit)
-	if deadline := r.deadline(); deadline != 0 {
-		pending = r.loseUnlessSaved(r.tryUntil(deadline, pending))
+	switch {
+	case p.graceOverAt != 0:
+		pending = r.loseUnlessSaved(r.tryUntil(p.graceLastsUntil.Add(-retryPause), pending))
+	case p.recordKey != "": // without a record no lock is known to be saved
+		pending = r.loseUnlessSaved(r.tryUntil(end, pending))
 	}
 	for _, c := range r.tryUntil(end, pending) {
 		r.settle(c.Owner, lockUnknown)
@@ -166,13 +161,13 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 	return pending
 }
 
-// loseUnlessSaved tells the holders of the locks that the new primary may lack when its grace ends, and returns the others.
+// loseUnlessSaved tells the holders of the locks that the new primary may lack once it grants locks, and returns the others.
 func (r *restoration) loseUnlessSaved(pending []Restoring) []Restoring {
 	if r.t.ctx.Err() != nil {
 		return pending
 	}
 	return slices.DeleteFunc(pending, func(c Restoring) bool {
-		if r.isSaved(c.Holding, r.primary.graceOverAt) || !r.t.isOn(r.link, c.Key) {
+		if r.isSaved(c.Holding, max(r.primary.graceOverAt, clock.Now())) || !r.t.isOn(r.link, c.Key) {
 			return false
 		}
 		r.lose(c, &store.LostError{Reason: store.LostExpired, Err: errNotInTime})
@@ -224,8 +219,12 @@ func (r *restoration) tellRecord(request recordRequest) wire.Reply {
 func (r *restoration) verify() {
 	r.t.group.Add()
 	defer r.t.group.Done()
-	reply := r.tellRecord(recordRequest{previous: r.previous}).Value
-	if script.Field[string](reply, 0) != r.primary.name || script.Field[int64](reply, 4) == 1 {
+	request, end := recordRequest{previous: r.previous}, clock.Now().Add(maxOutage)
+	reply := r.tellRecord(request)
+	for reply.Err != nil && clock.Now() < end && bound.Sleep(r.t.ctx, troubleEvery) {
+		reply = r.tellRecord(request)
+	}
+	if script.Field[string](reply.Value, 0) != r.primary.name || script.Field[int64](reply.Value, 4) == 1 {
 		return
 	}
 	for _, lock := range r.putBack {
@@ -266,7 +265,7 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 				lost.Err = errNoGrace
 			}
 			r.lose(c, lost)
-		case errors.Is(err, ErrOtherServer) && !r.t.hasOnePrimary(), refusal.IsFinal(err):
+		case errors.Is(err, ErrOtherServer) && !r.t.hasOnePrimary():
 			r.settle(c.Owner, lockUnknown)
 		default:
 			if !isLost && refusal.MayHaveRun(err) {
@@ -293,6 +292,9 @@ func (r *restoration) keep(c Restoring) {
 func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
 	written := h.Since
 	for _, earlier := range r.t.recentRestorations() {
+		if earlier == r {
+			break
+		}
 		state, _ := earlier.state(h.Owner)
 		written = max(written, state.restoredAt)
 	}

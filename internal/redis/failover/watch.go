@@ -33,7 +33,7 @@ const (
 	refusedEvery = 100 * time.Millisecond // and one that refuses connections, on average, while locks are held
 	checkLimit   = 5 * time.Second
 
-	// maxOutage is how long a server is checked that neither replies nor is sent anything else.
+	// maxOutage is how long a server is checked that neither replies nor is sent anything else, unless it has locks.
 	maxOutage = 2 * time.Minute
 
 	maxStamps = 64
@@ -203,7 +203,8 @@ func (g *guard) nextStep() step {
 		w.usedAt = now
 	}
 	wanted := t.holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
-	hopeless := now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage || g.isUnidentified(now)
+	hasLocks := t.holding.Load() && t.hasOnePrimary() // a dead member of a Cluster or Ring may have none of them
+	hopeless := (!hasLocks && now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage) || g.isUnidentified(now)
 	if !wanted || hopeless || w.replaced || t.ctx.Err() != nil {
 		w.replaced, w.health = false, healthy
 		return stepStop

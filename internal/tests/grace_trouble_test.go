@@ -1,0 +1,102 @@
+package tests
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/store/redisconn"
+)
+
+// Changes of the primary that meet further trouble.
+
+// refuseOwner makes a server answer all commands for a lock with an error.
+func refuseOwner(s *memredis.Server, k *Lock, text string) {
+	s.Intercept(func(_ string, args []string, run func() any) any {
+		if slices.Contains(args, k.Owner()) {
+			return errors.New(text)
+		}
+		return run()
+	})
+}
+
+const busyReply = "BUSY Redis is busy running a script"
+
+// No renewal is due that would find the new primary, and there is no subscription.
+func TestLongLeaseOutlastsALongOutage(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		e.adapt = func(c *redis.Client) redis.UniversalClient { return adapted{c, struct{ redisconn.Client }{pooled{c}}} }
+		holder, replica := e.process(), e.lag()
+		k := hold(t, holder.Locker, "k", WithTTL(time.Hour), WithMaxHold(Unlimited))
+		e.server().Kill()
+		time.Sleep(3 * time.Minute)
+		e.moveTo(replica)
+		acquire(t.Context(), e.newcomer().Locker, "k", WithWait(2*afterGrace)).fails(t, ErrNotAcquired)
+		releaseHeld(t, k)
+	})
+}
+
+// Both new primaries have the lock, but the first is replaced before it has said so.
+func TestReplicatedLockOutlastsTwoQuickChanges(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		k := hold(t, e.process().Locker, "k")
+		time.Sleep(2 * checkEvery)
+		replica := e.lag()
+		refuseOwner(replica, k, busyReply)
+		e.crashTo(replica)
+		time.Sleep(checkEvery + checkEvery/4)
+		e.crashTo(e.lag())
+		staysHeld(t, defaultTTL, k)
+	})
+}
+
+// Redis does not replicate permissions.
+func TestHolderIsToldIfTheNewPrimaryRefusesIt(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival, replica := e.process(), e.process(), e.lag()
+		k := hold(t, holder.Locker, "k")
+		refuseOwner(replica, k, "NOPERM this user has no permissions to access one of the keys used as arguments")
+		e.crashTo(replica)
+		hold(t, rival.Locker, "k")
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// The holder comes after the grace, and gets no answer for its lock. Its next renewal is minutes away.
+func TestLateHolderIsToldWithoutAnAnswer(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival, replica := e.process(), e.process(), e.lag()
+		k := hold(t, holder.Locker, "k", WithTTL(10*time.Minute))
+		refuseOwner(replica, k, busyReply)
+		heal := holder.cutOff()
+		e.crashTo(replica)
+		hold(t, rival.Locker, "k")
+		heal()
+		time.Sleep(10 * time.Second)
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// The holder comes through a proxy on a new connection, before the rival raises its doubt.
+func TestDoubtReachesAHolderThatIsCutOffWhenTheGraceEnds(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival, replica := e.process(), e.process(), e.lag()
+		k := hold(t, holder.Locker, "k")
+		heal := holder.cutOff()
+		e.forwardTo(replica)
+		releaseHeld(t, tryAcquire(t.Context(), rival.Locker, "k").lock(t))
+		heal()
+		time.Sleep(defaultGrace - checkEvery/2)
+		heal = holder.cutOff()
+		time.Sleep(afterGrace)
+		heal()
+		time.Sleep(2 * checkEvery)
+		lostBecause(t, k, LostGone)
+	})
+}
