@@ -67,3 +67,61 @@ func TestOnMiniredis(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestJobRunsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locker, _ := holdfasttest.New()
+		defer locker.Close()
+		runs := 0
+		for range 6 { // two calls in each of three hours
+			_ = locker.Do(t.Context(), "report", func(context.Context) error { runs++; return nil }, holdfast.OnSchedule(hourly))
+			time.Sleep(30 * time.Minute)
+		}
+		if runs != 3 {
+			t.Errorf("%d runs", runs)
+		}
+	})
+}
+
+var hourly everyHour
+
+type everyHour struct{}
+
+func (everyHour) Next(t time.Time) time.Time { return t.Truncate(time.Hour).Add(time.Hour) }
+
+func TestLeaderStartsAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locker, server := holdfasttest.New()
+		defer locker.Close()
+		terms := make(chan context.Context)
+		go func() {
+			_ = locker.Lead(t.Context(), "outbox", func(ctx context.Context) error { terms <- ctx; <-ctx.Done(); return ctx.Err() })
+		}()
+		first := <-terms
+		server.Lose("outbox")
+		<-terms
+		if first.Err() == nil {
+			t.Error("the first term goes on")
+		}
+	})
+}
+
+// The manual lists these differences from one Redis.
+func TestDifferencesFromRedis(t *testing.T) {
+	strict := holdfast.RequireGuarantees(holdfast.Guarantees{Failover: holdfast.KeptInFailover})
+	locker, _ := holdfasttest.New(strict)
+	defer locker.Close()
+	lock, err := locker.Acquire(t.Context(), "k")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Release()
+	_, onRedis := holdfast.New(newRedis(t), strict)
+	_, diagnose := locker.Diagnose(t.Context())
+	_, survey := locker.Survey()
+	for name, err := range map[string]error{"on Redis": onRedis, "Diagnose": diagnose, "Survey": survey, "Detach": lock.Detach()} {
+		if !errors.Is(err, holdfast.ErrInvalid) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
