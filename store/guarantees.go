@@ -51,9 +51,9 @@ type Failover uint8
 
 // The values of Failover, the weakest first.
 const (
-	// LostInFailover: it may be gone, and granted to somebody else, while its holder does not
-	// know yet. The holder hears of it at its next renewal; on a redis.Ring perhaps never, see New.
-	// One Redis promises no more than this, because its grace period relies on the holder, see WithGrace.
+	// LostInFailover: it may be granted to somebody else before its holder knows; on a redis.Ring that may never know.
+	// One Redis promises no more, because it keeps a lock only if the holder restores it within the grace period.
+	// WithGrace of at least the TTL, together with WithAcknowledgedRenewals, makes a late holder lose its lock in time.
 	LostInFailover Failover = iota
 
 	// KeptIfAcknowledged: it is kept if one of the replicas that had acknowledged it takes

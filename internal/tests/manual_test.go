@@ -55,7 +55,10 @@ func trimLines(text string) string {
 // Go code in the manual is compiled: each block is a part of a test or an example.
 func TestManualShowsCodeThatCompiles(t *testing.T) {
 	var code strings.Builder
-	for _, s := range sources(t, ".", func(path string) bool { return isTest(path) || strings.HasPrefix(path, "examples/") }) {
+	isShown := func(path string) bool {
+		return isTest(path) || strings.HasPrefix(path, "examples/") || strings.HasPrefix(path, "internal/lab/manual/")
+	}
+	for _, s := range sources(t, ".", isShown) {
 		code.WriteString("\n" + trimLines(s.text))
 	}
 	goBlock := regexp.MustCompile("(?ms)^[ \t]*```go\n(.*?)^[ \t]*```$")
@@ -75,7 +78,7 @@ func TestManualShowsCodeThatCompiles(t *testing.T) {
 func TestManualLinksLeadSomewhere(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	anchorsOf := map[string][]string{}
-	for page, text := range manual(t) {
+	for page, text := range readFiles(t, "*.md", "docs/*.md", ".github/*.md", "examples/*.md") {
 		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
 			if strings.Contains(found[1], "://") {
 				continue
@@ -99,6 +102,29 @@ func TestManualLinksLeadSomewhere(t *testing.T) {
 				t.Errorf("%s: %s names no heading", page, found[1])
 			}
 		}
+	}
+}
+
+// The pages that comments and messages name exist.
+func TestManualPagesInCodeExist(t *testing.T) {
+	page := regexp.MustCompile(`docs/[a-z-]+\.md`)
+	for _, s := range sources(t, ".", func(string) bool { return true }) {
+		for _, path := range page.FindAllString(s.text, -1) {
+			_, err := fs.Stat(repository, path)
+			require.NoError(t, err, s.path)
+		}
+	}
+}
+
+// The packages and targets of the manual's go and make commands exist. cmd/holdfast runs the calls of the command.
+func TestManualNamesPackagesAndTargets(t *testing.T) {
+	text, makefile := manualText(t), readFiles(t, "Makefile")["Makefile"]
+	for _, found := range regexp.MustCompile("(?m)(?:^|`)make ([a-z-]+)").FindAllStringSubmatch(text, -1) {
+		require.Regexp(t, "(?m)^"+found[1]+":", makefile)
+	}
+	goCommand := regexp.MustCompile(`go (?:get|install|run|test|doc) (?:-C (\S+) )?(?:\.|github.com/holdfast-go/holdfast)(/[\w/-]+)`)
+	for _, found := range goCommand.FindAllStringSubmatch(text, -1) {
+		readFiles(t, strings.TrimPrefix(found[1]+found[2], "/")+"/*.go")
 	}
 }
 
