@@ -1,0 +1,156 @@
+//go:build unix
+
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// manualLines returns the first group of each match in the manual's blocks of code.
+func manualLines(t *testing.T, pattern string) (lines []string) {
+	pages, err := filepath.Glob("../../docs/*.md")
+	must(t, err)
+	if len(pages) == 0 {
+		t.Skip("the manual is not a part of this module")
+	}
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		must(t, err)
+		for _, block := range regexp.MustCompile("(?ms)^```.*?^```$").FindAllString(string(text), -1) {
+			for _, found := range regexp.MustCompile(pattern).FindAllStringSubmatch(block, -1) {
+				lines = append(lines, found[1])
+			}
+		}
+	}
+	if len(lines) == 0 {
+		t.Fatalf("the manual has no %s", pattern)
+	}
+	return lines
+}
+
+// commandOn returns a command whose server is that of the test.
+func commandOn(t *testing.T, server *redistest.Server, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), "REDIS_URL=redis://"+server.Addr(), "HOLDFAST_PREFIX=lock:")
+	return cmd
+}
+
+// startAndRead starts cmd, and returns the first line that it prints.
+func startAndRead(t *testing.T, cmd *exec.Cmd) string {
+	out, err := cmd.StdoutPipe()
+	must(t, err)
+	cmd.Stderr = cmd.Stdout
+	must(t, cmd.Start())
+	line, err := bufio.NewReader(out).ReadString('\n')
+	must(t, err)
+	return line
+}
+
+// Each call of the command in the manual runs: also those of the crontab and the unit, with true as their job.
+func TestManualCommands(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	locker, err := holdfast.New(server.Admin(), holdfast.WithPrefix("lock:"))
+	must(t, err)
+	defer locker.Close()
+	acquire := func(key string, opts ...holdfast.Option) *holdfast.Lock {
+		lock, err := locker.Acquire(t.Context(), key, append(opts, holdfast.WithMargin(0))...)
+		must(t, err)
+		return lock
+	}
+	stuck := acquire("order:7")
+	acquire("catalogue", holdfast.Shared())
+	acquire("catalogue", holdfast.Shared())
+	go func() { _, _ = locker.Acquire(t.Context(), "order:7", holdfast.WithMargin(0)) }() // ends with the Locker
+	for end := time.Now().Add(patience); time.Now().Before(end); {
+		if info, err := locker.Inspect(t.Context(), "order:7"); err == nil && len(info.Waiters) > 0 {
+			break
+		}
+	}
+
+	for _, line := range manualLines(t, `(?m)(?:^|^\$ |/usr/local/bin/)(holdfast [a-z][^#\n]*)`) {
+		subcommand := strings.Fields(line)[1]
+		if call, _, hasJob := strings.Cut(line, " -- "); hasJob {
+			line = call + " -- true"
+		}
+		line = regexp.MustCompile(`--url \S+`).ReplaceAllString(line, "")
+		line = regexp.MustCompile(`--owner \S+`).ReplaceAllLiteralString(line, "--owner '"+stuck.Owner()+"'")
+		if subcommand == "serve" {
+			line += " --listen 127.0.0.1:0"
+		}
+		if subcommand == "serve" || subcommand == "watch" {
+			cmd := commandOn(t, server, "sh", "-c", "exec "+line)
+			first := startAndRead(t, cmd)
+			must(t, cmd.Process.Signal(syscall.SIGTERM))
+			if _ = cmd.Wait(); cmd.ProcessState.ExitCode() == 2 {
+				t.Errorf("%s: %s", line, first)
+			}
+			continue
+		}
+		cmd := commandOn(t, server, "sh", "-c", line)
+		out, _ := cmd.CombinedOutput()
+		want := map[string]int{"leader": 1}[subcommand] // the leader has ended
+		if code := cmd.ProcessState.ExitCode(); code != want {
+			t.Errorf("%s: exit code %d\n%s", line, code, out)
+		}
+		if strings.Contains(line, "| sort") && !strings.HasPrefix(string(out), "1 order:7") {
+			t.Errorf("%s does not begin with the lock that has a waiter:\n%s", line, out)
+		}
+	}
+}
+
+// The CronJob repeats a run that was killed, and only that. Without --wait it would report a success instead.
+func TestManualCronJob(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	var args []string
+	must(t, json.Unmarshal([]byte(manualLines(t, `command: (\[[^\]]*\])`)[0]), &args))
+	args = args[:slices.Index(args, "--")]
+	args[slices.Index(args, "--cron")+1] = "30 7 29 2 *" // no tick passes during the test
+	withJob := func(args []string, job string) *exec.Cmd {
+		return commandOn(t, server, slices.Concat(args, []string{"--ttl", "5s", "--", "sh", "-c", job})...)
+	}
+	killed := withJob(args, "echo started; exec sleep 10")
+	startAndRead(t, killed)
+	must(t, killed.Process.Kill())
+	_ = killed.Wait()
+
+	wait := slices.Index(args, "--wait")
+	for i, c := range []struct {
+		args []string
+		want string
+	}{{slices.Concat(args[:wait], args[wait+2:]), ""}, {args, "ran\n"}, {args, ""}} {
+		out, err := withJob(c.args, "echo ran").Output()
+		if err != nil || string(out) != c.want {
+			t.Errorf("retry %d: %q, %v", i, out, err)
+		}
+	}
+}
+
+// $TZ moves the planned time, unless there is --tz.
+func TestManualTimeZone(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	for flag, want := range map[string]string{"": "T22:30", "--tz=UTC": "T07:30"} {
+		cmd := commandOn(t, server, "sh", "-c", "holdfast run k"+want+" --cron '30 7 * * *' "+flag+" -- printenv HOLDFAST_TICK")
+		cmd.Env = append(cmd.Env, "TZ=Asia/Tokyo", "CRON_TZ=")
+		out, err := cmd.Output()
+		if !strings.Contains(string(out), want) {
+			t.Errorf("%s: %s, %v", cmp.Or(flag, "no flag"), out, err)
+		}
+	}
+}
