@@ -59,6 +59,20 @@ func TestDeletedLockStaysDeletedAfterExtend(t *testing.T) {
 	})
 }
 
+// Rule 1. The latest stamp is older than the TTL at some of these moments.
+func TestDeletedLockStaysDeletedWithAShortTTL(t *testing.T) {
+	for age := 20 * time.Second; age < 25*time.Second; age += time.Second {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			k := hold(t, e.process().Locker, "k", WithTTL(3*time.Second))
+			time.Sleep(age)
+			e.server().Do("del", "k")
+			e.crashTo(e.lag())
+			time.Sleep(afterGrace)
+			require.ErrorIs(t, k.Err(), ErrLost, age)
+		})
+	}
+}
+
 // Rule 2.
 func TestHolderIsToldBeforeTheGraceEnds(t *testing.T) {
 	endpointBubble(t, func(t *testing.T, e *endpoint) {

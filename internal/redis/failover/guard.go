@@ -239,7 +239,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		if previous == nil || other.primary.Load() != previous {
 			continue
 		}
-		p.savedUntil = other.watch.stampedAt(p.previousStamp)
+		p.savedUntil, p.caughtUp = other.watch.stampedAt(p.previousStamp)
 		if other != g {
 			other.watch.retire()
 		}

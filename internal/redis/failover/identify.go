@@ -60,6 +60,7 @@ type primary struct {
 	evicts     bool          // it may delete locks when it is full
 	slotless   bool          // it is a member of a Cluster that can have no locks of this Locker
 	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
+	caughtUp   bool          // it is not known to lack anything after that
 
 	hasFormerRecord bool // it has the record of the primary that it has replaced, under another key than its own
 }

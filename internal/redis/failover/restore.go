@@ -75,7 +75,11 @@ func (r *restoration) stateForSuccessor(h contract.Holding) lockState {
 
 func (r *restoration) mayPutBack(h contract.Holding) bool {
 	state, _ := r.state(h.Owner)
-	return h.Restorable && r.primary.isDirectSuccessor && !state.doubtful && !r.isSaved(h, clock.Now())
+	by := clock.Now()
+	if r.primary.caughtUp { // it may have got the renewals too, so a missing lock may have been deleted
+		by = r.primary.savedUntil
+	}
+	return h.Restorable && r.primary.isDirectSuccessor && !state.doubtful && !r.isSaved(h, by)
 }
 
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; mu is held.

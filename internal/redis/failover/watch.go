@@ -107,16 +107,17 @@ func (w *watch) recordIsDue(known *primary) bool {
 	return clock.Now().Sub(known.readAt) >= refreshEvery || w.lostRecordAt > known.readAt
 }
 
-// stampedAt returns the latest moment before which all writes have got to a server that has the stamp with this number, or 0.
-func (w *watch) stampedAt(number int64) clock.Instant {
+// stampedAt returns the latest moment before which all writes have got to a server that has the stamp with this number, or 0,
+// and whether there is no later stamp.
+func (w *watch) stampedAt(number int64) (at clock.Instant, latest bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, s := range slices.Backward(w.stamps) {
+	for i, s := range slices.Backward(w.stamps) {
 		if s.number <= number {
-			return s.sentAt
+			return s.sentAt, i == len(w.stamps)-1
 		}
 	}
-	return 0
+	return 0, false
 }
 
 // noteUse is called for each command.
