@@ -147,13 +147,28 @@ func Has(err error, code string) bool {
 	return Says(text, code)
 }
 
-// Unsent marks err as the error of a command that was not written to any connection.
-func Unsent(err error) error { return &unsent{err} }
+// IsTimeout reports whether err says, by a method Timeout in its chain, that a deadline has passed.
+func IsTimeout(err error) bool {
+	timeout, ok := errors.AsType[interface {
+		error
+		Timeout() bool
+	}](err)
+	return ok && timeout.Timeout()
+}
 
-type unsent struct{ error }
+// Unsent marks err as the error of a command that has had no effect, mostly because it was not written to any connection.
+func Unsent(err error) error { return &outcome{err, false} }
 
-func (e *unsent) Unwrap() error    { return e.error }
-func (e *unsent) MayHaveRun() bool { return false }
+// Uncertain marks err as the error of a command that may have run, whatever err itself says.
+func Uncertain(err error) error { return &outcome{err, true} }
+
+type outcome struct {
+	error
+	mayHaveRun bool
+}
+
+func (e *outcome) Unwrap() error    { return e.error }
+func (e *outcome) MayHaveRun() bool { return e.mayHaveRun }
 
 // MayHaveRun reports whether a command that failed with err may have run, or may yet. An error can say
 // so by a method MayHaveRun. Otherwise only the known refusals of servers prove that it has not: a

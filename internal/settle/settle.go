@@ -271,18 +271,10 @@ func (s *Settler) goesOn(r *round, e *Entry, answered bool, err error) bool {
 		return false // it is left to its TTL
 	default:
 		e.unsure = e.unsure || refusal.MayHaveRun(err)
-		r.timedOut = r.timedOut || isTimeout(err)
+		r.timedOut = r.timedOut || refusal.IsTimeout(err)
 		e.timedOut = e.timedOut || r.timedOut
 		e.tries++
 		e.due = now.Add(schedule.Backoff(e.tries, firstPause, maxPause))
 	}
 	return !r.expired(e, e.due)
-}
-
-func isTimeout(err error) bool {
-	timeout, ok := errors.AsType[interface {
-		error
-		Timeout() bool
-	}](err)
-	return ok && timeout.Timeout()
 }

@@ -92,8 +92,7 @@ func query(ctx context.Context, conn wire.Conn, args ...any) (string, error) {
 
 // isLasting reports whether err is a refusal that will not pass.
 func isLasting(err error) bool {
-	_, replied := refusal.Text(err)
-	return replied && !refusal.Passing(err) && !refusal.Redirected(err)
+	return refusal.IsReply(err) && !refusal.Passing(err) && !refusal.Redirected(err)
 }
 
 // mayBeOutage reports whether err is a reply that we do not know. A proxy that has lost its server gives such replies.
@@ -125,21 +124,15 @@ func (g *guard) readReplication(ctx context.Context, conn wire.Conn) (replicatio
 	}
 	askedAt := clock.Now()
 	info, err := query(ctx, conn, "info", "replication")
-	_, replied := refusal.Text(err)
 	switch {
 	case err == nil:
 		g.infoFailures.Store(0)
 		return parseReplication(info, askedAt)
-	case replied, g.primary.Load() != nil, ctx.Err() != nil, !refusal.MayHaveRun(err), isTimeout(err):
+	case refusal.IsReply(err), g.primary.Load() != nil, ctx.Err() != nil, !refusal.MayHaveRun(err), refusal.IsTimeout(err):
 	case g.infoFailures.Add(1) > 2:
 		return replication{}, fmt.Errorf("%w: %w", errInfoBreaks, err)
 	}
 	return replication{}, err
-}
-
-func isTimeout(err error) bool {
-	netErr, ok := errors.AsType[net.Error](err)
-	return ok && netErr.Timeout()
 }
 
 func parseReplication(info string, askedAt clock.Instant) (replication, error) {

@@ -345,17 +345,14 @@ func (t *Tracker) UnlessRestoring(owner string, sent clock.Instant, err error) e
 	}
 	for _, r := range t.recentRestorations() {
 		if state, known := r.state(owner); known && !state.abandoned && !state.restoredBefore(sent) {
-			return &restoringError{}
+			return errRestoring
 		}
 	}
 	return err
 }
 
-// restoringError is the error of a command that has found its lock missing, and so has done nothing.
-type restoringError struct{}
-
-func (*restoringError) Error() string    { return "the lock is being restored on a new primary" }
-func (*restoringError) MayHaveRun() bool { return false }
+// errRestoring is the error of a command that has found its lock missing, and so has done nothing.
+var errRestoring = refusal.Unsent(errors.New("the lock is being restored on a new primary"))
 
 func (s lockState) restoredBefore(t clock.Instant) bool { return s.restoredAt != 0 && s.restoredAt < t }
 

@@ -306,12 +306,11 @@ func (g *guard) checkNewConn(ctx context.Context) {
 		g.compareWithNewConn(ctx)
 	}
 	err := g.link.Check(ctx, true)
-	_, replied := refusal.Text(err)
 	switch {
 	case err == nil:
 	case errors.Is(t.router.Explain(err), refusal.ErrClosed):
 		w.retire()
-	case !replied && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
+	case !refusal.IsReply(err) && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
 		g.noteRefusal()
 	}
 }

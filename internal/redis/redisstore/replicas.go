@@ -64,17 +64,11 @@ func (s *Store) acknowledge(ctx context.Context, ack Acknowledgement, write func
 				err = &store.ReplicaError{Acked: int(acked), Wanted: ack.Replicas}
 			}
 			if err != nil {
-				s.client.Reload() // the primary may have been replaced
-				return &unacknowledgedError{s.grade(err)}
+				s.client.Reload()                      // the primary may have been replaced
+				return refusal.Uncertain(s.grade(err)) // the write has run on the primary, whatever WAIT has replied
 			}
 			return nil
 		})
 		return r, err
 	})
 }
-
-// unacknowledgedError is the error of a write that has run on the primary, whatever WAIT has replied.
-type unacknowledgedError struct{ error }
-
-func (e *unacknowledgedError) Unwrap() error    { return e.error }
-func (e *unacknowledgedError) MayHaveRun() bool { return true }

@@ -24,22 +24,13 @@ type brokenError struct{ error }
 
 func (e *brokenError) Unwrap() error { return e.error }
 
-// uncertainError is the error of a command that may have run, whatever its cause says.
-type uncertainError struct{ error }
-
-func (e *uncertainError) Unwrap() error    { return e.error }
-func (e *uncertainError) MayHaveRun() bool { return true }
-
 func is[E error](err error) bool {
 	_, ok := errors.AsType[E](err)
 	return ok
 }
 
-// isReply reports whether err is nil, or has come from the server.
-func isReply(err error) bool {
-	_, replied := refusal.Text(err)
-	return err == nil || replied
-}
+// gotReply reports whether the server has replied to a command that has ended with err, which may be nil.
+func gotReply(err error) bool { return err == nil || refusal.IsReply(err) }
 
 // isDemoted reports whether err is the reply of a replica to a command for the primary.
 func isDemoted(err error) bool {
@@ -61,7 +52,7 @@ func isBrief(err error) bool {
 
 // isOutage reports whether err says that a server is down or loading, and not that the caller has given up.
 func isOutage(ctx context.Context, err error) bool {
-	if isReply(err) {
+	if gotReply(err) {
 		return refusal.Has(err, "LOADING")
 	}
 	return is[*dialError](err) || (ctx.Err() == nil && refusal.MayHaveRun(err) && !refusal.IsFinal(err))

@@ -46,10 +46,10 @@ func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	replies := detached{n.router.owner.Group, raw}.SendAll(ctx, cmds)
 	failed := false
 	for i, reply := range replies {
-		if !isReply(reply.Err) && ctx.Err() == nil {
+		if !gotReply(reply.Err) && ctx.Err() == nil {
 			replies[i].Err = &brokenError{reply.Err}
 		}
-		failed = failed || !isReply(reply.Err) || refusesConn(reply.Err)
+		failed = failed || !gotReply(reply.Err) || refusesConn(reply.Err)
 	}
 	if failed {
 		n.mu.Lock()
@@ -94,7 +94,7 @@ func (p *pool) test(ctx context.Context) error {
 		return errNoPool
 	}
 	err := p.Send(ctx, wire.New("ping")).Err
-	if isReply(err) && !refusesConn(err) { // such as no permission for PING
+	if gotReply(err) && !refusesConn(err) { // such as no permission for PING
 		return nil
 	}
 	return err
@@ -177,7 +177,7 @@ func (w wrapperSender) SendAll(ctx context.Context, cmds []wire.Command) []wire.
 		defer time.AfterFunc(stallTime, r.Reload).Stop()
 	}
 	replies := w.node.pool.guarded(ctx, w.wrapper, cmds)
-	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !isReply(reply.Err) || isDemoted(reply.Err) }) {
+	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !gotReply(reply.Err) || isDemoted(reply.Err) }) {
 		r.Reload()
 	}
 	return replies

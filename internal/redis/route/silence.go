@@ -57,7 +57,7 @@ func (c *conn) noteUse(now clock.Instant, u usage) {
 // noteResult follows a decrement of users.
 func (c *conn) noteResult(now clock.Instant, err error) {
 	n, silent := c.slot.node, c.silentFor(now)
-	if isReply(err) {
+	if gotReply(err) {
 		n.roundTrip, c.since, c.deadline = max(silent, 0), now, time.Time{}
 		return
 	}
@@ -156,7 +156,7 @@ func (c *conn) probe() {
 	since := c.since
 	n.mu.Unlock()
 	successor, err := s.connect(ctx, nil)
-	works := err == nil && isReply(successor.raw.Send(ctx, wire.New("ping")).Err)
+	works := err == nil && gotReply(successor.raw.Send(ctx, wire.New("ping")).Err)
 	if err != nil { // no new connection may be possible
 		works = n.pool.test(ctx) == nil
 	}
