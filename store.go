@@ -398,7 +398,7 @@ func (l *Locker) oneServer() bool { return l.redis != nil && !l.redis.Adapter.Ki
 
 // maxReleases is how many releases in the background may be under way at a time, while they are answered.
 func (l *Locker) maxReleases() int {
-	if l.redis != nil && l.redis.Adapter.SharesWrites {
+	if l.redis != nil && l.redis.Adapter.Wrapper == nil { // commands share a connection, so many may be in flight
 		return 512
 	}
 	return 16

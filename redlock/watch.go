@@ -44,9 +44,8 @@ func (t *redisTransport) listen(client wire.Traits) {
 			(*wake.(*func()))()
 		}
 	}
-	server, _ := t.router.Subscriber(t.s.open, "") // there is only one
 	t.listener = listen.New(listen.Config{
-		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return server, false, nil },
+		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return t.server, false, nil },
 		Message:    func(channel, _ string) { wake(channel) },
 		Subscribed: wake, // a release may have been missed
 		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(t.grade(err)) },

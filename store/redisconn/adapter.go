@@ -40,7 +40,7 @@ func adapt(client Client) *route.Adapter {
 		a.Primaries = func(ctx context.Context) ([]string, error) { return plainPrimaries(ctx, client) }
 		return a
 	}
-	a.Retry, a.SharesWrites = defaultRetry, true
+	a.Retry = defaultRetry
 	a.Introduce = func(ctx context.Context, key string) { client.Do(ctx, commandOf(wire.New("pttl", key))) }
 	if cluster, ok := client.(Cluster); ok {
 		a.Kind, a.Inner = wire.Cluster, wire.Cluster

@@ -148,7 +148,7 @@ func (t *Tracker) allGuards() []*guard {
 
 // runIDOf returns the run_id of the primary of key, or "" if that is not known.
 func (t *Tracker) runIDOf(ctx context.Context, key string) string {
-	l, _ := t.router.LinkFor(ctx, key)
+	l, _ := t.router.ServerOf(ctx, key)
 	for _, g := range t.allGuards() {
 		if g.link == l {
 			return g.primary.Load().runID

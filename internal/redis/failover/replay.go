@@ -101,7 +101,7 @@ func eachServer[T any](t *Tracker, items []T, key func(T) string, fn func([]T)) 
 	for _, item := range items {
 		var l wire.Link
 		if !t.hasOnePrimary() {
-			l, _ = t.router.LinkFor(t.ctx, key(item)) // those of no known server go together
+			l, _ = t.router.ServerOf(t.ctx, key(item)) // those of no known server go together
 		}
 		parts[l] = append(parts[l], item)
 	}

@@ -184,7 +184,7 @@ func (t *Tracker) isOn(l wire.Link, key string) bool {
 	if t.hasOnePrimary() {
 		return true
 	}
-	owner, _ := t.router.LinkFor(t.ctx, key)
+	owner, _ := t.router.ServerOf(t.ctx, key)
 	return owner == l
 }
 

@@ -13,7 +13,6 @@ type Traits struct {
 	Inner Kind // of the client that a Wrapper embeds; else the same as Kind
 
 	MayHaveSentinels bool // its primary can be replaced while it goes on replying
-	SharesWrites     bool // concurrent commands share a connection, so that many may be in flight
 	NoPubSub         bool // it cannot subscribe
 
 	NoConns        bool // nothing is known of its connections

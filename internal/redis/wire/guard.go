@@ -7,8 +7,10 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Link is the connections of a Locker to one address. Its values are comparable.
+// Link is a Server with the connections that locks use. Its values are comparable.
 type Link interface {
+	Server
+
 	// Check has the Guard identify the server again, on a new connection if fresh is set. It returns the Guard's error.
 	Check(ctx context.Context, fresh bool) error
 
@@ -18,10 +20,7 @@ type Link interface {
 	// Gone reports whether the address has left its Cluster or Ring.
 	Gone() bool
 
-	// WithNewConn is that of [Server].
-	WithNewConn(ctx context.Context, fn func(conn Sender, isNew bool) error) error
-
-	// SendHere sends a command to this server, whichever server its key belongs to.
+	// SendHere sends a command in the lane [Ordinary] to this server, whichever server its key belongs to.
 	SendHere(ctx context.Context, cmd Command) Reply
 }
 
