@@ -113,7 +113,7 @@ func (s server) explain(err error) error {
 	return err
 }
 
-func (s server) Pool() route.Pool {
+func (s server) Pool() wire.Sender {
 	client := s.client
 	if s.addr != "" {
 		client = nil
@@ -188,7 +188,7 @@ func (c *conn) State(time.Duration) route.State {
 	return route.Fit
 }
 
-// pool is [Client.Do] as a [route.Pool].
+// pool is [Client.Do] as a [wire.Sender].
 type pool struct{ client Client }
 
 // errAnyMember takes the place of the reply by which a Guard would identify a Cluster, where each command may reach
@@ -229,10 +229,6 @@ func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	wg.Wait()
 	return replies
 }
-
-func (*pool) Dials() (uint32, bool)         { return 0, false }
-func (*pool) HasIdle() bool                 { return true }
-func (*pool) Borrow() (wire.Sender, func()) { return nil, nil }
 
 // pubSub is a [wire.PubSub].
 type pubSub struct{ PubSub }

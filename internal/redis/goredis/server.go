@@ -63,7 +63,7 @@ func (s server) PubSub(ctx context.Context) (wire.PubSub, error) {
 	return pubSub{h.client.Subscribe(ctx)}, nil // sends nothing yet
 }
 
-func (s server) Pool() route.Pool {
+func (s server) Pool() wire.Sender {
 	switch h := s.host(); {
 	case h == nil && s.addr == "":
 		return &wrapper{s.adapter.inner}
@@ -84,10 +84,13 @@ func (s server) Hooks(next wire.Sender) wire.Sender {
 }
 
 func (s server) Limit(next wire.Sender) wire.Sender {
-	if h := s.host(); h != nil && h.options.Limiter != nil {
-		return limited{h.options.Limiter, next}
+	h := s.host()
+	if h == nil || h.options.Limiter == nil {
+		return next
 	}
-	return next
+	return wire.SenderFunc(func(ctx context.Context, cmds []wire.Command) []wire.Reply {
+		return sendLimited(ctx, h.options.Limiter, next, cmds)
+	})
 }
 
 func (s server) Addr() string {
@@ -109,21 +112,12 @@ func (s server) Gone() bool {
 	return h == nil || (h.closed() && s.adapter.hosts.CompareAndDelete(s.addr, h))
 }
 
-// limited asks the client's Limiter before each attempt.
-type limited struct {
-	limiter redis.Limiter
-	next    wire.Sender
-}
-
-func (l limited) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	return l.SendAll(ctx, []wire.Command{cmd})[0]
-}
-
-func (l limited) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
-	if err := refusal.Contain(l.limiter.Allow); err != nil {
+// sendLimited asks the client's Limiter before an attempt, and reports the result to it.
+func sendLimited(ctx context.Context, limiter redis.Limiter, next wire.Sender, cmds []wire.Command) []wire.Reply {
+	if err := refusal.Contain(limiter.Allow); err != nil {
 		return wire.FailAll(len(cmds), refusal.Unsent(err))
 	}
-	replies := l.next.SendAll(ctx, cmds)
+	replies := next.SendAll(ctx, cmds)
 	err := wire.FirstError(replies)
 	if _, inGrace := contract.GraceEnd(err); inGrace {
 		err = nil
@@ -131,7 +125,7 @@ func (l limited) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply 
 		err = ctx.Err()
 	}
 	_ = refusal.Contain(func() error { // the commands have their replies either way
-		l.limiter.ReportResult(err)
+		limiter.ReportResult(err)
 		return nil
 	})
 	return replies

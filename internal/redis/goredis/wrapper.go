@@ -76,7 +76,7 @@ func limitation(client redis.UniversalClient) string {
 	return fmt.Sprintf("hooks of a client of go-redis %s cannot be read, %s: update holdfast", redis.Version(), risk)
 }
 
-// wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the [route.Pool] of one that
+// wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the pool of one that
 // embeds no client.
 type wrapper struct{ client redis.UniversalClient }
 
@@ -98,7 +98,3 @@ func (w *wrapper) pipeline(ctx context.Context, cmds []redis.Cmder) error {
 func (w *wrapper) PubSub(ctx context.Context) (wire.PubSub, error) {
 	return pubSub{w.client.Subscribe(ctx)}, nil // sends nothing yet
 }
-
-func (w *wrapper) Dials() (uint32, bool)         { return 0, false }
-func (w *wrapper) HasIdle() bool                 { return true }
-func (w *wrapper) Borrow() (wire.Sender, func()) { return nil, nil }

@@ -52,9 +52,6 @@ func readSorted(key string) wire.Command { return wire.New("zrange", key, 0, -1,
 // ReadOnly sends one to a replica unless it contains a write or a script.
 func readTime(key string) wire.Command { return timeScript.Command(true, 1, key) }
 
-// readFunc sends reads, and returns a reply for each.
-type readFunc func(ctx context.Context, reads []wire.Command) []wire.Reply
-
 // readPrimary sends reads that a lagging replica must not answer. They are for one server.
 func (s *Store) readPrimary(ctx context.Context, reads []wire.Command) []wire.Reply {
 	n := len(reads)

@@ -68,7 +68,7 @@ type listPage struct {
 }
 
 // readPage is holders, but returns when ctx is canceled.
-func (s *Store) readPage(ctx context.Context, send readFunc, keys []string) (listPage, error) {
+func (s *Store) readPage(ctx context.Context, send wire.SenderFunc, keys []string) (listPage, error) {
 	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
 		p.held, p.unread, err = s.holders(ctx, send, keys)
 		return p, err
@@ -122,7 +122,7 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 }
 
 // readValues sends readValue for each key.
-func readValues(ctx context.Context, send readFunc, keys []string) []wire.Reply {
+func readValues(ctx context.Context, send wire.SenderFunc, keys []string) []wire.Reply {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -146,7 +146,7 @@ func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []stri
 }
 
 // holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, send readFunc, keys []string) (held []store.LockState, unread, err error) {
+func (s *Store) holders(ctx context.Context, send wire.SenderFunc, keys []string) (held []store.LockState, unread, err error) {
 	values := readValues(ctx, send, keys)
 	if slices.ContainsFunc(values, isRedirect) { // after a failover, or during a resharding
 		s.client.Reload()
@@ -177,7 +177,7 @@ func (s *Store) holders(ctx context.Context, send readFunc, keys []string) (held
 }
 
 // readLeases returns, by key, the PTTL and the queue of the keys whose values are those of a Locker.
-func (s *Store) readLeases(ctx context.Context, send readFunc, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
+func (s *Store) readLeases(ctx context.Context, send wire.SenderFunc, keys []string, values []wire.Reply) (lefts, queues map[string]wire.Reply) {
 	var locks []string
 	var cmds []wire.Command
 	for i, key := range keys {
@@ -205,7 +205,7 @@ func (s *Store) readLeases(ctx context.Context, send readFunc, keys []string, va
 
 // addWaiters fills in the waiters of the locks whose queues, by key, are not empty. A queue that the server
 // refuses to show counts as empty: listing locks does not require permission to read it.
-func (s *Store) addWaiters(ctx context.Context, send readFunc, held []store.LockState, queues map[string]wire.Reply) error {
+func (s *Store) addWaiters(ctx context.Context, send wire.SenderFunc, held []store.LockState, queues map[string]wire.Reply) error {
 	var awaited []*store.LockState
 	var cmds []wire.Command
 	for i := range held {

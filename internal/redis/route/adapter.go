@@ -87,8 +87,9 @@ type Server interface {
 	// Connect returns a new connection that has logged in. It should return when ctx is canceled.
 	Connect(ctx context.Context) (Conn, error)
 
-	// Pool returns the client's own connections to the server, or nil.
-	Pool() Pool
+	// Pool returns the client's own connections to the server, below its hooks, or nil. Its calls may ignore their
+	// contexts. It is a [Pool] if the client shows that much.
+	Pool() wire.Sender
 
 	// Hooks wraps next in what the client runs around each command for this server.
 	Hooks(next wire.Sender) wire.Sender
@@ -135,17 +136,15 @@ const (
 	Dead
 )
 
-// Pool is a client's own connections to one server, below the client's hooks. Its calls may ignore their contexts.
+// Pool is what a client may show of its own connections to one server.
 type Pool interface {
-	wire.Sender
+	// Dials returns how many connections it has ever made.
+	Dials() uint32
 
-	// Dials returns how many connections it has ever made, if that is known.
-	Dials() (n uint32, known bool)
-
-	// HasIdle reports whether it may have an idle connection.
+	// HasIdle reports whether it has an idle connection.
 	HasIdle() bool
 
-	// Borrow takes one connection out of the pool, until release is called. conn is nil if that is not possible.
+	// Borrow takes one connection out of the pool, until release is called.
 	Borrow() (conn wire.Sender, release func())
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
-	"github.com/holdfast-go/holdfast/store/group"
 )
 
 // poolTrust is how long the result of a test of the pool counts, and that of a dial that has failed.
@@ -43,7 +42,7 @@ func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	if raw == nil {
 		return wire.FailAll(len(cmds), &dialError{errNoPool})
 	}
-	replies := detached{n.router.owner.Group, raw}.SendAll(ctx, cmds)
+	replies := n.router.sendDetached(ctx, raw, cmds)
 	failed := false
 	for i, reply := range replies {
 		if !gotReply(reply.Err) && ctx.Err() == nil {
@@ -90,7 +89,7 @@ func (p *pool) startTest(now clock.Instant) *task {
 
 // test returns nil if an idle connection replies. It may lead to a machine that has vanished.
 func (p *pool) test(ctx context.Context) error {
-	if raw := p.node.server.Pool(); raw == nil || !raw.HasIdle() {
+	if raw, ok := p.node.server.Pool().(Pool); ok && !raw.HasIdle() {
 		return errNoPool
 	}
 	err := p.Send(ctx, wire.New("ping")).Err
@@ -124,12 +123,10 @@ func (p *pool) guarded(ctx context.Context, through wire.Sender, cmds []wire.Com
 }
 
 func (p *pool) dials() (n int64, known bool) {
-	raw := p.node.server.Pool()
-	if raw == nil {
-		return 0, false
+	if raw, ok := p.node.server.Pool().(Pool); ok {
+		return int64(raw.Dials()), true
 	}
-	dials, known := raw.Dials()
-	return int64(dials), known
+	return 0, false
 }
 
 func (p *pool) identifyIfChanged(ctx context.Context) error {
@@ -156,44 +153,26 @@ func (p *pool) identify(ctx context.Context) error {
 	return err
 }
 
-// forget makes the Guard see the pool before it is used again.
-func (p *pool) forget() { p.identified.Store(0) }
-
-// wrapperSender sends the commands for one server through the user's [Wrapper].
-type wrapperSender struct {
-	node    *node
-	wrapper wire.Sender
-}
-
-func (w wrapperSender) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	return w.SendAll(ctx, []wire.Command{cmd})[0]
-}
-
-// SendAll makes a Cluster client reload the layout when a server fails or is silent. By itself it does so only after
-// MOVED, which a dead primary never says.
-func (w wrapperSender) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
-	r := w.node.router
+// sendThroughWrapper sends the commands for one server through the user's [Wrapper]. It makes a Cluster client reload the
+// layout when a server fails or is silent. By itself it does so only after MOVED, which a dead primary never says.
+func (n *node) sendThroughWrapper(ctx context.Context, cmds []wire.Command) []wire.Reply {
+	r := n.router
 	if r.adapter.Inner == wire.Cluster {
 		defer time.AfterFunc(stallTime, r.Reload).Stop()
 	}
-	replies := w.node.pool.guarded(ctx, w.wrapper, cmds)
+	replies := n.pool.guarded(ctx, r.wrapper, cmds)
 	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !gotReply(reply.Err) || isDemoted(reply.Err) }) {
 		r.Reload()
 	}
 	return replies
 }
 
-// detached calls a Sender on another goroutine, because that may ignore its context.
-type detached struct {
-	group *group.Group
-	to    wire.Sender
+func (r *Router) detached(to wire.Sender) wire.SenderFunc {
+	return func(ctx context.Context, cmds []wire.Command) []wire.Reply { return r.sendDetached(ctx, to, cmds) }
 }
 
-func (d detached) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	return d.SendAll(ctx, []wire.Command{cmd})[0]
-}
-
-func (d detached) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+// sendDetached calls a Sender on another goroutine, because that may ignore its context.
+func (r *Router) sendDetached(ctx context.Context, to wire.Sender, cmds []wire.Command) []wire.Reply {
 	if err := ctx.Err(); err != nil {
 		return wire.FailAll(len(cmds), refusal.Unsent(err))
 	}
@@ -201,14 +180,10 @@ func (d detached) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply
 	for i := range copies {
 		copies[i].Args = slices.Clone(copies[i].Args)
 	}
-	d.group.Add()
-	replies, err := bound.Call(ctx, func() (replies []wire.Reply, err error) {
-		defer d.group.Done()
-		err = refusal.Contain(func() error {
-			replies = d.to.SendAll(ctx, copies)
-			return nil
-		})
-		return replies, err
+	r.owner.Group.Add()
+	replies, err := bound.Call(ctx, func() ([]wire.Reply, error) {
+		defer r.owner.Group.Done()
+		return refusal.Call(func() ([]wire.Reply, error) { return to.SendAll(ctx, copies), nil })
 	})
 	if err != nil {
 		return slices.Repeat([]wire.Reply{{Err: err, Resent: true}}, len(cmds))

@@ -102,3 +102,12 @@ type Sender interface {
 	// SendAll returns one reply for each command. It makes one round trip to each server if it can.
 	SendAll(ctx context.Context, cmds []Command) []Reply
 }
+
+// SenderFunc is a [Sender] that treats one command as a batch. That allocates, so the way of a free lock avoids it.
+type SenderFunc func(ctx context.Context, cmds []Command) []Reply
+
+// Send calls f with one command.
+func (f SenderFunc) Send(ctx context.Context, cmd Command) Reply { return f(ctx, []Command{cmd})[0] }
+
+// SendAll calls f.
+func (f SenderFunc) SendAll(ctx context.Context, cmds []Command) []Reply { return f(ctx, cmds) }
