@@ -92,7 +92,7 @@ type Tracker struct {
 
 // New returns a Tracker, and the Router that it guards. Configure must follow before either is used.
 func New(adapter *route.Adapter, owner route.Owner, store Store) (*Tracker, *route.Router) {
-	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits}
+	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits, gaps: gapCounts{servers: make(map[Gap]int)}}
 	owner.NewGuard = func(l wire.Link) wire.Guard { return &guard{t: t, link: l} }
 	owner.Unreachable = func() { t.sawOutage.Store(true) }
 	t.router = route.New(adapter, owner)

@@ -42,9 +42,6 @@ type gapCounts struct {
 func (c *gapCounts) add(store Store, gap Gap, delta int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.servers == nil {
-		c.servers = make(map[Gap]int)
-	}
 	before := c.servers[gap]
 	c.servers[gap] += delta
 	if before == 0 || c.servers[gap] == 0 {

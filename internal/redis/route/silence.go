@@ -36,8 +36,15 @@ type silence struct {
 	probedAt clock.Instant
 }
 
-// noteUse follows an increment of users.
-func (c *conn) noteUse(now clock.Instant, u usage) {
+// usage is what a connection should know of a command.
+type usage struct {
+	key      string    // "": it does not matter
+	deadline time.Time // zero: none
+}
+
+// use counts one more user, and returns c; node.mu is held.
+func (c *conn) use(now clock.Instant, u usage) *conn {
+	c.users++
 	if c.users == 1 {
 		waited := time.Duration(0)
 		if c.idleAt != 0 {
@@ -52,6 +59,7 @@ func (c *conn) noteUse(now clock.Instant, u usage) {
 	if !c.watching {
 		c.watchAfter(stallTime - c.silentFor(now))
 	}
+	return c
 }
 
 // noteResult follows a decrement of users.
