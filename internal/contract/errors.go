@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -46,6 +47,12 @@ var ErrLogged = errors.New("see the log")
 // Invalid returns an error that matches [store.ErrInvalid], without repeating its text.
 func Invalid(format string, args ...any) error {
 	return plain.Reword(store.ErrInvalid, "holdfast: "+fmt.Sprintf(format, args...))
+}
+
+// IsNil reports whether a user's client is nil, also if it is a nil pointer in an interface.
+func IsNil(client any) bool {
+	v := reflect.ValueOf(client)
+	return !v.IsValid() || (v.Kind() == reflect.Pointer && v.IsNil())
 }
 
 // Except returns an error that has the text of err, and matches all that err matches but for the hidden errors.

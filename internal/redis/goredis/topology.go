@@ -110,20 +110,19 @@ func (a *adapter) findHost(addr string) *host {
 
 type visit = func(context.Context, *redis.Client) error
 
-// These are told by their methods, which wrappers may have too.
-type (
-	clusterLike interface {
+// primaryLister returns the method by which a Cluster or Ring client visits its primaries, or nil. Wrappers may have it too.
+func primaryLister(client redis.UniversalClient) func(context.Context, visit) error {
+	switch c := client.(type) {
+	case interface {
 		ForEachMaster(context.Context, visit) error
-	}
-	ringLike interface {
+	}: // first, because a Cluster client has both
+		return c.ForEachMaster
+	case interface {
 		ForEachShard(context.Context, visit) error
+	}:
+		return c.ForEachShard
 	}
-)
-
-func canListPrimaries(client redis.UniversalClient) bool {
-	_, ok := client.(ringLike) // a Cluster client is one too
-	_, isCluster := client.(clusterLike)
-	return ok || isCluster
+	return nil
 }
 
 // primaries returns the addresses of all servers that may hold keys.
@@ -140,11 +139,7 @@ func (a *adapter) primaries(ctx context.Context) (addrs []string, err error) {
 			return nil
 		})
 	}
-	if cluster, ok := a.inner.(clusterLike); ok {
-		err = cluster.ForEachMaster(ctx, add)
-	} else {
-		err = a.inner.(ringLike).ForEachShard(ctx, add)
-	}
+	err = primaryLister(a.inner)(ctx, add)
 	return addrs, err
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
@@ -22,7 +23,7 @@ func unwrap(client redis.UniversalClient) redis.UniversalClient {
 			break
 		}
 		inner := wrapper.HoldfastClient()
-		if IsNil(inner) {
+		if contract.IsNil(inner) {
 			break
 		}
 		client = inner
@@ -36,7 +37,7 @@ func embedded(v reflect.Value, depth int) redis.UniversalClient {
 		return nil
 	}
 	if v.CanInterface() {
-		if client, ok := reflect.TypeAssert[redis.UniversalClient](v); ok && !IsNil(client) && isKnown(client) {
+		if client, ok := reflect.TypeAssert[redis.UniversalClient](v); ok && !contract.IsNil(client) && isKnown(client) {
 			return client
 		}
 	}
