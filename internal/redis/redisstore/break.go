@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
@@ -69,7 +70,12 @@ func (s *Store) tellAll(ctx context.Context, key, owner string) {
 			tell(node)
 		}
 	}
-	_ = s.client.EachPrimary(ctx, tell)
+	primaries, _ := s.client.Primaries(ctx)
+	var wg sync.WaitGroup
+	for _, server := range primaries {
+		wg.Go(func() { tell(server) }) // ends with ctx
+	}
+	wg.Wait()
 }
 
 // tellBroken tells the holder of a lock, by the channel of its record, that it was broken.
