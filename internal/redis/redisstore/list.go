@@ -61,20 +61,6 @@ func scanStep(ctx context.Context, server wire.Server, cursor uint64, match stri
 	return page[1:], next, err
 }
 
-// listPage is what holders returns for the keys of one SCAN.
-type listPage struct {
-	held   []store.LockState
-	unread error
-}
-
-// readPage is holders, but returns when ctx is canceled.
-func (s *Store) readPage(ctx context.Context, send wire.SenderFunc, keys []string) (listPage, error) {
-	return bound.Run(ctx, func(ctx context.Context) (p listPage, err error) {
-		p.held, p.unread, err = s.holders(ctx, send, keys)
-		return p, err
-	})
-}
-
 // List implements [store.Inspector].
 func (s *Store) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	var unread error // the first: a lock that cannot be read must not look like none
@@ -145,8 +131,19 @@ func locksAmong(ctx context.Context, c wire.Server, keys []string) (locks []stri
 	return locks, err
 }
 
-// holders returns those of the keys that are held locks, and why one could not be read.
-func (s *Store) holders(ctx context.Context, send wire.SenderFunc, keys []string) (held []store.LockState, unread, err error) {
+// listPage is the locks among some keys.
+type listPage struct {
+	held   []store.LockState
+	unread error // why one of the keys could not be read
+}
+
+// readPage is holders, but returns when ctx is canceled.
+func (s *Store) readPage(ctx context.Context, send wire.SenderFunc, keys []string) (listPage, error) {
+	return bound.Run(ctx, func(ctx context.Context) (listPage, error) { return s.holders(ctx, send, keys) })
+}
+
+// holders returns those of the keys that are held locks.
+func (s *Store) holders(ctx context.Context, send wire.SenderFunc, keys []string) (page listPage, err error) {
 	values := readValues(ctx, send, keys)
 	if slices.ContainsFunc(values, isRedirect) { // after a failover, or during a resharding
 		s.client.Reload()
@@ -162,18 +159,18 @@ func (s *Store) holders(ctx context.Context, send wire.SenderFunc, keys []string
 			if isLock && left.TTL() != gone {
 				holders, err := s.holdersOf(ctx, key, store.Holder{Owner: values[i].Text(), TTL: left.TTL()})
 				if err != nil {
-					return nil, nil, err
+					return listPage{}, err
 				}
-				held = append(held, store.LockState{Key: key, Holders: holders})
+				page.held = append(page.held, store.LockState{Key: key, Holders: holders})
 			}
 		case isData(err):
 		case !refusal.IsReply(err):
-			return nil, nil, err
-		case unread == nil:
-			unread = fmt.Errorf("%q: %w", key, err)
+			return listPage{}, err
+		case page.unread == nil:
+			page.unread = fmt.Errorf("%q: %w", key, err)
 		}
 	}
-	return held, unread, s.addWaiters(ctx, send, held, queues)
+	return page, s.addWaiters(ctx, send, page.held, queues)
 }
 
 // readLeases returns, by key, the PTTL and the queue of the keys whose values are those of a Locker.
