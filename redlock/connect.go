@@ -53,8 +53,8 @@ func (n *node) measure(d time.Duration) {
 	}
 }
 
-// reconnect makes a connection in the background, one at a time, and then calls done. A request that times out closes its
-// connection, so one that takes longer to make than the node timeout would otherwise never be ready.
+// reconnect reaches the instance in the background, one call at a time, measures its distance, and then calls done. Requests
+// cannot measure an instance that is farther than their timeout. Behind a wrapper they may also cancel its dial.
 func (n *node) reconnect(done func(error)) {
 	if n.connecting.Swap(true) {
 		done(errConnecting)

@@ -48,7 +48,7 @@ type deposed struct {
 	namedAt clock.Instant
 }
 
-// end notes a new primary.
+// end resets d when the client has reached a new primary.
 func (d *deposed) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -82,7 +82,7 @@ func (g *guard) noteReplicas(r replication, suspect bool) {
 		return
 	}
 	if d.named != "" && r.askedAt >= d.namedAt {
-		if !slices.Contains(r.replicas, d.named) { // else that Sentinel is behind the times
+		if !slices.Contains(r.replicas, d.named) { // else that Sentinel is out of date
 			d.note(d.namedAt.Add(-helloDelay))
 		}
 		d.named = ""
@@ -173,8 +173,8 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 	})
 }
 
-// tellHolders ends the locks that the successor of a deposed primary may lack, once its grace may be about to end.
-func (g *guard) tellHolders() {
+// loseUnreplicated ends the locks that the successor of a deposed primary may lack, once its grace may be about to end.
+func (g *guard) loseUnreplicated() {
 	t, d, now := g.t, &g.deposed, clock.Now()
 	if !d.open.Load() {
 		return
@@ -191,7 +191,7 @@ func (g *guard) tellHolders() {
 	}
 	for _, lock := range locks {
 		h, live := lock.Holding()
-		if !live || hasGot(h, h.Since, replicatedAt, now.Add(2*refusedEvery)) || !t.isOn(g.link, h.Key) {
+		if !live || isReplicated(h, h.Since, replicatedAt, now.Add(2*refusedEvery)) || !t.isOn(g.link, h.Key) {
 			continue
 		}
 		g.setGap(GapClientLags, true)

@@ -30,11 +30,11 @@ type guard struct {
 	t    *Tracker
 	link wire.Link
 
-	primary      atomic.Pointer[primary] // nil: none has been identified; replaced under Tracker.mu
-	refusal      atomic.Pointer[contract.GraceError]
-	unidentified atomic.Pointer[unidentified] // nil: the server identifies itself, as far as is known
-	infoFailures atomic.Int32                 // connections in a row that have broken at INFO
-	gaps         sync.Map                     // the Gaps that the server has
+	primary      atomic.Pointer[primary]             // nil: none has been identified; replaced under Tracker.mu
+	graceErr     atomic.Pointer[contract.GraceError] // nil: no grace period is running
+	unidentified atomic.Pointer[unidentified]        // nil: the server identifies itself, as far as is known
+	infoFailures atomic.Int32                        // connections in a row that have broken at INFO
+	gaps         sync.Map                            // the Gaps that the server has
 	watch        watch
 	deposed      deposed
 }
@@ -51,13 +51,13 @@ func (g *guard) Admit(cmd wire.Command) error {
 	if g.deposed.open.Load() && g.t.store.MayGrant(cmd) {
 		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Deposed: true}
 	}
-	refusal := g.refusal.Load()
+	graceErr := g.graceErr.Load()
 	switch {
-	case refusal == nil:
-	case clock.Now() >= refusal.Until:
-		g.refusal.CompareAndSwap(refusal, nil)
+	case graceErr == nil:
+	case clock.Now() >= graceErr.Until:
+		g.graceErr.CompareAndSwap(graceErr, nil)
 	case g.t.store.MayGrant(cmd):
-		return refusal
+		return graceErr
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		}
 	}
 	if p.graceOverAt != 0 {
-		g.refusal.Store(&contract.GraceError{Server: p.addr, Until: p.graceOverAt, Unseen: previous == nil})
+		g.graceErr.Store(&contract.GraceError{Server: p.addr, Until: p.graceOverAt, Unseen: previous == nil})
 	}
 	if (previous != nil || p.graceOverAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
 		t.beginRestoration(p, previous, asked, g.link)

@@ -63,7 +63,7 @@ func TestByHarm(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			require.Equal(t, c.want, byHarm(c.journal, map[string]bool{"held": true}))
+			require.Equal(t, c.want, sortByUrgency(c.journal, map[string]bool{"held": true}))
 		})
 	}
 }

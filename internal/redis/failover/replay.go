@@ -35,16 +35,16 @@ func (t *Tracker) Remember(w Write, changes uint32) {
 		t.journal.add(w)
 	}
 	if t.changes.Load() != changes {
-		t.group.Start(func() { t.replay(byHarm([]Write{w}, nil), t.runIDOf(t.ctx, w.Key)) }) // ends within journalTime
+		t.group.Start(func() { t.replay(sortByUrgency([]Write{w}, nil), t.runIDOf(t.ctx, w.Key)) }) // ends within journalTime
 	}
 }
 
-// byHarm sorts writes, which come the oldest first, by what their loss would do: the grace may end before all are repeated.
+// sortByUrgency sorts writes, which come the oldest first, by what their loss would do: the grace may end before all are repeated.
 // Ticks come first. Then come the releases that may be in the way of a lock that is held or kept, and the writes that keep
 // one. Within the releases and tokens the latest go first, because the new primary has most of the older ones.
 //
 // Of each key's tokens it keeps the greatest, and of its ticks the latest, unless that was forgotten.
-func byHarm(writes []Write, held map[string]bool) []Write {
+func sortByUrgency(writes []Write, held map[string]bool) []Write {
 	var keeps, inTheWay, rest []Write
 	ticks, tokens, kept := make(map[string]Write), make(map[string]int64), make(map[string]bool)
 	for _, w := range writes {

@@ -106,8 +106,8 @@ func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.L
 		}
 	}
 	t.setRestorations(append(slices.Clip(t.recentRestorations()), r))
-	t.group.Start(func() { t.replay(byHarm(slices.Collect(writes), held), p.runID) }) // ends within journalTime
-	t.group.Start(func() {                                                            // ends within the grace and restoreLimit
+	t.group.Start(func() { t.replay(sortByUrgency(slices.Collect(writes), held), p.runID) }) // ends within journalTime
+	t.group.Start(func() {                                                                   // ends within the grace and restoreLimit
 		eachServer(t, all, func(c Restoring) string { return c.Key }, r.run)
 		r.finish()
 	})
@@ -303,11 +303,11 @@ func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
 		written = max(written, state.restoredAt)
 	}
 	state, _ := r.state(h.Owner)
-	return !state.unconfirmed && hasGot(h, written, r.primary.savedUntil, by)
+	return !state.unconfirmed && isReplicated(h, written, r.primary.savedUntil, by)
 }
 
-// hasGot reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
-func hasGot(h contract.Holding, written, until, by clock.Instant) bool {
+// isReplicated reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
+func isReplicated(h contract.Holding, written, until, by clock.Instant) bool {
 	return written < until && by < until.Add(h.LeastLeft)
 }
 

@@ -153,7 +153,7 @@ func (g *guard) startChecks() {
 	}
 }
 
-// timerEvery is how often a guard looks whether a check is due.
+// timerEvery is how often a guard tests whether a check is due.
 func (t *Tracker) timerEvery() time.Duration { return min(t.checkEvery()/2, troubleEvery) }
 
 // checkNow makes the next check begin at once, unless the checks are off or the server is known to fail.
@@ -188,7 +188,7 @@ func (g *guard) onTimer() {
 		return
 	}
 	t.trimJournal()
-	g.tellHolders()
+	g.loseUnreplicated()
 	if next != stepSkip {
 		g.check(next)
 	}
@@ -316,7 +316,7 @@ func (g *guard) checkNewConn(ctx context.Context) {
 }
 
 // noteRefusal follows a dial that has failed at once. A server that restarts without its data has no grace period unless a
-// Locker that has seen the outage is the first there, so holders look often.
+// Locker that has seen the outage is the first there, so holders poll often.
 func (g *guard) noteRefusal() {
 	w := &g.watch
 	w.mu.Lock()

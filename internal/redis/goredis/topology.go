@@ -86,8 +86,8 @@ func (a *adapter) members(ctx context.Context) []string {
 
 // findHost returns the server at addr, or nil. The client must have the layout.
 //
-// A member that is importing its first slot, or was promoted a moment ago, gets a visitor: the options of a client that is
-// made as the Cluster would make it, and the hooks of another member.
+// A member that is importing its first slot, or was promoted a moment ago, gets a provisional host: the options of a client
+// that is made as the Cluster would make it, and the hooks of another member.
 func (a *adapter) findHost(addr string) *host {
 	known := a.sample(context.Background())
 	if h, ok := a.hosts.Load(addr); ok && (slices.Contains(known, addr) || !h.(*host).closed()) {
@@ -103,9 +103,9 @@ func (a *adapter) findHost(addr string) *host {
 	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, addr, cluster.Options().Dialer, cluster.Options().TLSConfig
 	client := cluster.Options().NewClient(o)
 	defer client.Close()
-	visitor := &host{options: client.Options(), hooks: like.hooks, closed: like.closed}
-	a.hosts.Store(addr, visitor)
-	return visitor
+	provisional := &host{options: client.Options(), hooks: like.hooks, closed: like.closed}
+	a.hosts.Store(addr, provisional)
+	return provisional
 }
 
 type visit = func(context.Context, *redis.Client) error

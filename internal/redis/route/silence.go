@@ -112,7 +112,7 @@ func (c *conn) watch() {
 	if c.users > 0 && c.stage < replaced && c.silentFor(clock.Early()) >= stall {
 		key := c.key
 		n.mu.Unlock()
-		lost := n.hasLost(key) || c.raw.State(0) == Dead
+		lost := n.keyHasMoved(key) || c.raw.State(0) == Dead
 		n.mu.Lock()
 		if lost && c.stage < replaced {
 			c.stage = replaced
@@ -142,8 +142,8 @@ func (c *conn) watch() {
 	}
 }
 
-// hasLost is for a server that is silent, and reports whether key belongs to another by now. node.mu is not held.
-func (n *node) hasLost(key string) bool {
+// keyHasMoved is for a server that is silent, and reports whether key belongs to another by now. node.mu is not held.
+func (n *node) keyHasMoved(key string) bool {
 	r := n.router
 	r.Reload() // a server that has vanished sends no redirect
 	if key == "" {

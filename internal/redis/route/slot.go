@@ -200,7 +200,7 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 	case <-dialed:
 		return dial.err
 	case <-timer.C:
-		if s.node.hasLost(key) {
+		if s.node.keyHasMoved(key) {
 			return errMoved
 		}
 	case <-tested:
