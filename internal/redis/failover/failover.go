@@ -80,7 +80,6 @@ type Tracker struct {
 	sawOutage   atomic.Bool   // it has failed to reach a server
 	changes     atomic.Uint32 // how many new primaries were found
 	watching    atomic.Int32  // how many guards check their servers
-	holding     atomic.Bool   // the Locker has locks
 	journal     journal
 	gaps        gapCounts
 
@@ -126,9 +125,6 @@ func (t *Tracker) Activate() {
 }
 
 func (t *Tracker) active() bool { return t.activeSince.Load() != 0 }
-
-// Holding says whether the Locker has locks.
-func (t *Tracker) Holding(locks bool) { t.holding.Store(locks) }
 
 // Changes returns how many new primaries have been found.
 func (t *Tracker) Changes() uint32 { return t.changes.Load() }

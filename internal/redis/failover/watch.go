@@ -203,8 +203,8 @@ func (g *guard) nextStep() step {
 	if w.used.Swap(false) {
 		w.usedAt = now
 	}
-	wanted := t.holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
-	hasLocks := t.holding.Load() && t.hasOnePrimary() // a dead member of a Cluster or Ring may have none of them
+	wanted := t.router.Holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
+	hasLocks := t.router.Holding.Load() && t.hasOnePrimary() // a dead member of a Cluster or Ring may have none of them
 	hopeless := (!hasLocks && now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage) || g.isUnidentified(now)
 	if !wanted || hopeless || w.replaced || t.ctx.Err() != nil {
 		w.replaced, w.health = false, healthy
@@ -325,7 +325,7 @@ func (g *guard) noteRefusal() {
 		return
 	}
 	w.health = refusing
-	if g.t.holding.Load() && w.timer.Stop() {
+	if g.t.router.Holding.Load() && w.timer.Stop() {
 		w.timer.Reset(refusedEvery/2 + rand.N(refusedEvery))
 	}
 }
@@ -341,7 +341,7 @@ func (g *guard) findSuccessor(key string) {
 // stampIfDue writes a stamp while locks are held. A new primary that has the stamp has got all locks from before it.
 func (g *guard) stampIfDue(ctx context.Context) {
 	w, p, now := &g.watch, g.primary.Load(), clock.Now()
-	if p == nil || p.name == "" || !g.t.holding.Load() || g.isUnidentified(now) {
+	if p == nil || p.name == "" || !g.t.router.Holding.Load() || g.isUnidentified(now) {
 		return
 	}
 	w.mu.Lock()

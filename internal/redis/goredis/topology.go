@@ -110,12 +110,13 @@ func (a *adapter) findHost(addr string) *host {
 
 type visit = func(context.Context, *redis.Client) error
 
-// primaryLister returns the method by which a Cluster or Ring client visits its primaries, or nil. Wrappers may have it too.
+// primaryLister returns the method by which a Cluster or Ring client visits its primaries, or nil. Wrappers may have it
+// too. A Cluster client has both methods, and its ForEachShard includes replicas.
 func primaryLister(client redis.UniversalClient) func(context.Context, visit) error {
 	switch c := client.(type) {
 	case interface {
 		ForEachMaster(context.Context, visit) error
-	}: // first, because a Cluster client has both
+	}:
 		return c.ForEachMaster
 	case interface {
 		ForEachShard(context.Context, visit) error

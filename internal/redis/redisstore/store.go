@@ -140,8 +140,7 @@ func (s *Store) Drain(limit time.Duration) {
 
 // Holding says whether locks are held, for which a connection is kept.
 func (s *Store) Holding(locks bool) {
-	s.client.Keep(locks)
-	s.failover.Holding(locks)
+	s.client.Holding.Store(locks)
 }
 
 // HeedsContext tells the Locker that it need not call from another goroutine.

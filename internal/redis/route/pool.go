@@ -21,8 +21,9 @@ const poolTrust = time.Second
 // A pool does not show its connections, so the Guard sees it as one: whenever it has dialed, or if that is not known,
 // after each reply that could be wrong on a new primary.
 type pool struct {
-	node       *node
-	identified atomic.Int64 // 1 + the dials of the pool when the Guard last saw it; 0: it has not
+	wire.SenderFunc // sendAll
+	node            *node
+	identified      atomic.Int64 // 1 + the dials of the pool when the Guard last saw it; 0: it has not
 
 	// What follows is guarded by node.mu.
 	testing   *task // nil: no test is in flight
@@ -32,11 +33,7 @@ type pool struct {
 
 var errNoPool = errors.New("the client has no idle connection")
 
-func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
-	return p.SendAll(ctx, []wire.Command{cmd})[0]
-}
-
-func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
+func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	n := p.node
 	raw := n.server.Pool()
 	if raw == nil {
