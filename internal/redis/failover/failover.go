@@ -80,7 +80,6 @@ type Tracker struct {
 	sawOutage   atomic.Bool   // it has failed to reach a server
 	changes     atomic.Uint32 // how many new primaries were found
 	watching    atomic.Int32  // how many guards check their servers
-	holding     atomic.Bool   // the Locker has locks
 	journal     journal
 	gaps        gapCounts
 
@@ -92,7 +91,7 @@ type Tracker struct {
 
 // New returns a Tracker, and the Router that it guards. Configure must follow before either is used.
 func New(adapter *route.Adapter, owner route.Owner, store Store) (*Tracker, *route.Router) {
-	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits}
+	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits, gaps: gapCounts{servers: make(map[Gap]int)}}
 	owner.NewGuard = func(l wire.Link) wire.Guard { return &guard{t: t, link: l} }
 	owner.Unreachable = func() { t.sawOutage.Store(true) }
 	t.router = route.New(adapter, owner)
@@ -127,9 +126,6 @@ func (t *Tracker) Activate() {
 
 func (t *Tracker) active() bool { return t.activeSince.Load() != 0 }
 
-// Holding says whether the Locker has locks.
-func (t *Tracker) Holding(locks bool) { t.holding.Store(locks) }
-
 // Changes returns how many new primaries have been found.
 func (t *Tracker) Changes() uint32 { return t.changes.Load() }
 
@@ -148,7 +144,7 @@ func (t *Tracker) allGuards() []*guard {
 
 // runIDOf returns the run_id of the primary of key, or "" if that is not known.
 func (t *Tracker) runIDOf(ctx context.Context, key string) string {
-	l, _ := t.router.LinkFor(ctx, key)
+	l, _ := t.router.ServerOf(ctx, key)
 	for _, g := range t.allGuards() {
 		if g.link == l {
 			return g.primary.Load().runID

@@ -106,8 +106,8 @@ func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.L
 		}
 	}
 	t.setRestorations(append(slices.Clip(t.recentRestorations()), r))
-	t.group.Start(func() { t.replay(byHarm(slices.Collect(writes), held), p.runID) }) // ends within journalTime
-	t.group.Start(func() {                                                            // ends within the grace and restoreLimit
+	t.group.Start(func() { t.replay(sortByUrgency(slices.Collect(writes), held), p.runID) }) // ends within journalTime
+	t.group.Start(func() {                                                                   // ends within the grace and restoreLimit
 		eachServer(t, all, func(c Restoring) string { return c.Key }, r.run)
 		r.finish()
 	})
@@ -184,7 +184,7 @@ func (t *Tracker) isOn(l wire.Link, key string) bool {
 	if t.hasOnePrimary() {
 		return true
 	}
-	owner, _ := t.router.LinkFor(t.ctx, key)
+	owner, _ := t.router.ServerOf(t.ctx, key)
 	return owner == l
 }
 
@@ -303,11 +303,11 @@ func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
 		written = max(written, state.restoredAt)
 	}
 	state, _ := r.state(h.Owner)
-	return !state.unconfirmed && hasGot(h, written, r.primary.savedUntil, by)
+	return !state.unconfirmed && isReplicated(h, written, r.primary.savedUntil, by)
 }
 
-// hasGot reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
-func hasGot(h contract.Holding, written, until, by clock.Instant) bool {
+// isReplicated reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
+func isReplicated(h contract.Holding, written, until, by clock.Instant) bool {
 	return written < until && by < until.Add(h.LeastLeft)
 }
 
@@ -345,17 +345,14 @@ func (t *Tracker) UnlessRestoring(owner string, sent clock.Instant, err error) e
 	}
 	for _, r := range t.recentRestorations() {
 		if state, known := r.state(owner); known && !state.abandoned && !state.restoredBefore(sent) {
-			return &restoringError{}
+			return errRestoring
 		}
 	}
 	return err
 }
 
-// restoringError is the error of a command that has found its lock missing, and so has done nothing.
-type restoringError struct{}
-
-func (*restoringError) Error() string    { return "the lock is being restored on a new primary" }
-func (*restoringError) MayHaveRun() bool { return false }
+// errRestoring is the error of a command that has found its lock missing, and so has done nothing.
+var errRestoring = refusal.Unsent(errors.New("the lock is being restored on a new primary"))
 
 func (s lockState) restoredBefore(t clock.Instant) bool { return s.restoredAt != 0 && s.restoredAt < t }
 

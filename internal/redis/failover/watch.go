@@ -153,7 +153,7 @@ func (g *guard) startChecks() {
 	}
 }
 
-// timerEvery is how often a guard looks whether a check is due.
+// timerEvery is how often a guard tests whether a check is due.
 func (t *Tracker) timerEvery() time.Duration { return min(t.checkEvery()/2, troubleEvery) }
 
 // checkNow makes the next check begin at once, unless the checks are off or the server is known to fail.
@@ -188,7 +188,7 @@ func (g *guard) onTimer() {
 		return
 	}
 	t.trimJournal()
-	g.tellHolders()
+	g.loseUnreplicated()
 	if next != stepSkip {
 		g.check(next)
 	}
@@ -203,8 +203,8 @@ func (g *guard) nextStep() step {
 	if w.used.Swap(false) {
 		w.usedAt = now
 	}
-	wanted := t.holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
-	hasLocks := t.holding.Load() && t.hasOnePrimary() // a dead member of a Cluster or Ring may have none of them
+	wanted := t.router.Holding.Load() || w.confirmedAt.Sub(w.usedAt) < t.journalTime()
+	hasLocks := t.router.Holding.Load() && t.hasOnePrimary() // a dead member of a Cluster or Ring may have none of them
 	hopeless := (!hasLocks && now.Sub(max(w.usedAt, w.confirmedAt)) >= maxOutage) || g.isUnidentified(now)
 	if !wanted || hopeless || w.replaced || t.ctx.Err() != nil {
 		w.replaced, w.health = false, healthy
@@ -306,18 +306,17 @@ func (g *guard) checkNewConn(ctx context.Context) {
 		g.compareWithNewConn(ctx)
 	}
 	err := g.link.Check(ctx, true)
-	_, replied := refusal.Text(err)
 	switch {
 	case err == nil:
 	case errors.Is(t.router.Explain(err), refusal.ErrClosed):
 		w.retire()
-	case !replied && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
+	case !refusal.IsReply(err) && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
 		g.noteRefusal()
 	}
 }
 
 // noteRefusal follows a dial that has failed at once. A server that restarts without its data has no grace period unless a
-// Locker that has seen the outage is the first there, so holders look often.
+// Locker that has seen the outage is the first there, so holders poll often.
 func (g *guard) noteRefusal() {
 	w := &g.watch
 	w.mu.Lock()
@@ -326,7 +325,7 @@ func (g *guard) noteRefusal() {
 		return
 	}
 	w.health = refusing
-	if g.t.holding.Load() && w.timer.Stop() {
+	if g.t.router.Holding.Load() && w.timer.Stop() {
 		w.timer.Reset(refusedEvery/2 + rand.N(refusedEvery))
 	}
 }
@@ -342,7 +341,7 @@ func (g *guard) findSuccessor(key string) {
 // stampIfDue writes a stamp while locks are held. A new primary that has the stamp has got all locks from before it.
 func (g *guard) stampIfDue(ctx context.Context) {
 	w, p, now := &g.watch, g.primary.Load(), clock.Now()
-	if p == nil || p.name == "" || !g.t.holding.Load() || g.isUnidentified(now) {
+	if p == nil || p.name == "" || !g.t.router.Holding.Load() || g.isUnidentified(now) {
 		return
 	}
 	w.mu.Lock()

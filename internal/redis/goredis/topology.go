@@ -86,8 +86,8 @@ func (a *adapter) members(ctx context.Context) []string {
 
 // findHost returns the server at addr, or nil. The client must have the layout.
 //
-// A member that is importing its first slot, or was promoted a moment ago, gets a visitor: the options of a client that is
-// made as the Cluster would make it, and the hooks of another member.
+// A member that is importing its first slot, or was promoted a moment ago, gets a provisional host: the options of a client
+// that is made as the Cluster would make it, and the hooks of another member.
 func (a *adapter) findHost(addr string) *host {
 	known := a.sample(context.Background())
 	if h, ok := a.hosts.Load(addr); ok && (slices.Contains(known, addr) || !h.(*host).closed()) {
@@ -103,27 +103,27 @@ func (a *adapter) findHost(addr string) *host {
 	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, addr, cluster.Options().Dialer, cluster.Options().TLSConfig
 	client := cluster.Options().NewClient(o)
 	defer client.Close()
-	visitor := &host{options: client.Options(), hooks: like.hooks, closed: like.closed}
-	a.hosts.Store(addr, visitor)
-	return visitor
+	provisional := &host{options: client.Options(), hooks: like.hooks, closed: like.closed}
+	a.hosts.Store(addr, provisional)
+	return provisional
 }
 
 type visit = func(context.Context, *redis.Client) error
 
-// These are told by their methods, which wrappers may have too.
-type (
-	clusterLike interface {
+// primaryLister returns the method by which a Cluster or Ring client visits its primaries, or nil. Wrappers may have it
+// too. A Cluster client has both methods, and its ForEachShard includes replicas.
+func primaryLister(client redis.UniversalClient) func(context.Context, visit) error {
+	switch c := client.(type) {
+	case interface {
 		ForEachMaster(context.Context, visit) error
-	}
-	ringLike interface {
+	}:
+		return c.ForEachMaster
+	case interface {
 		ForEachShard(context.Context, visit) error
+	}:
+		return c.ForEachShard
 	}
-)
-
-func canListPrimaries(client redis.UniversalClient) bool {
-	_, ok := client.(ringLike) // a Cluster client is one too
-	_, isCluster := client.(clusterLike)
-	return ok || isCluster
+	return nil
 }
 
 // primaries returns the addresses of all servers that may hold keys.
@@ -140,11 +140,7 @@ func (a *adapter) primaries(ctx context.Context) (addrs []string, err error) {
 			return nil
 		})
 	}
-	if cluster, ok := a.inner.(clusterLike); ok {
-		err = cluster.ForEachMaster(ctx, add)
-	} else {
-		err = a.inner.(ringLike).ForEachShard(ctx, add)
-	}
+	err = primaryLister(a.inner)(ctx, add)
 	return addrs, err
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
@@ -22,7 +23,7 @@ func unwrap(client redis.UniversalClient) redis.UniversalClient {
 			break
 		}
 		inner := wrapper.HoldfastClient()
-		if IsNil(inner) {
+		if contract.IsNil(inner) {
 			break
 		}
 		client = inner
@@ -36,7 +37,7 @@ func embedded(v reflect.Value, depth int) redis.UniversalClient {
 		return nil
 	}
 	if v.CanInterface() {
-		if client, ok := reflect.TypeAssert[redis.UniversalClient](v); ok && !IsNil(client) && isKnown(client) {
+		if client, ok := reflect.TypeAssert[redis.UniversalClient](v); ok && !contract.IsNil(client) && isKnown(client) {
 			return client
 		}
 	}
@@ -76,7 +77,7 @@ func limitation(client redis.UniversalClient) string {
 	return fmt.Sprintf("hooks of a client of go-redis %s cannot be read, %s: update holdfast", redis.Version(), risk)
 }
 
-// wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the [route.Pool] of one that
+// wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the pool of one that
 // embeds no client.
 type wrapper struct{ client redis.UniversalClient }
 
@@ -98,7 +99,3 @@ func (w *wrapper) pipeline(ctx context.Context, cmds []redis.Cmder) error {
 func (w *wrapper) PubSub(ctx context.Context) (wire.PubSub, error) {
 	return pubSub{w.client.Subscribe(ctx)}, nil // sends nothing yet
 }
-
-func (w *wrapper) Dials() (uint32, bool)         { return 0, false }
-func (w *wrapper) HasIdle() bool                 { return true }
-func (w *wrapper) Borrow() (wire.Sender, func()) { return nil, nil }

@@ -36,8 +36,15 @@ type silence struct {
 	probedAt clock.Instant
 }
 
-// noteUse follows an increment of users.
-func (c *conn) noteUse(now clock.Instant, u usage) {
+// usage is what a connection should know of a command.
+type usage struct {
+	key      string    // "": it does not matter
+	deadline time.Time // zero: none
+}
+
+// use counts one more user, and returns c; node.mu is held.
+func (c *conn) use(now clock.Instant, u usage) *conn {
+	c.users++
 	if c.users == 1 {
 		waited := time.Duration(0)
 		if c.idleAt != 0 {
@@ -52,12 +59,13 @@ func (c *conn) noteUse(now clock.Instant, u usage) {
 	if !c.watching {
 		c.watchAfter(stallTime - c.silentFor(now))
 	}
+	return c
 }
 
 // noteResult follows a decrement of users.
 func (c *conn) noteResult(now clock.Instant, err error) {
 	n, silent := c.slot.node, c.silentFor(now)
-	if isReply(err) {
+	if gotReply(err) {
 		n.roundTrip, c.since, c.deadline = max(silent, 0), now, time.Time{}
 		return
 	}
@@ -104,7 +112,7 @@ func (c *conn) watch() {
 	if c.users > 0 && c.stage < replaced && c.silentFor(clock.Early()) >= stall {
 		key := c.key
 		n.mu.Unlock()
-		lost := n.hasLost(key) || c.raw.State(0) == Dead
+		lost := n.keyHasMoved(key) || c.raw.State(0) == Dead
 		n.mu.Lock()
 		if lost && c.stage < replaced {
 			c.stage = replaced
@@ -134,8 +142,8 @@ func (c *conn) watch() {
 	}
 }
 
-// hasLost is for a server that is silent, and reports whether key belongs to another by now. node.mu is not held.
-func (n *node) hasLost(key string) bool {
+// keyHasMoved is for a server that is silent, and reports whether key belongs to another by now. node.mu is not held.
+func (n *node) keyHasMoved(key string) bool {
 	r := n.router
 	r.Reload() // a server that has vanished sends no redirect
 	if key == "" {
@@ -156,7 +164,7 @@ func (c *conn) probe() {
 	since := c.since
 	n.mu.Unlock()
 	successor, err := s.connect(ctx, nil)
-	works := err == nil && isReply(successor.raw.Send(ctx, wire.New("ping")).Err)
+	works := err == nil && gotReply(successor.raw.Send(ctx, wire.New("ping")).Err)
 	if err != nil { // no new connection may be possible
 		works = n.pool.test(ctx) == nil
 	}
