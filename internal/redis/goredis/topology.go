@@ -98,7 +98,10 @@ func (a *adapter) findHost(addr string) *host {
 		return nil
 	}
 	other, _ := a.hosts.Load(known[0])
-	like := other.(*host)
+	like, ok := other.(*host)
+	if !ok { // it has just left the Cluster
+		return nil
+	}
 	o := inherit(like.options)
 	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, addr, cluster.Options().Dialer, cluster.Options().TLSConfig
 	client := cluster.Options().NewClient(o)
