@@ -149,9 +149,10 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		return errFormerPrimary
 	}
 	previous := g.predecessor(p)
-	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && (p.hasFormerRecord || t.startedInOutage(p)))}
+	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && (p.formerRecordKey != "" || t.startedInOutage(p)))}
 	request.create = active || request.replaced
-	if previous != nil && previous.recordKey == p.recordKey { // else a resharding may have taken away the record of a grace
+	// Under any other key, a resharding may have taken away the record of a grace.
+	if previous != nil && (previous.recordKey == p.recordKey || previous.recordKey == p.formerRecordKey) {
 		request.previous = previous.record
 	}
 	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.

@@ -62,7 +62,7 @@ type primary struct {
 	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
 	caughtUp   bool          // it is not known to lack anything after that
 
-	hasFormerRecord bool // it has the record of the primary that it has replaced, under another key than its own
+	formerRecordKey string // another key than its own, with the record of the primary that it has replaced; "": none
 }
 
 // record is a primary's record, as this Locker has read it.
@@ -208,8 +208,9 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	p.recordKey, p.node = keyspace.RecordOnNode(t.prefix, nodes), keyspace.NodeID(nodes)
 	p.slotless = err == nil && p.recordKey == "" && keyspace.HasCompanions(t.prefix+"key")
 	if second := keyspace.SecondRecordOnNode(t.prefix, nodes); second != "" && p.former != "" {
-		id, _ := query(ctx, conn, "hget", second, "replication") // if it cannot be read, it is as if it were missing
-		p.hasFormerRecord = id == p.former
+		if id, _ := query(ctx, conn, "hget", second, "replication"); id == p.former { // an error counts as no record
+			p.formerRecordKey = second
+		}
 	}
 	return p, nil
 }

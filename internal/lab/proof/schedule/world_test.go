@@ -34,6 +34,7 @@ type world struct {
 	newest  fencing.Token
 
 	restarted  bool // connections may be broken
+	forgot     bool // the server has lost its queue
 	maybeGrace bool // the server has restarted without its data, and no attempt has succeeded since
 }
 
@@ -248,7 +249,7 @@ func (w *world) release(h *hold) {
 		if !w.settle(func() bool { return len(x.got) > 0 }) {
 			w.fail("the first waiter does not get it after a release")
 		}
-		if w.still() && time.Since(start) > 0 {
+		if w.still() && !w.forgot && time.Since(start) > 0 { // after a flush it can take a heartbeat
 			w.fail("the first waiter has it only %v after a release", time.Since(start))
 		}
 	}
@@ -290,6 +291,7 @@ func (w *world) spoil(how func()) {
 
 // forget notes that the server has lost its queue.
 func (w *world) forget() {
+	w.forgot = true
 	for _, x := range w.queue {
 		x.loose = true
 	}
