@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261227071023-8a68e653fd47
+	github.com/holdfast-go/holdfast v0.0.0-20261227073600-5d679cb20dca
 	github.com/stretchr/testify v1.12.1
 )
 
