@@ -20,7 +20,15 @@ func TestCommandsOnALargeServer(t *testing.T) {
 	server, ctx := redistest.Start(t), t.Context()
 	client := server.Client(func(o *redis.Options) { o.ReadTimeout = patience })
 	must(t, client.Eval(ctx, `for i = 1, 400000 do redis.call('SET', 'cache:' .. i, 'x') end return 1`, nil).Err())
-	must(t, client.Set(ctx, "old:backup:tick:done", time.Now().UnixMilli(), time.Hour).Err())
+	for key := "old:backup:tick:done"; ; key = strings.Replace(key, "backup", "backup2", 1) { // beyond the first page of a scan
+		must(t, client.Set(ctx, key, time.Now().UnixMilli(), time.Hour).Err())
+		found, _, err := client.Scan(ctx, 0, key, 20_000).Result()
+		must(t, err)
+		if len(found) == 0 {
+			break
+		}
+		must(t, client.Del(ctx, key).Err())
+	}
 	locker, err := holdfast.New(client, holdfast.WithPrefix("lock:"))
 	must(t, err)
 	defer locker.Close()
