@@ -272,7 +272,8 @@ func environment(locks []*holdfast.Lock) []string {
 	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
 		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
 	}
-	if add("", locks[0]); len(locks) > 1 {
+	add("", locks[0])
+	if len(locks) > 1 {
 		for n, lock := range locks {
 			add("_"+strconv.Itoa(n+1), lock)
 		}
