@@ -1,7 +1,9 @@
 package tests
 
 import (
+	"bytes"
 	"context"
+	"log/slog"
 	"net"
 	"regexp"
 	"strings"
@@ -13,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -176,6 +179,26 @@ func TestWithoutPermissionForInfo(t *testing.T) {
 	k := hold(t, newTestLocker(t, aclUser(t, s, "~*", "&*", "+@all", "-info")), "k")
 	require.Equal(t, []string{"k"}, s.Admin().Keys(t.Context(), "*").Val())
 	releaseHeld(t, k)
+}
+
+// Behind these proxies there is no grace period. Locks work, and the log says why they are not protected.
+func TestProxyThatHidesItsPrimary(t *testing.T) {
+	t.Parallel()
+	for name, onInfo := range map[string]faultproxy.Action{
+		"it closes the connection at INFO": faultproxy.Cut(),
+		"it sends INFO to a replica":       faultproxy.Raw(faultproxy.BulkReply("# Server\r\nrun_id:another\r\nrole:slave\r\nslave_read_only:1\r\n")),
+	} {
+		t.Run(name, func(t *testing.T) {
+			proxy := faultproxy.New(t, parallelServer(t).Addr())
+			proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: onInfo})
+			var log bytes.Buffer
+			client := closeAtEnd(t, redis.NewClient(&redis.Options{Addr: proxy.Addr()}))
+			l := newTestLocker(t, client, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+			releaseHeld(t, acquire(t.Context(), l, "k", WithWait(patience)).lock(t))
+			require.NoError(t, l.Close())
+			require.Equal(t, 1, strings.Count(log.String(), "does not identify itself"), log.String())
+		})
+	}
 }
 
 // Renewals that the replica has acknowledged count, also in a hash slot that is moving.

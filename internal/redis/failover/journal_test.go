@@ -46,7 +46,7 @@ func TestJournalIsBounded(t *testing.T) {
 	require.Equal(t, w, kept[len(kept)-1])
 }
 
-func TestByHarm(t *testing.T) {
+func TestSortByUrgency(t *testing.T) {
 	release := func(key, owner string) Write { return Write{Kind: Released, Key: key, Owner: owner} }
 	minHold := Write{Kind: Released, Key: "kept", Owner: "me/9", Value: 5000}
 	token := func(n int64) Write { return Write{Kind: DrewToken, Key: "k", Value: n} }
