@@ -139,8 +139,8 @@ func TestNewcomerCostsNoHolderItsLock(t *testing.T) {
 		"it only reads": func(t *testing.T, e *endpoint, restart func()) {
 			restart()
 			l := e.newcomer()
-			_, err := l.Inspect(t.Context(), "other")
-			require.NoError(t, err)
+			_, err := l.Leader(t.Context(), "other")
+			require.ErrorContains(t, err, "nobody leads")
 			require.Empty(t, e.server().Data())
 		},
 		"a proxy has told it of the outage": func(t *testing.T, e *endpoint, restart func()) {
