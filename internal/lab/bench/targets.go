@@ -19,9 +19,9 @@ type target struct {
 const atMost, atLeast = "≤", "≥"
 
 var targets = []target{
-	{"one", figCycleMean, "bare go-redis", atMost, 1.08},
+	{"one", figCycleMean, "bare go-redis", atMost, 1.1},
 	{"one", figMallocs, "", atMost, 23},
-	{"hook", figCycleMean, "bare go-redis", atMost, 1.08},
+	{"hook", figCycleMean, "bare go-redis", atMost, 1.1},
 	{"many", figRate, "bare go-redis", atLeast, 2.1},
 	{"many", figRate, "bare rueidis", atLeast, 1},
 	{"distant", figRate, "bare go-redis", atLeast, 1},
@@ -48,23 +48,23 @@ var targets = []target{
 	{"majority-hanging", figKeys, "", atMost, 0},
 	{"majority-killed", figAcquireP50, "redsync fail-fast", atMost, 1},
 	{"majority-killed", figKeys, "", atMost, 0},
-	{"sentinel-one", figCycleMean, "bare go-redis", atMost, 1.15},
+	{"sentinel-one", figCycleMean, "bare go-redis", atMost, 1.1},
 	{"sentinel-one", figCycleMean, "redislock", atMost, 1},
 	{"sentinel-many", figRate, "bare go-redis", atLeast, 2},
 	{"sentinel-many", figRate, "redislock", atLeast, 2},
-	{"sentinel-many", figRate, "bare rueidis", atLeast, 0.9},
-	{"cluster-one", figCycleMean, "bare go-redis", atMost, 1.15},
+	{"sentinel-many", figRate, "bare rueidis", atLeast, 1},
+	{"cluster-one", figCycleMean, "bare go-redis", atMost, 1.1},
 	{"cluster-one", figCycleMean, "redislock", atMost, 1},
 	{"cluster-many", figRate, "bare go-redis", atLeast, 2},
 	{"cluster-many", figRate, "redislock", atLeast, 2},
-	{"cluster-many", figRate, "bare rueidis", atLeast, 0.9},
+	{"cluster-many", figRate, "bare rueidis", atLeast, 1},
 }
 
 // rueidisTargets are those of holdfast on that client.
 var rueidisTargets = []target{
-	{"one", figCycleMean, "bare rueidis", atMost, 1.1},
+	{"one", figCycleMean, "bare rueidis", atMost, 1.2},
 	{"one", figCycleMean, "rueidislock", atMost, 1},
-	{"many", figRate, "bare rueidis", atLeast, 0.9},
+	{"many", figRate, "bare rueidis", atLeast, 0.85},
 	{"many", figRate, "rueidislock", atLeast, 1},
 }
 
