@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 
 // smokeScale is as short as each part allows.
 var smokeScale = scale{
-	rounds: 1, longRounds: 1, together: true, tries: 1, cycles: time.Second, processes: 3, wakeKeys: 4, wakeSlots: 1,
+	rounds: 1, longRounds: 1, together: true, tries: 1, cycles: time.Second, serving: 500 * time.Millisecond, processes: 3, wakeKeys: 4, wakeSlots: 1,
 	heldLocks: 200, heapLocks: 1000, waiters: 50, heldTTL: 6 * time.Second, held: 2500 * time.Millisecond, waiting: 300 * time.Millisecond,
 	silentTTL: time.Second, silentWait: 1200 * time.Millisecond, callLimit: 5 * time.Second,
 	largeLimit: 16, followers: 5, leaderTTL: 3 * time.Second, following: 200 * time.Millisecond,
@@ -188,6 +188,10 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 		if own {
 			require.Zero(t, values(figOverlaps), "two had the lock at once")
 		}
+	case "service":
+		checkCycles(t, d, values, twoCommands)
+		require.GreaterOrEqual(t, values(figWaitP50), 2.0, "a round trip")
+		require.LessOrEqual(t, values(figWaitP50), values(figWaitP99))
 	case "limit", "readers", "leader":
 		checkKind(t, kind, d, values)
 	case "wake":

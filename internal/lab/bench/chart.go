@@ -20,7 +20,7 @@ var panels = []panel{
 	{"one", figCycleMean, "One goroutine", "µs to acquire and release; less is better"},
 	{"many", figRate, "64 goroutines, 64 keys", "locks a second; more is better"},
 	{"held", figSentRate, "Renewing 10,000 locks", "commands a second; less is better"},
-	{"rivals-1ms", figWaitP99, "16 goroutines, one key, held 1 ms", "ms of waiting, p99; less is better"},
+	{"service", figWaitP99, "A service, 200 requests a second", "ms of waiting, p99; less is better"},
 	{"rivals", figRate, "16 goroutines, one key, no work", "locks a second; more is better"},
 	{"wake", figGapP50, "Waking another process", "ms after the release, p50; less is better"},
 }

@@ -31,13 +31,16 @@ type job struct {
 	Readers   float64       // share of the acquisitions that only read
 	Dies      bool          // a leader ends without a release
 	Hold      time.Duration // length of the critical section
-	Pause     time.Duration // between cycles, give or take half
+	Pause     time.Duration // between cycles, give or take half; of a service, the mean between requests
+	Poll      time.Duration // between the tries of a peer that polls; 0: its default
 	CallLimit time.Duration // of a majority job
 	Duration  time.Duration
 
 	Waiter bool // of a wake job: waits, instead of holding first
 	Keys   int
 	Slots  int
+
+	Round, Instance int // seed the requests of a service
 
 	// For the parent only.
 	processes int           // that do the job; 0: one
@@ -69,7 +72,7 @@ func (r *report) fail(err error) {
 // jobs are the kinds of work that a child can do.
 var jobs = map[string]func(job) *report{
 	"alternate": runAlternate, "slices": runSlices, "cycles": runCycles, "wake": runWake, "held": runHeld, "silent": runSilent, "majority": runMajority,
-	"leader": runLeader, "followers": runFollowers,
+	"leader": runLeader, "followers": runFollowers, "service": runService,
 }
 
 // ready sends the parent an empty report, sleeps until the time that it answers with, and returns
@@ -122,7 +125,7 @@ func (j job) open(goroutines int) *opened {
 	d, err := find(list, j.Subject)
 	exitOn(err)
 	o := &opened{wire: &wire{}, goroutines: runtime.NumGoroutine()}
-	o.subject, err = d.open(settings{addrs: j.Addrs, topology: j.Topology, masterName: j.MasterName, ttl: j.TTL, hook: j.Hook, wire: o.wire})
+	o.subject, err = d.open(settings{addrs: j.Addrs, topology: j.Topology, masterName: j.MasterName, ttl: j.TTL, poll: j.Poll, hook: j.Hook, wire: o.wire})
 	exitOn(err)
 	exitOn(parallel(goroutines, goroutines, func(i int) error { return warm(o, fmt.Sprintf("warm:%d:%d", os.Getpid(), i)) }))
 	return o

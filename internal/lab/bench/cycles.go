@@ -49,36 +49,44 @@ type worker struct {
 
 // run goes on until end. ctx ends at that time, too, and with it the last wait.
 func (w *worker) run(ctx context.Context, end int64) {
-	for {
-		e := event{Reads: rand.Float64() < w.j.Readers, Begin: now()}
-		if e.Begin >= end {
-			return
-		}
-		h, err := w.take(ctx, e.Reads)
-		e.Got = now()
-		if err != nil && ctx.Err() != nil {
-			w.cut = e.Got - e.Begin
-			return
-		}
-		if err != nil {
-			w.fail(err)
-			continue
-		}
-		if w.j.Hold > 0 {
-			time.Sleep(w.j.Hold)
-		}
-		e.Gone = now()
-		if err := h.release(); err != nil && ctx.Err() == nil {
-			w.fail(err)
-		}
-		e.Back = now()
-		if e.Gone <= end {
-			w.events = append(w.events, e)
-		}
+	for now() < end {
+		w.cycle(ctx)
 		if w.j.Pause > 0 {
 			time.Sleep(w.j.Pause/2 + rand.N(w.j.Pause))
 		}
 	}
+	w.events = slices.DeleteFunc(w.events, func(e event) bool { return e.Gone > end })
+}
+
+// cycle takes the lock, holds it and gives it back, and records how that went.
+func (w *worker) cycle(ctx context.Context) {
+	e := event{Reads: rand.Float64() < w.j.Readers, Begin: now()}
+	h, err := w.take(ctx, e.Reads)
+	e.Got = now()
+	if err != nil && ctx.Err() != nil {
+		w.cut = e.Got - e.Begin
+		return
+	}
+	if err != nil {
+		w.fail(err)
+		return
+	}
+	if w.j.Hold > 0 {
+		time.Sleep(w.j.Hold)
+	}
+	e.Gone = now()
+	if err := h.release(); err != nil && ctx.Err() == nil {
+		w.fail(err)
+	}
+	e.Back = now()
+	w.events = append(w.events, e)
+}
+
+// add adds what a worker has done.
+func (r *report) add(w *worker) {
+	r.Workers = append(r.Workers, workerReport{w.events, w.cut})
+	r.Failures += w.failures
+	r.Failure = cmp.Or(w.failure, r.Failure)
 }
 
 func (w *worker) fail(err error) {
@@ -123,9 +131,7 @@ collect:
 	for range workers {
 		select {
 		case w := <-done:
-			r.Workers = append(r.Workers, workerReport{w.events, w.cut})
-			r.Failures += w.failures
-			r.Failure = cmp.Or(w.failure, r.Failure)
+			r.add(w)
 		case <-stuck:
 			r.Stuck = len(workers) - len(r.Workers)
 			break collect

@@ -10,8 +10,8 @@
 //
 // workload.go lists what is measured, subject.go on which libraries, and targets.go the goals.
 // A measurement (trial.go) starts children (child.go), which do the jobs in alternate.go,
-// cycles.go (with kinds.go), wake.go, held.go, silent.go, leader.go and majority.go. table.go prints the results,
-// and chart.go draws some.
+// cycles.go (with kinds.go), service.go, wake.go, held.go, silent.go, leader.go and majority.go. table.go prints
+// the results, and chart.go draws some.
 // growth.go measures holdfast alone, at two sizes.
 package main
 
@@ -177,6 +177,7 @@ func (b *bench) round(ctx context.Context, block *block) {
 	var wg sync.WaitGroup
 	for i := range block.subjects {
 		j := block.job
+		j.Round = len(block.results)
 		j.Subject = block.subjects[(i+len(block.results))%len(block.subjects)].name
 		wg.Go(func() { // ended by the job's limit, or ctx
 			b.try(ctx, block, j.Subject, func(t *trial) figures { return block.measure(t, j) })

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -28,7 +29,7 @@ type redislockSubject struct {
 func openRedislock(s settings) (subject, error) {
 	client := oneRedis(s)
 	return &redislockSubject{s, client, redislock.New(client), &redislock.Options{
-		RetryStrategy: redislock.LinearBackoff(redislockPause),
+		RetryStrategy: redislock.LinearBackoff(cmp.Or(s.poll, redislockPause)),
 	}}, nil
 }
 
@@ -74,6 +75,9 @@ func openRedsyncFailFast(s settings) (subject, error) {
 }
 
 func newRedsync(s settings, options ...redsync.Option) subject {
+	if s.poll > 0 {
+		options = append(options, redsync.WithRetryDelay(s.poll))
+	}
 	r := &redsyncSubject{settings: s, clients: connect(s), options: append(options, redsync.WithExpiry(s.ttl))}
 	var pools []syncredis.Pool
 	for _, client := range r.clients {

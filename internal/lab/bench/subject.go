@@ -38,6 +38,7 @@ type settings struct {
 	topology   topology
 	masterName string
 	ttl        time.Duration
+	poll       time.Duration // 0: the library's default
 	hook       bool
 	wire       *wire
 }

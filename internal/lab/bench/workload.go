@@ -14,6 +14,7 @@ type scale struct {
 	tries              int  // how often a measurement is begun that some failure or limit ends
 
 	cycles              time.Duration // of one subject in one round
+	serving             time.Duration // the same, of a service
 	processes           int           // that contend
 	wakeKeys, wakeSlots int
 
@@ -31,13 +32,13 @@ type scale struct {
 
 var (
 	fullScale = scale{
-		rounds: 5, longRounds: 3, tries: 2, cycles: time.Second, processes: 8, wakeKeys: 32, wakeSlots: 3,
+		rounds: 5, longRounds: 3, tries: 2, cycles: time.Second, serving: 10 * time.Second, processes: 8, wakeKeys: 32, wakeSlots: 3,
 		heldLocks: 10_000, heapLocks: 100_000, waiters: 10_000, heldTTL: 3 * time.Second, held: 9 * time.Second, waiting: 4 * time.Second,
 		silentTTL: 3 * time.Second, silentWait: 30 * time.Second, callLimit: 30 * time.Second,
 		largeLimit: 1000, crowded: 5 * time.Second, followers: 200, leaderTTL: 3 * time.Second, following: 20 * time.Second, settling: 17 * time.Second,
 	}
 	quickScale = scale{
-		rounds: 1, longRounds: 1, tries: 2, cycles: 300 * time.Millisecond, processes: 8, wakeKeys: 32, wakeSlots: 1,
+		rounds: 1, longRounds: 1, tries: 2, cycles: 300 * time.Millisecond, serving: time.Second, processes: 8, wakeKeys: 32, wakeSlots: 1,
 		heldLocks: 2_000, heapLocks: 100_000, waiters: 10_000, heldTTL: time.Second, held: 1500 * time.Millisecond, waiting: 2 * time.Second,
 		silentTTL: time.Second, silentWait: 3 * time.Second, callLimit: 2 * time.Second,
 		largeLimit: 1000, crowded: 3 * time.Second, followers: 200, leaderTTL: time.Second, following: 5 * time.Second, settling: 17 * time.Second,
@@ -103,7 +104,7 @@ func (sc scale) workloads() []workload {
 		}
 		all = append(all, w)
 	}
-	return slices.Concat(all, sc.kinds(), sc.topologies())
+	return slices.Concat(all, sc.services(), sc.kinds(), sc.topologies())
 }
 
 func (sc scale) waking() workload {
@@ -120,6 +121,20 @@ func (sc scale) holding() workload {
 		subjects: slices.DeleteFunc(slices.Clone(subjects), func(d description) bool { return d.name == onRueidis }),
 		measure:  measureHeld, job: job{Kind: "held", TTL: sc.heldTTL, Keys: sc.heldLocks, Duration: sc.held},
 	}
+}
+
+// services returns the workloads in which requests arrive at random.
+func (sc scale) services() []workload {
+	const ms = time.Millisecond
+	defaults := workload{
+		id: "service", title: "4 instances, 200 requests a second, 100 keys by Zipf's law, section 10 ms, round trip 2 ms",
+		rows: serviceRows, subjects: subjects, rounds: sc.rounds, measure: measureService,
+		job: job{Kind: "service", processes: 4, Pause: 20 * ms, Keys: 100, Hold: 10 * ms, roundTrip: 2 * ms, Duration: sc.serving},
+	}
+	polling := defaults
+	polling.id, polling.title = "service-polling", "the same service, polling every 10 ms"
+	polling.subjects, polling.job.Poll = named("redislock", "redsync"), barePoll
+	return []workload{defaults, polling}
 }
 
 // kinds returns the workloads of limits, readers and leaders.
