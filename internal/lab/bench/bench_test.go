@@ -191,7 +191,9 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 	case "service":
 		checkCycles(t, d, values, twoCommands)
 		require.GreaterOrEqual(t, values(figWaitP50), 2.0, "a round trip")
-		require.LessOrEqual(t, values(figWaitP50), values(figWaitP99))
+		if own {
+			require.Zero(t, values(figOverlaps), "two had a lock at once")
+		}
 	case "limit", "readers", "leader":
 		checkKind(t, kind, d, values)
 	case "wake":

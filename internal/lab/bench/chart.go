@@ -20,7 +20,7 @@ var panels = []panel{
 	{"one", figCycleMean, "One goroutine", "µs to acquire and release; less is better"},
 	{"many", figRate, "64 goroutines, 64 keys", "locks a second; more is better"},
 	{"held", figSentRate, "Renewing 10,000 locks", "commands a second; less is better"},
-	{"service", figWaitP99, "A service, 200 requests a second", "ms of waiting, p99; less is better"},
+	{"service", figWaitP99, "A service; pollers retry every 10 ms", "ms of waiting, p99; less is better"},
 	{"rivals", figRate, "16 goroutines, one key, no work", "locks a second; more is better"},
 	{"wake", figGapP50, "Waking another process", "ms after the release, p50; less is better"},
 }
@@ -62,13 +62,17 @@ func (t *table) chart() string {
 `, chartColumns*panelWidth+chartPadding, rows*panelHeight+chartPadding, body.String())
 }
 
-// draw draws bars on a linear scale that begins at zero.
+// draw draws bars on a linear scale that begins at zero. A peer that was also measured with fast polling is shown with it.
 func (p panel) draw(out *strings.Builder, b *block) {
 	fmt.Fprintf(out, "<text y=\"12\" font-weight=\"bold\">%s</text>\n", html.EscapeString(p.title))
 	fmt.Fprintf(out, "<text y=\"30\" font-size=\"12\" fill=\"#59636e\">%s</text>\n", html.EscapeString(p.unit))
 	medians, greatest := map[string]float64{}, 0.0
 	for _, subject := range chartSubjects {
-		if values := slices.DeleteFunc(b.values(subject, p.figure), math.IsNaN); len(values) > 0 {
+		shown := subject
+		if d, err := find(b.subjects, subject+fastPolling); err == nil {
+			shown = d.name
+		}
+		if values := slices.DeleteFunc(b.values(shown, p.figure), math.IsNaN); len(values) > 0 {
 			medians[subject] = median(values)
 			greatest = max(greatest, medians[subject])
 		}

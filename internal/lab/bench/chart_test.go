@@ -38,3 +38,11 @@ func TestPanelsShowWhatIsMeasured(t *testing.T) {
 		}), p.title)
 	}
 }
+
+func TestChartShowsPeersWithFastPolling(t *testing.T) {
+	results := &table{}
+	b := results.add(fullScale.service())
+	b.results = append(b.results, map[string]figures{"redsync": {figWaitP99: 993}, "redsync" + fastPolling: {figWaitP99: 128}})
+	require.Contains(t, results.chart(), ">128<")
+	require.NotContains(t, results.chart(), ">993<")
+}

@@ -31,8 +31,7 @@ type job struct {
 	Readers   float64       // share of the acquisitions that only read
 	Dies      bool          // a leader ends without a release
 	Hold      time.Duration // length of the critical section
-	Pause     time.Duration // between cycles, give or take half; of a service, the mean between requests
-	Poll      time.Duration // between the tries of a peer that polls; 0: its default
+	Pause     time.Duration // between cycles, give or take half
 	CallLimit time.Duration // of a majority job
 	Duration  time.Duration
 
@@ -40,7 +39,8 @@ type job struct {
 	Keys   int
 	Slots  int
 
-	Round, Instance int // seed the requests of a service
+	Interval        time.Duration // the mean time between two requests at an instance of a service
+	Round, Instance int           // seed these requests
 
 	// For the parent only.
 	processes int           // that do the job; 0: one
@@ -118,14 +118,14 @@ type opened struct {
 
 // open opens the job's subject, and warms it up for so many goroutines.
 func (j job) open(goroutines int) *opened {
-	list := subjects
+	list := serviceSubjects // all that lock on one Redis
 	if len(j.Addrs) > 1 && j.Topology == "" {
 		list = majoritySubjects
 	}
 	d, err := find(list, j.Subject)
 	exitOn(err)
 	o := &opened{wire: &wire{}, goroutines: runtime.NumGoroutine()}
-	o.subject, err = d.open(settings{addrs: j.Addrs, topology: j.Topology, masterName: j.MasterName, ttl: j.TTL, poll: j.Poll, hook: j.Hook, wire: o.wire})
+	o.subject, err = d.open(settings{addrs: j.Addrs, topology: j.Topology, masterName: j.MasterName, ttl: j.TTL, hook: j.Hook, wire: o.wire})
 	exitOn(err)
 	exitOn(parallel(goroutines, goroutines, func(i int) error { return warm(o, fmt.Sprintf("warm:%d:%d", os.Getpid(), i)) }))
 	return o

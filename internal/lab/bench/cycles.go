@@ -31,6 +31,7 @@ type event struct {
 
 // workerReport is what one worker did.
 type workerReport struct {
+	Key    string
 	Events []event
 	Cut    int64 // length of the wait that the end of the run cut off, in ns; 0: none
 }
@@ -82,9 +83,8 @@ func (w *worker) cycle(ctx context.Context) {
 	w.events = append(w.events, e)
 }
 
-// add adds what a worker has done.
 func (r *report) add(w *worker) {
-	r.Workers = append(r.Workers, workerReport{w.events, w.cut})
+	r.Workers = append(r.Workers, workerReport{Key: w.key, Events: w.events, Cut: w.cut})
 	r.Failures += w.failures
 	r.Failure = cmp.Or(w.failure, r.Failure)
 }

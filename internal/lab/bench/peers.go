@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -26,11 +25,15 @@ type redislockSubject struct {
 	options *redislock.Options // without state, so that all calls share them
 }
 
-func openRedislock(s settings) (subject, error) {
+func openRedislock(s settings) (subject, error) { return newRedislock(s, redislockPause), nil }
+
+func openRedislockFastPolling(s settings) (subject, error) { return newRedislock(s, barePoll), nil }
+
+func newRedislock(s settings, pause time.Duration) subject {
 	client := oneRedis(s)
 	return &redislockSubject{s, client, redislock.New(client), &redislock.Options{
-		RetryStrategy: redislock.LinearBackoff(cmp.Or(s.poll, redislockPause)),
-	}}, nil
+		RetryStrategy: redislock.LinearBackoff(pause),
+	}}
 }
 
 func (r *redislockSubject) close() { _ = r.client.Close() }
@@ -74,10 +77,11 @@ func openRedsyncFailFast(s settings) (subject, error) {
 	return newRedsync(s, redsync.WithFailFast(true)), nil
 }
 
+func openRedsyncFastPolling(s settings) (subject, error) {
+	return newRedsync(s, redsync.WithRetryDelay(barePoll)), nil
+}
+
 func newRedsync(s settings, options ...redsync.Option) subject {
-	if s.poll > 0 {
-		options = append(options, redsync.WithRetryDelay(s.poll))
-	}
 	r := &redsyncSubject{settings: s, clients: connect(s), options: append(options, redsync.WithExpiry(s.ttl))}
 	var pools []syncredis.Pool
 	for _, client := range r.clients {

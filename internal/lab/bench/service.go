@@ -20,8 +20,22 @@ func measureService(t *trial, j job) figures {
 	}
 	reports, used := t.run(instances...)
 	f := cycleFigures(reports, false, j.Duration, used)
-	f[figKeys] = float64(t.keys())
+	f[figKeys], f[figOverlaps] = float64(t.keys()), float64(overlapsOfEachKey(reports))
 	return f
+}
+
+// overlapsOfEachKey returns the sum of [history.overlaps] over all keys.
+func overlapsOfEachKey(reports []*report) (n int) {
+	byKey := map[string][]workerReport{}
+	for _, r := range reports {
+		for _, w := range r.Workers {
+			byKey[w.Key] = append(byKey[w.Key], w)
+		}
+	}
+	for _, workers := range byKey {
+		n += newHistory([]*report{{Workers: workers}}).overlaps()
+	}
+	return n
 }
 
 // request is the arrival of one request at an instance.
@@ -36,7 +50,7 @@ func (j job) requests() (all []request) {
 	random := rand.New(rand.NewPCG(uint64(j.Round), uint64(j.Instance)))
 	keys := rand.NewZipf(random, zipfExponent, 1, uint64(j.Keys-1))
 	for at := time.Duration(0); ; {
-		at += time.Duration(random.ExpFloat64() * float64(j.Pause))
+		at += time.Duration(random.ExpFloat64() * float64(j.Interval))
 		if at >= j.Duration {
 			return all
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 func TestRequestsOfAService(t *testing.T) {
-	j := fullScale.services()[0].job
+	j := fullScale.service().job
 	j.Duration = 1000 * time.Second
 	requests := j.requests()
 	total := float64(len(requests))
@@ -31,4 +31,11 @@ func TestRequestsOfAService(t *testing.T) {
 	require.Equal(t, requests, otherSubject.requests())
 	require.NotEqual(t, requests[0], otherInstance.requests()[0])
 	require.NotEqual(t, requests[0], otherRound.requests()[0])
+}
+
+func TestOnlyHoldsOfOneKeyOverlap(t *testing.T) {
+	held := func(key string, from, to int64) *report {
+		return &report{Workers: []workerReport{{Key: key, Events: []event{{Got: from, Gone: to}}}}}
+	}
+	require.Equal(t, 1, overlapsOfEachKey([]*report{held("a", 1, 5), held("b", 2, 6), held("a", 4, 7)}))
 }

@@ -38,7 +38,6 @@ type settings struct {
 	topology   topology
 	masterName string
 	ttl        time.Duration
-	poll       time.Duration // 0: the library's default
 	hook       bool
 	wire       *wire
 }
@@ -61,6 +60,15 @@ var subjects = []description{
 	{name: "holdfast", module: "github.com/holdfast-go/holdfast", open: openHoldfast},
 	{name: onRueidis, open: openHoldfastOnRueidis},
 }
+
+// fastPolling ends the name of a peer that polls as often as the bare subjects.
+const fastPolling = " polling every 10 ms"
+
+// serviceSubjects has the peers that poll twice, because their pause decides how long a request waits.
+var serviceSubjects = append(slices.Clone(subjects),
+	description{name: "redislock" + fastPolling, open: openRedislockFastPolling},
+	description{name: "redsync" + fastPolling, open: openRedsyncFastPolling},
+)
 
 // majoritySubjects are those that take a lock over independent servers. A library that
 // learns to do so is added here, and nowhere else.

@@ -78,7 +78,7 @@ var (
 		figRate, figWaitP50, figWaitP99, figWaitMax, figGapP50, figGapP99, figLeast, figMost, figMoved, figOutOfTurn, figOverlaps,
 	}, costRows...)
 	groupRows     = append([]figure{figRate, figWaitP50, figWaitP99, figWaitMax, figAtOnce}, costRows...)
-	serviceRows   = append([]figure{figRate, figWaitP50, figWaitP99, figWaitMax, figCut}, costRows...)
+	serviceRows   = append([]figure{figWaitP50, figWaitP99, figWaitMax, figCut, figOverlaps}, costRows...)
 	alternateRows = []figure{figCycleMean, figCycleP50, figCycleP99, figSent, figMallocs}
 	loadRows      = []figure{figCommandRate, figCPUShare, figServerCPUShare}
 	wakeRows      = []figure{figGapP50, figGapP99, figCut}

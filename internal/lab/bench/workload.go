@@ -46,7 +46,7 @@ var (
 )
 
 const (
-	// cycleTTL is longer than any run, and no whole number of seconds, with which
+	// cycleTTL is longer than any run of cycles, and no whole number of seconds, with which
 	// go-redis would send EX instead of PX.
 	cycleTTL   = 9500 * time.Millisecond
 	defaultTTL = 30 * time.Second // holdfast's
@@ -81,7 +81,7 @@ func (sc scale) workloads() []workload {
 		sc.cycling("rivals-1ms", "16 goroutines, one key, section 1 ms", job{Workers: 16, Shared: true, Hold: ms}),
 		sc.cycling("processes", contending, job{processes: sc.processes, Workers: 1, Shared: true, Hold: ms}),
 		sc.cycling("processes-pause", contending+", pause 2.5–7.5 ms", job{processes: sc.processes, Workers: 1, Shared: true, Hold: ms, Pause: 5 * ms}),
-		sc.waking(), sc.holding(),
+		sc.service(), sc.waking(), sc.holding(),
 		{
 			id: "heap", title: fmt.Sprintf("%d locks held", sc.heapLocks), rows: []figure{figHeap, figLost}, subjects: own,
 			measure: measureHeld, job: job{Kind: "held", TTL: defaultTTL, Keys: sc.heapLocks, Duration: ms},
@@ -104,7 +104,7 @@ func (sc scale) workloads() []workload {
 		}
 		all = append(all, w)
 	}
-	return slices.Concat(all, sc.services(), sc.kinds(), sc.topologies())
+	return slices.Concat(all, sc.kinds(), sc.topologies())
 }
 
 func (sc scale) waking() workload {
@@ -123,18 +123,16 @@ func (sc scale) holding() workload {
 	}
 }
 
-// services returns the workloads in which requests arrive at random.
-func (sc scale) services() []workload {
+func (sc scale) service() workload {
 	const ms = time.Millisecond
-	defaults := workload{
+	return workload{
 		id: "service", title: "4 instances, 200 requests a second, 100 keys by Zipf's law, section 10 ms, round trip 2 ms",
-		rows: serviceRows, subjects: subjects, rounds: sc.rounds, measure: measureService,
-		job: job{Kind: "service", processes: 4, Pause: 20 * ms, Keys: 100, Hold: 10 * ms, roundTrip: 2 * ms, Duration: sc.serving},
+		rows: serviceRows, subjects: serviceSubjects, rounds: sc.rounds, measure: measureService,
+		job: job{
+			Kind: "service", processes: 4, Interval: 20 * ms, Keys: 100, Hold: 10 * ms, roundTrip: 2 * ms,
+			TTL: 2*sc.serving + cycleTTL, Duration: sc.serving,
+		},
 	}
-	polling := defaults
-	polling.id, polling.title = "service-polling", "the same service, polling every 10 ms"
-	polling.subjects, polling.job.Poll = named("redislock", "redsync"), barePoll
-	return []workload{defaults, polling}
 }
 
 // kinds returns the workloads of limits, readers and leaders.
