@@ -16,7 +16,7 @@ var commits = map[string]string{
 	"release1": "723e6a7c13c548e487d231839183187e66c28729",
 	"release2": "947a724b6beeb85d6f8c894845d00c1d5a661a7b",
 	"release3": "ac59519ea76cdd09ad116db6d2ccbad0ecdcb4fd",
-	"release4": "1f152c7d422d1106148d429ca28007f35be0f85a",
+	"release4": "f58029ed49a7e182688e5f7bb5c5ad676d850d0d",
 }
 
 const checkoutRoot = "../../../.."
@@ -82,6 +82,7 @@ func TestReleasedModulesCompile(t *testing.T) {
 	for release, modules := range map[string][]string{
 		"release2": {"store/etcd", "store/zookeeper", "fencing/s3fence"},
 		"release3": {"store/etcd", "store/zookeeper", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
+		"release4": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
 	} {
 		t.Run(release, func(t *testing.T) {
 			source := extract(t, release)
