@@ -147,6 +147,9 @@ func (l *Locker) drain(limit time.Duration) {
 
 // Guarantees returns what the store promises with the options of this Locker. It does no network I/O, so it
 // does not check that the replicas or the majority exist.
+//
+// One Redis reports [LostInFailover] although its locks usually outlast a failover: a holder must restore its lock within
+// the grace period, and can be late. [WithGrace] of at least the TTL, with [WithAcknowledgedRenewals], makes that safe.
 func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
 
 // Store is for authors of stores. It returns the Locker's store, for tests and for a store's own methods. Do not take

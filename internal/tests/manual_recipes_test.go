@@ -42,7 +42,7 @@ func catchUp(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Sch
 			err = run(ctx, next)
 		}
 		return err
-	}, holdfast.OnSchedule(schedule))
+	}, holdfast.OnSchedule(schedule), holdfast.WithMaxHold(holdfast.Unlimited))
 }
 
 type everyHour struct{}
@@ -52,7 +52,10 @@ func (everyHour) Next(t time.Time) time.Time { return t.Truncate(time.Hour).Add(
 func TestManualCatchesUp(t *testing.T) {
 	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
 		var hours []int
-		run := func(_ context.Context, tick time.Time) error { hours = append(hours, tick.UTC().Hour()); return nil }
+		run := func(ctx context.Context, tick time.Time) error {
+			hours = append(hours, tick.UTC().Hour())
+			return sleepUnder(ctx, 5*time.Minute) // three runs exceed the default maximum hold
+		}
 		require.NoError(t, catchUp(t.Context(), start(), everyHour{}, run))
 		time.Sleep(3*time.Hour + 20*time.Minute)
 		fail := func(context.Context, time.Time) error { return errors.ErrUnsupported }
