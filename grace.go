@@ -163,3 +163,13 @@ func (h *heldLock) Lose(lost *LostError) { _ = h.l.loseIfLive((*Lock)(h), lost) 
 func (k *Lock) releasedBeforeRestored(lost *LostError) bool {
 	return errors.Is(lost.Err, contract.ErrNotRestored) && !k.config.withoutQueue && !k.broken && clock.Now() < k.validUntil()
 }
+
+// lossOnFormerPrimary returns the lock's loss if its server may have been replaced. That a release finds the key there
+// does not show that nobody else has had the lock.
+func (k *Lock) lossOnFormerPrimary() error {
+	lost := k.loss.Load()
+	if lost != nil && lost.Reason == LostExpired && (k.config.ackRenewals || errors.Is(lost.Err, contract.ErrClientLags)) {
+		return lost
+	}
+	return nil
+}

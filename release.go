@@ -40,7 +40,10 @@ func (k *Lock) Release() error {
 	if k.root != nil {
 		return k.releaseNested()
 	}
-	return k.giveUp(opRelease, k.releaseBound(), false)
+	if err := k.giveUp(opRelease, k.releaseBound(), false); err != nil {
+		return err
+	}
+	return k.lossOnFormerPrimary()
 }
 
 // handle is a *Lock or *Locks.

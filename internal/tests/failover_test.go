@@ -316,6 +316,8 @@ func TestAcknowledgedRenewals(t *testing.T) {
 		for _, k := range locks {
 			require.WithinDuration(t, end, ends(k), 0)
 			require.ErrorContains(t, k.Err(), "0 of 1 replicas")
+			requireError(t, k.Release(), ErrLost, "0 of 1 replicas") // the key was there, but maybe on a former primary
+			require.False(t, m.Exists(k.Key()))
 		}
 		releaseHeld(t, plain)
 	})

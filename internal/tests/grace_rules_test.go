@@ -91,6 +91,26 @@ func TestHolderIsToldBeforeTheGraceEnds(t *testing.T) {
 	})
 }
 
+// Rule 2. The release finds its key on the former primary, while the rival has the lock on the new one.
+func TestDoReportsALossThatTheFormerPrimaryHides(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		rival := e.process()
+		e.adapt = func(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} }
+		holder, former, replica := e.process(), e.server(), e.lag()
+		err := holder.Do(t.Context(), "k", func(ctx context.Context) error {
+			former.SetReplicas(0)
+			e.moveTo(replica)
+			rival.cutOff()()
+			hold(t, rival.Locker, "k")
+			<-ctx.Done()
+			time.Sleep(time.Millisecond) // if a check were using the pool's connection, the release would dial the new primary
+			return nil
+		})
+		requireError(t, err, ErrLost, "has not moved there")
+		require.NotContains(t, former.Data(), "k")
+	})
+}
+
 // Rule 2. The former primary stays up, and shows no sign of the change.
 func TestHolderNoticesThatTheAddressHasMoved(t *testing.T) {
 	for name, client := range map[string]func(*redis.Client) redis.UniversalClient{

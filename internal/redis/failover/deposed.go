@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -28,8 +28,6 @@ const (
 	// helloDelay is how long a Sentinel may name the new primary to clients before its message arrives.
 	helloDelay = 300 * time.Millisecond
 )
-
-var errClientLags = errors.New("Redis has a new primary that may lack it, and the client has not moved there in time") //nolint:revive,staticcheck // a name
 
 // deposed is what a guard knows of the successor of its primary.
 type deposed struct {
@@ -195,6 +193,6 @@ func (g *guard) loseUnreplicated() {
 			continue
 		}
 		g.setGap(GapClientLags, true)
-		lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errClientLags})
+		lock.Lose(&store.LostError{Reason: store.LostExpired, Err: contract.ErrClientLags})
 	}
 }
