@@ -30,7 +30,10 @@ func (k *Lock) Detach() error {
 	case !k.kind().Exclusive():
 		return invalid("Detach: only an exclusive lock can change hands")
 	}
-	return k.giveUp(opDetach, k.releaseBound(), false)
+	if err := k.giveUp(opDetach, k.releaseBound(), false); err != nil {
+		return err
+	}
+	return k.lossInDoubt()
 }
 
 // Attach takes over a lock that was left by [Lock.Detach]. owner is the Owner of the detached Lock, or the one that

@@ -69,6 +69,7 @@ func (l *Locker) primaryChanged() []contract.HeldLock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.primaryChanges.Add(1)
+	l.primaryChangedAt = clock.Now()
 	held := make([]contract.HeldLock, l.watch.expiries.Len())
 	for i, k := range l.watch.expiries.All() {
 		held[i] = (*heldLock)(k)
@@ -164,11 +165,18 @@ func (k *Lock) releasedBeforeRestored(lost *LostError) bool {
 	return errors.Is(lost.Err, contract.ErrNotRestored) && !k.config.withoutQueue && !k.broken && clock.Now() < k.validUntil()
 }
 
-// lossOnFormerPrimary returns the lock's loss if its server may have been replaced. That a release finds the key there
-// does not show that nobody else has had the lock.
-func (k *Lock) lossOnFormerPrimary() error {
+// lossInDoubt returns the lock's loss if its primary may have been replaced, and otherwise nil. A former primary can still
+// have the key after the new one has granted the lock, so finding the key proves nothing then.
+func (k *Lock) lossInDoubt() error {
 	lost := k.loss.Load()
-	if lost != nil && lost.Reason == LostExpired && (k.config.ackRenewals || errors.Is(lost.Err, contract.ErrClientLags)) {
+	if lost == nil {
+		return nil
+	}
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	sawFailover := k.since <= k.l.primaryChangedAt
+	mayBeCutOff := k.acknowledgement().Replicas > 0 // together with its primary: no replica has confirmed the lease since
+	if sawFailover || mayBeCutOff {
 		return lost
 	}
 	return nil

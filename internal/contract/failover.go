@@ -71,9 +71,6 @@ func GraceEnd(err error) (end clock.Instant, ok bool) {
 // ErrPrimaryChanged refuses a grant that may have come from a former primary.
 var ErrPrimaryChanged = errors.New("the primary changed while the lock was being acquired")
 
-// ErrClientLags is in the [store.LostError] of a lock whose client has stayed on a former primary.
-var ErrClientLags = errors.New("Redis has a new primary that may lack it, and the client has not moved there in time") //nolint:revive,staticcheck // a name
-
 // ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
 // got that lock.
 var ErrNotRestored = errors.New("the lock had not been restored on the new primary yet")

@@ -320,5 +320,10 @@ func TestAcknowledgedRenewals(t *testing.T) {
 			require.False(t, m.Exists(k.Key()))
 		}
 		releaseHeld(t, plain)
+
+		acknowledging := newTestLocker(t, n.client(t), WithReplicas(1, time.Second), WithAcknowledgedRenewals())
+		exempt := hold(t, acknowledging, "exempt", WithReplicas(0, 0), WithoutRenewal())
+		ends(exempt)
+		require.NoError(t, exempt.Release(), "its lease has merely run out")
 	})
 }

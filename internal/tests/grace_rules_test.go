@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -91,23 +92,80 @@ func TestHolderIsToldBeforeTheGraceEnds(t *testing.T) {
 	})
 }
 
-// Rule 2. The release finds its key on the former primary, while the rival has the lock on the new one.
-func TestDoReportsALossThatTheFormerPrimaryHides(t *testing.T) {
+// laggingBubble runs fn with a holder whose wrapped client stays on the former primary. failOver promotes a replica that
+// lacks the holder's locks, and returns when a rival has "k" there.
+func laggingBubble(t *testing.T, fn func(t *testing.T, holder *Locker, failOver func())) {
+	t.Helper()
 	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
 		rival := e.process()
 		e.adapt = func(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} }
-		holder, former, replica := e.process(), e.server(), e.lag()
-		err := holder.Do(t.Context(), "k", func(ctx context.Context) error {
-			former.SetReplicas(0)
+		holder, replica := e.process(), e.lag()
+		fn(t, holder.Locker, func() {
+			e.server().SetReplicas(0)
 			e.moveTo(replica)
 			rival.cutOff()()
 			hold(t, rival.Locker, "k")
-			<-ctx.Done()
-			time.Sleep(time.Millisecond) // if a check were using the pool's connection, the release would dial the new primary
+		})
+	})
+}
+
+// Rule 2, wherever the failover falls between two checks.
+func TestLaggingHolderIsToldFirst(t *testing.T) {
+	for age := time.Duration(0); age < checkEvery; age += checkEvery / 10 {
+		laggingBubble(t, func(t *testing.T, holder *Locker, failOver func()) {
+			k := hold(t, holder, "k")
+			time.Sleep(age)
+			failOver()
+			require.ErrorIs(t, k.Err(), ErrLost, age)
+		})
+	}
+}
+
+// The former primary still has the key, while the rival has the lock on the new one.
+func TestFormerPrimaryHidesNoLoss(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts []Option
+		end  func(*Lock) error
+	}{
+		"Release":                {end: (*Lock).Release},
+		"Detach":                 {end: (*Lock).Detach},
+		"after the maximum hold": {[]Option{WithMaxHold(time.Second)}, (*Lock).Release},
+	} {
+		t.Run(name, func(t *testing.T) {
+			laggingBubble(t, func(t *testing.T, holder *Locker, failOver func()) {
+				k := hold(t, holder, "k", c.opts...)
+				failOver()
+				require.ErrorIs(t, c.end(k), ErrLost)
+			})
+		})
+	}
+}
+
+// The rival has come and gone, so the retry of a release finds no key, as if its first try had deleted that.
+func TestRetriedReleaseHidesNoLoss(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		holder, rival, replica := e.process(), e.process(), e.lag()
+		var refusing, dropping atomic.Bool
+		err := holder.Do(t.Context(), "k", func(ctx context.Context) error {
+			replica.Intercept(func(name string, args []string, run func() any) any {
+				isHolders := strings.HasPrefix(name, "EVAL") && strings.Contains(strings.Join(args, " "), LockFrom(ctx).Owner())
+				switch {
+				case isHolders && refusing.Load():
+					return errors.New("LOADING Redis is loading the dataset in memory")
+				case isHolders && dropping.Swap(false):
+					holder.cutOff()()
+				}
+				return run()
+			})
+			refusing.Store(true)
+			e.crashTo(replica)
+			releaseHeld(t, hold(t, rival.Locker, "k"))
+			time.Sleep(time.Second)
+			dropping.Store(true)
+			refusing.Store(false)
 			return nil
 		})
-		requireError(t, err, ErrLost, "has not moved there")
-		require.NotContains(t, former.Data(), "k")
+		require.ErrorIs(t, err, ErrLost)
 	})
 }
 

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -9,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -28,6 +28,8 @@ const (
 	// helloDelay is how long a Sentinel may name the new primary to clients before its message arrives.
 	helloDelay = 300 * time.Millisecond
 )
+
+var errClientLags = errors.New("Redis has a new primary that may lack it, and the client has not moved there in time") //nolint:revive,staticcheck // a name
 
 // deposed is what a guard knows of the successor of its primary.
 type deposed struct {
@@ -165,7 +167,7 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 			if fresh.former != known.id { // it was no replica
 				d.replicatedAt = 0
 			}
-			d.note(askedAt.Add(-g.t.checkEvery()))
+			d.note(askedAt.Add(-2 * g.t.checkEvery())) // one check finds a replica missing, and the next one dials
 		}
 		return nil
 	})
@@ -193,6 +195,6 @@ func (g *guard) loseUnreplicated() {
 			continue
 		}
 		g.setGap(GapClientLags, true)
-		lock.Lose(&store.LostError{Reason: store.LostExpired, Err: contract.ErrClientLags})
+		lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errClientLags})
 	}
 }
