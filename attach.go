@@ -29,6 +29,8 @@ func (k *Lock) Detach() error {
 		return errSharedGrant("Detach", k)
 	case !k.kind().Exclusive():
 		return invalid("Detach: only an exclusive lock can change hands")
+	case k.lossInDoubt() != nil: // nobody would attach to the key
+		return k.Release()
 	}
 	if err := k.giveUp(opDetach, k.releaseBound(), false); err != nil {
 		return err

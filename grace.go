@@ -175,7 +175,7 @@ func (k *Lock) lossInDoubt() error {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
 	sawFailover := k.since <= k.l.primaryChangedAt
-	mayBeCutOff := k.acknowledgement().Replicas > 0 // together with its primary: no replica has confirmed the lease since
+	mayBeCutOff := k.acknowledgement().Replicas > 0 // then any loss may mean that the primary is cut off from its replicas
 	if sawFailover || mayBeCutOff {
 		return lost
 	}

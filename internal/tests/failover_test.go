@@ -313,10 +313,11 @@ func TestAcknowledgedRenewals(t *testing.T) {
 		n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(0))})
 		end := locks[0].ValidUntil()
 		requireError(t, locks[0].Extend(timeoutAfter(t, time.Second), time.Hour), ErrUnavailable, context.DeadlineExceeded, "0 of 1 replicas")
-		for _, k := range locks {
+		for i, k := range locks {
 			require.WithinDuration(t, end, ends(k), 0)
 			require.ErrorContains(t, k.Err(), "0 of 1 replicas")
-			requireError(t, k.Release(), ErrLost, "0 of 1 replicas") // the key was there, but maybe on a former primary
+			giveUp := []func() error{k.Release, k.Detach}[i%2]
+			requireError(t, giveUp(), ErrLost, "0 of 1 replicas") // the key was there, but maybe on a former primary
 			require.False(t, m.Exists(k.Key()))
 		}
 		releaseHeld(t, plain)

@@ -121,6 +121,27 @@ func TestLaggingHolderIsToldFirst(t *testing.T) {
 	}
 }
 
+// After many refused dials, the pool of a wrapped client finds the new primary up to a second after the Locker has.
+func TestWrappedClientKeepsItsLockAfterACrash(t *testing.T) {
+	for outage := 12 * time.Second; outage < 13*time.Second; outage += 100 * time.Millisecond {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			e.adapt = func(c *redis.Client) redis.UniversalClient {
+				small := memredis.Client(t, e.network, c.Options().Addr, func(o *redis.Options) {
+					o.Dialer, o.PoolSize = c.Options().Dialer, 30 // it pauses after so many failed dials
+				})
+				return struct{ redis.UniversalClient }{small}
+			}
+			holder, replica := e.process(), e.lag()
+			k := hold(t, holder.Locker, "k")
+			e.server().Kill()
+			time.Sleep(outage)
+			e.moveTo(replica)
+			time.Sleep(afterGrace)
+			require.NoError(t, k.Err(), outage)
+		})
+	}
+}
+
 // The former primary still has the key, while the rival has the lock on the new one.
 func TestFormerPrimaryHidesNoLoss(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -166,6 +187,7 @@ func TestRetriedReleaseHidesNoLoss(t *testing.T) {
 			return nil
 		})
 		require.ErrorIs(t, err, ErrLost)
+		require.False(t, dropping.Load(), "the first try has lost its connection")
 	})
 }
 

@@ -153,8 +153,13 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 			return err
 		}
 		// The pool may have moved, or the primary got another ID. A server that has just started may not be ready for that.
-		if err := g.link.Check(ctx, false); refusal.Passing(err) {
+		err = g.link.Check(ctx, false)
+		if refusal.Passing(err) {
 			return err
+		}
+		unnoticed := g.t.checkEvery() // for how long there may have been a new primary
+		if err == nil {
+			unnoticed *= 2 // while the old one replies, one check finds a replica missing, and only the next one dials
 		}
 		known := g.primary.Load()
 		d.mu.Lock()
@@ -167,7 +172,7 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 			if fresh.former != known.id { // it was no replica
 				d.replicatedAt = 0
 			}
-			d.note(askedAt.Add(-2 * g.t.checkEvery())) // one check finds a replica missing, and the next one dials
+			d.note(askedAt.Add(-unnoticed))
 		}
 		return nil
 	})
