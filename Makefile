@@ -16,7 +16,7 @@ help:
 	@echo "make fuzz                 each fuzz target for FUZZTIME=$(FUZZTIME); FUZZ= selects targets by name"
 	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules; actionlint"
 	@echo "make fmt                  format all Go files"
-	@echo "make bench                the benchmark beside other libraries, half an hour; bench-quick: under a minute"
+	@echo "make bench                the benchmark beside other libraries, 40 minutes; bench-quick: one short round"
 	@echo "make dist                 the command for the usual systems, in dist/"
 	@echo "make check-install        install the modules and the command as users do"
 	@echo "make pin                  let the nested modules require the root module as it is at HEAD"
