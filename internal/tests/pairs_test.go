@@ -59,7 +59,8 @@ var pairFeatures = []pairFeature{
 	{name: "readers", take: doWithKind(Kind{Shared: true}, Shared())},
 	{name: "limit", take: doWithKind(Kind{Limit: 2, Places: 1}, WithLimit(2))},
 	{name: "several keys", take: func(ctx context.Context, l *Locker, key string, r *rand.Rand, fn func(context.Context, Kind) error) error {
-		return l.DoAll(ctx, []string{key, fmt.Sprint(key, r.IntN(3))}, exclusively(fn))
+		// key sorts last, so LockFrom returns the lock that all callers compete for.
+		return l.DoAll(ctx, []string{key, fmt.Sprint(r.IntN(3), key)}, exclusively(fn))
 	}},
 	{name: "ticks", take: func(ctx context.Context, l *Locker, key string, _ *rand.Rand, fn func(context.Context, Kind) error) error {
 		return l.Do(ctx, key, exclusively(fn), OnSchedule(everyTenSeconds{}))
