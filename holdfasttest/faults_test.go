@@ -75,6 +75,12 @@ var faults = map[string]fault{
 	"renewing shortens": {"renew", "the lock was free after", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
 		return f.client.Extend(ctx, l)
 	}), nil},
+	"a free lock is reported as taken": {"renew", "fails with LostGone", renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+		if f.renewOne(ctx, l) != nil {
+			return &holdfast.LostError{Reason: holdfast.LostTaken}
+		}
+		return nil
+	}), nil},
 	"extending never shortens": {"extend", "the lock ends sooner", func(f *faulty) { f.extend = f.renewOne }, nil},
 	"leases end too soon":      {"expiry", "has ended after", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 2 }), nil},
 	"leases never end":         {"expiry", "Acquire: ", beforeAcquire(func(r *holdfast.Request) { r.TTL = time.Hour }), nil},

@@ -256,7 +256,12 @@ func renew(s *suite) {
 	mine, other := s.process(), s.process()
 	sent := mine.whileHeld("Renew", s.TTL, func() error { return errors.Join(mine.renews(2*s.TTL), mine.renews(s.TTL/2)) })
 	other.outlives("after Renew", sent, 2*s.TTL)
-	s.lost("Renew of what has ended", mine.renews(s.TTL), true)
+	s.lost("Renew of what has ended", mine.renews(s.TTL), false)
+	// The other's release may still be in flight to a minority of several servers.
+	s.eventually("Renew of what has ended fails with LostGone", func() bool {
+		lost, ok := errors.AsType[*holdfast.LostError](mine.renews(s.TTL))
+		return ok && lost.Reason == holdfast.LostGone
+	})
 }
 
 // extend: it sets what is left of a lease, also to less.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -65,5 +66,33 @@ func TestOwnersDoNotComeBack(t *testing.T) {
 			}
 			return err
 		}
+	}))
+}
+
+// A store on several servers returns from a release when a majority has it. Until the others
+// have it too, they say that the lock is taken.
+func TestReleasesMayReachSomeServersLate(t *testing.T) {
+	const lag = 50 * time.Millisecond
+	var mu sync.Mutex
+	releasedAt := map[string]time.Time{} // by key
+	TestStore(t, memory(func(f *faulty) {
+		f.release = func(ctx context.Context, l holdfast.Lease) error {
+			err := f.client.Release(ctx, l)
+			if err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				releasedAt[l.Key] = time.Now()
+			}
+			return err
+		}
+		renewEach(func(ctx context.Context, f *faulty, l holdfast.Lease) error {
+			err := f.renewOne(ctx, l)
+			mu.Lock()
+			defer mu.Unlock()
+			if errors.Is(err, holdfast.ErrLost) && time.Since(releasedAt[l.Key]) < lag {
+				return &holdfast.LostError{Key: l.Key, Reason: holdfast.LostTaken}
+			}
+			return err
+		})(f)
 	}))
 }
