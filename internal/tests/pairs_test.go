@@ -59,8 +59,14 @@ var pairFeatures = []pairFeature{
 	{name: "readers", take: doWithKind(Kind{Shared: true}, Shared())},
 	{name: "limit", take: doWithKind(Kind{Limit: 2, Places: 1}, WithLimit(2))},
 	{name: "several keys", take: func(ctx context.Context, l *Locker, key string, r *rand.Rand, fn func(context.Context, Kind) error) error {
-		// key sorts last, so LockFrom returns the lock that all callers compete for.
-		return l.DoAll(ctx, []string{key, fmt.Sprint(r.IntN(3), key)}, exclusively(fn))
+		sortsBefore, sortsAfter := fmt.Sprint(r.IntN(3), key), fmt.Sprint(key, r.IntN(3))
+		if r.IntN(2) == 0 {
+			return l.DoAll(ctx, []string{key, sortsBefore}, exclusively(fn))
+		}
+		return l.DoAll(ctx, []string{key, sortsAfter}, func(ctx context.Context) error {
+			// Otherwise LockFrom would return the lock of the last key, not the one that all callers compete for.
+			return l.Do(ctx, key, exclusively(fn), Reentrant())
+		})
 	}},
 	{name: "ticks", take: func(ctx context.Context, l *Locker, key string, _ *rand.Rand, fn func(context.Context, Kind) error) error {
 		return l.Do(ctx, key, exclusively(fn), OnSchedule(everyTenSeconds{}))
