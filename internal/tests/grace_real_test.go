@@ -123,6 +123,27 @@ func TestGraceOnCluster(t *testing.T) {
 	}
 }
 
+// The former primary never hears of the takeover and still has the key, while a rival has the lock on the new one.
+func TestFormerPrimaryOfAClusterHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 1, redistest.WithConfig("cluster-node-timeout", "600000")) // no member reacts to the split
+	former, next, ctx := set.Nodes[0], set.AddReplica(0), t.Context()
+	require.NoError(t, former.Admin().ClusterForget(ctx, next.Admin().ClusterMyID(ctx).Val()).Err())
+	holder := newTestLocker(t, set.Client(), WithTTL(time.Hour), WithWait(patience), WithReplicas(1, patience), WithAcknowledgedRenewals())
+	k := hold(t, holder, "k", WithMaxHold(time.Second)) // the key outlasts the lock, however slow the machine is
+
+	require.NoError(t, next.Admin().Do(ctx, "cluster", "failover", "takeover").Err())
+	require.NoError(t, next.Admin().Del(ctx, "k").Err()) // as if the replica had lagged
+	<-k.Context().Done()
+	rival := newTestLocker(t, set.Client(func(o *redis.ClusterOptions) { o.Addrs = []string{next.Addr()} }), WithGrace(0))
+	second := hold(t, rival, "k", WithTTL(time.Hour), WithWait(patience))
+
+	require.Equal(t, k.Owner(), former.Admin().Get(ctx, "k").Val())
+	require.ErrorIs(t, k.Release(), ErrLost)
+	absent(t, former, "k")
+	releaseHeld(t, second)
+}
+
 // The record of a member moves to another with its hash slot. That is no failover.
 func TestNoGraceAfterResharding(t *testing.T) {
 	t.Parallel()

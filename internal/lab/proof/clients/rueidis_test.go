@@ -67,6 +67,43 @@ func TestLockerSwitchesWithItsSentinelClient(t *testing.T) {
 	require.Equal(t, k.Owner(), set.Replica.Admin().Get(t.Context(), "k").Val())
 }
 
+// While a replica hangs, the Sentinel does not announce the switch. So the release finds its key on the former primary,
+// although a rival has the lock on the new one.
+func TestFormerPrimaryOfSentinelHidesNoLoss(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	set, ctx := redistest.StartSentinel(t), t.Context()
+	hanging, sentinel, former := set.AddReplica(), set.Sentinels[0].Admin(), set.Primary.Admin()
+	for _, other := range set.Sentinels[1:] {
+		other.Kill() // it would announce the switch, and demote the former primary
+	}
+	require.NoError(t, sentinel.Do(ctx, "sentinel", "set", set.MasterName, "failover-timeout", "600000").Err())
+	_ = sentinel.Do(ctx, "sentinel", "debug", "slave-reconf-timeout", "600000").Err() // before Redis 7 it is always 10 s
+
+	l, _ := idleRueidis(t, rueidis.ClientOption{
+		InitAddress: set.SentinelAddrs()[:1], Sentinel: rueidis.SentinelOption{MasterSet: set.MasterName}, ConnWriteTimeout: time.Hour,
+	})
+	hold(t, l, "released") // see stopReplication
+	redistest.Eventually(t, patience, "the Locker listens beside the Sentinel", func() bool {
+		const channel = "__sentinel__:hello"
+		return former.PubSubNumSub(ctx, channel).Val()[channel] == 2
+	})
+	hanging.Stop()
+	defer hanging.Cont()
+	stopReplication(t, set.Primary, set.Replica)
+	k := hold(t, l, "k")
+	redistest.Eventually(t, patience, "the failover has begun", func() bool {
+		return sentinel.Do(ctx, "sentinel", "failover", set.MasterName).Err() == nil
+	})
+	redistest.Eventually(t, patience, "the lock is lost", func() bool { return k.Err() != nil })
+	second := hold(t, opener(onGoRedis).locker(t, at(set.Replica.Addr()), holdfast.WithGrace(0)), "k")
+
+	require.Equal(t, k.Owner(), former.Get(ctx, "k").Val())
+	require.ErrorIs(t, k.Release(), holdfast.ErrLost)
+	redistest.Eventually(t, patience, "the release has reached the former primary", func() bool { return former.Exists(ctx, "k").Val() == 0 })
+	require.NoError(t, second.Release())
+}
+
 func TestReadingFromAMemberThatTheClientDoesNotKnow(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
