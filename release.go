@@ -28,8 +28,8 @@ const (
 // observer take their own time).
 //
 // nil means that the key was this lock's until then. ErrLost means that it was
-// not, or that the lock was lost after a failover or with [WithAcknowledgedRenewals]: the critical section
-// may have overlapped with another; that is also logged.
+// not, or that the lock was lost and the key may be on a former primary: the Locker has seen a failover since the
+// grant, or uses [WithAcknowledgedRenewals]. The critical section may have overlapped with another; that is also logged.
 // ErrUnavailable means that no answer came, or a refusal, which it wraps.
 // The key is then deleted in the background as soon as the server allows it, and Release may
 // be called again. After a definite answer further calls, from any goroutine, ask nothing of
