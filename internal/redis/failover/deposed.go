@@ -153,13 +153,13 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 			return err
 		}
 		// The pool may have moved, or the primary got another ID. A server that has just started may not be ready for that.
-		err = g.link.Check(ctx, false)
+		err = g.checkOpenConnBriefly()
 		if refusal.Passing(err) {
 			return err
 		}
 		unnoticed := g.t.checkEvery() // for how long there may have been a new primary
-		if err == nil {
-			unnoticed *= 2 // while the old one replies, one check finds a replica missing, and only the next one dials
+		if err == nil || g.watch.confirmedSince(askedAt.Add(-2*unnoticed)) {
+			unnoticed *= 2 // while the old one is up, one check finds a replica missing, and only the next one dials
 		}
 		known := g.primary.Load()
 		d.mu.Lock()

@@ -100,6 +100,13 @@ func (g *guard) confirm(r replication) {
 	g.noteReplicas(r, suspect)
 }
 
+// confirmedSince reports whether the known primary has replied to a check after t.
+func (w *watch) confirmedSince(t clock.Instant) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.confirmedAt > t
+}
+
 // recordIsDue reports whether the record of the known primary must be written again.
 func (w *watch) recordIsDue(known *primary) bool {
 	w.mu.Lock()
@@ -263,18 +270,25 @@ func (g *guard) check(s step) {
 		}
 	}
 	if s == stepCheckAndRedial {
-		checked := make(chan error, 1)
-		t.group.Start(func() { // ends within checkLimit
-			ctx, cancel := context.WithTimeout(t.ctx, checkLimit)
-			defer cancel()
-			checked <- g.checkOpenConn(ctx)
-		})
-		select {
-		case <-checked:
-		case <-time.After(2 * refusedEvery): // it may be dead
-		}
+		_ = g.checkOpenConnBriefly() // a new connection follows either way
 	}
 	g.checkNewConn(ctx)
+}
+
+// checkOpenConnBriefly does not wait long, because the connection may be dead. It then returns nil, and the check goes on.
+func (g *guard) checkOpenConnBriefly() error {
+	checked := make(chan error, 1)
+	g.t.group.Start(func() { // ends within checkLimit
+		ctx, cancel := context.WithTimeout(g.t.ctx, checkLimit)
+		defer cancel()
+		checked <- g.checkOpenConn(ctx)
+	})
+	select {
+	case err := <-checked:
+		return err
+	case <-time.After(2 * refusedEvery):
+		return nil
+	}
 }
 
 func (g *guard) checkOpenConn(ctx context.Context) error {
