@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261227130850-73a8c94f0b34
+	github.com/holdfast-go/holdfast v0.0.0-20261227132104-c2b8a765c1f2
 	github.com/stretchr/testify v1.12.1
 )
 
