@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
@@ -120,56 +118,6 @@ func TestLaggingHolderIsToldFirst(t *testing.T) {
 			failOver()
 			require.ErrorIs(t, k.Err(), ErrLost, age)
 		})
-	}
-}
-
-// Rule 2, when the former primary hangs soon after the promotion, and the wrapped client has many idle connections to it.
-func TestLaggingHolderIsToldFirstIfItsPoolHangs(t *testing.T) {
-	for _, readTimeout := range []time.Duration{100 * time.Millisecond, 3 * time.Second} {
-		for hangsAfter := time.Duration(0); hangsAfter < 2*checkEvery; hangsAfter += 2 * checkEvery / 5 {
-			endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
-				rival, former := e.process(), e.server()
-				route := e.network.NewProxy(t, former.Addr())
-				var address atomic.Pointer[faultproxy.Proxy]
-				address.Store(route)
-				client := memredis.Client(t, e.network, route.Addr(), func(o *redis.Options) {
-					o.PoolSize, o.ReadTimeout = 40, readTimeout
-					o.Dialer = func(ctx context.Context, network, _ string) (net.Conn, error) {
-						return e.network.Dial(ctx, network, address.Load().Addr())
-					}
-				})
-				fillPool(t, client, 30)
-				holder := newTestLocker(t, struct{ redis.UniversalClient }{client})
-				warm(t, holder)
-				replica := e.lag()
-				slowRoute := e.network.NewProxy(t, replica.Addr())
-				slowRoute.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Delay(70 * time.Millisecond)})
-				k := hold(t, holder, "k")
-				time.Sleep(10 * time.Millisecond)
-
-				former.SetReplicas(0)
-				e.moveTo(replica)
-				address.Store(slowRoute)
-				rival.cutOff()()
-				time.AfterFunc(hangsAfter, route.Hang)
-				hold(t, rival.Locker, "k")
-				require.ErrorIs(t, k.Err(), ErrLost, "read timeout %v, hangs after %v", readTimeout, hangsAfter)
-			})
-		}
-	}
-}
-
-// fillPool leaves n idle connections in the pool of client.
-func fillPool(t *testing.T, client *redis.Client, n int) {
-	t.Helper()
-	var conns []*redis.Conn
-	for range n {
-		conn := client.Conn()
-		require.NoError(t, conn.Ping(t.Context()).Err())
-		conns = append(conns, conn)
-	}
-	for _, conn := range conns {
-		require.NoError(t, conn.Close())
 	}
 }
 

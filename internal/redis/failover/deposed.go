@@ -148,25 +148,29 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 			return nil
 		}
 		askedAt := clock.Now()
-		fresh, err := parseReplication(conn.Send(ctx, wire.New("info", "replication")).Text(), askedAt)
+		replies := conn.SendAll(ctx, []wire.Command{wire.New("info"), wire.New("info", "replication")})
+		info := replies[0].Text()
+		fresh, err := parseReplication(replies[1].Text(), askedAt)
 		if err != nil {
 			return err
 		}
-		// The pool may have moved, or the primary got another ID. A server that has just started may not be ready for that.
+		// The pool may have moved. A server that has just started may not be ready for that.
 		err = g.checkOpenConnBriefly()
-		if refusal.Passing(err) {
+		if refusal.Passing(err) || (err != nil && wire.InfoField(info, "loading") == "1") {
 			return err
 		}
+		// While the old primary is up, one check finds a replica missing, and only the next one dials. If it has
+		// replied a moment ago it counts as up, even if it hangs now.
 		unnoticed := g.t.checkEvery() // for how long there may have been a new primary
-		if err == nil || g.watch.confirmedSince(askedAt.Add(-2*unnoticed)) {
-			unnoticed *= 2 // while the old one is up, one check finds a replica missing, and only the next one dials
+		if g.watch.confirmedSince(askedAt.Add(-2 * unnoticed)) {
+			unnoticed *= 2
 		}
 		known := g.primary.Load()
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		switch {
 		case known == nil || known.foundAt >= askedAt:
-		case fresh.id == known.id:
+		case fresh.id == known.id, fresh.former == "" && wire.InfoField(info, "run_id") == known.runID: // no restart, no promotion
 			d.open.Store(false)
 		default:
 			if fresh.former != known.id { // it was no replica

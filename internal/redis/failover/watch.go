@@ -100,7 +100,7 @@ func (g *guard) confirm(r replication) {
 	g.noteReplicas(r, suspect)
 }
 
-// confirmedSince reports whether the known primary has replied to a check after t.
+// confirmedSince reports whether the known primary has identified itself after t.
 func (w *watch) confirmedSince(t clock.Instant) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -275,7 +275,8 @@ func (g *guard) check(s step) {
 	g.checkNewConn(ctx)
 }
 
-// checkOpenConnBriefly does not wait long, because the connection may be dead. It then returns nil, and the check goes on.
+// checkOpenConnBriefly runs checkOpenConn, but does not wait long, because the connection may be dead. It then returns
+// context.DeadlineExceeded, and the check continues in the background.
 func (g *guard) checkOpenConnBriefly() error {
 	checked := make(chan error, 1)
 	g.t.group.Start(func() { // ends within checkLimit
@@ -287,7 +288,7 @@ func (g *guard) checkOpenConnBriefly() error {
 	case err := <-checked:
 		return err
 	case <-time.After(2 * refusedEvery):
-		return nil
+		return context.DeadlineExceeded
 	}
 }
 

@@ -83,7 +83,7 @@ func TestFormerPrimaryOfSentinelHidesNoLoss(t *testing.T) {
 	l, _ := idleRueidis(t, rueidis.ClientOption{
 		InitAddress: set.SentinelAddrs()[:1], Sentinel: rueidis.SentinelOption{MasterSet: set.MasterName}, ConnWriteTimeout: time.Hour,
 	})
-	hold(t, l, "released") // see stopReplication
+	hold(t, l, "released") // the key that stopReplication waits for
 	redistest.Eventually(t, patience, "the Locker listens beside the Sentinel", func() bool {
 		const channel = "__sentinel__:hello"
 		return former.PubSubNumSub(ctx, channel).Val()[channel] == 2
@@ -91,7 +91,7 @@ func TestFormerPrimaryOfSentinelHidesNoLoss(t *testing.T) {
 	hanging.Stop()
 	defer hanging.Cont()
 	stopReplication(t, set.Primary, set.Replica)
-	k := hold(t, l, "k")
+	k := hold(t, l, "k", holdfast.WithTTL(time.Hour))
 	redistest.Eventually(t, patience, "the failover has begun", func() bool {
 		return sentinel.Do(ctx, "sentinel", "failover", set.MasterName).Err() == nil
 	})
