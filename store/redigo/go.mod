@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261227132104-c2b8a765c1f2
+	github.com/holdfast-go/holdfast v0.0.0-20261227134513-50944103086c
 	github.com/stretchr/testify v1.12.1
 )
 

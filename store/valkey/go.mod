@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/valkey
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20261227132104-c2b8a765c1f2
+	github.com/holdfast-go/holdfast v0.0.0-20261227134513-50944103086c
 	github.com/stretchr/testify v1.12.1
 	github.com/valkey-io/valkey-go v1.0.80
 )
