@@ -18,6 +18,8 @@ import (
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
+// These tests run in virtual time, with a wrapped client whose pool is slow or hangs.
+
 // farAway is a round trip so long that a Locker stops waiting for a check of several commands.
 const farAway = 70 * time.Millisecond
 
