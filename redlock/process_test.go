@@ -120,12 +120,13 @@ func stoppedHolder(t *testing.T, x *fleet, retaken bool) {
 	_, owner, held := strings.Cut(p.ReadLine(patience), "held ")
 	require.True(t, held)
 	x.awaitCopies("k", owner, len(x.servers)) // it has nothing more to send to any
+	p.Stop()                                  // first, or a renewal could begin a restore that is rightly sent later
 	require.NoError(t, x.servers[0].Admin().FlushDB(t.Context()).Err())
-	p.Stop()
 	l := x.direct(brief()...)
 	k := acquire(t, l, "k") // waits for the child's lease to end
 	if !retaken {
 		require.NoError(t, k.Release())
+		require.NoError(t, l.Close()) // waits for the requests that are still in flight to the third server
 		x.clean(patience)
 	}
 	x.servers.resetStats()
