@@ -3,7 +3,9 @@ package zookeeper
 import (
 	"context"
 	"encoding/binary"
+	"net"
 	"reflect"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -51,22 +53,9 @@ func TestWatchesComeFirst(t *testing.T) {
 	t.Parallel()
 	const cuts, askers = 20, 8
 	p := faultproxy.NewStream(t, CommonServer(t)[0])
-	var mu sync.Mutex
-	var firsts []uint32 // what was sent first after each greeting
-	greeted := false
-	p.HoldRepliesTo(func(b []byte) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		for ; len(b) >= 12; b = b[min(len(b), 4+int(binary.BigEndian.Uint32(b))):] {
-			if binary.BigEndian.Uint32(b[4:]) == 0 { // no request has the number 0
-				greeted = true
-			} else if greeted {
-				firsts, greeted = append(firsts, binary.BigEndian.Uint32(b[8:])), false
-			}
-		}
-		return false
-	})
 	l, s := newLocker(t, []string{p.Addr()}, WithRoot("/first"), holdfast.WithTTL(20*time.Second))
+	recorder := &recordingDialer{}
+	s.link.dialer = recorder // nothing is dialled before the first call
 	k := storetest.Acquire(t, l, "k")
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -85,19 +74,51 @@ func TestWatchesComeFirst(t *testing.T) {
 	redistest.Eventually(t, time.Minute, "somebody waits", func() bool { return watching(s.link.zk) == 2 })
 	for i := range cuts {
 		p.CutAll()
-		redistest.Eventually(t, time.Minute, "it is connected anew", func() bool {
-			mu.Lock()
-			defer mu.Unlock()
-			return len(firsts) > i+1
-		})
+		redistest.Eventually(t, time.Minute, "it is connected anew", func() bool { return len(recorder.firstRequests()) > i+1 })
 		time.Sleep(2 * minUptime)
 	}
 	require.NoError(t, k.Release())
-	mu.Lock()
-	defer mu.Unlock()
-	for _, kind := range firsts[1:] {
+	for _, kind := range recorder.firstRequests()[1:] {
 		require.EqualValues(t, setWatches, kind)
 	}
+}
+
+// recordingDialer records the kind of the first request on each of its connections.
+type recordingDialer struct {
+	net.Dialer
+
+	mu    sync.Mutex
+	kinds []uint32
+}
+
+func (d *recordingDialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := d.Dialer.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return &recordedConn{Conn: conn, dialer: d}, nil
+}
+
+func (d *recordingDialer) firstRequests() []uint32 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Clone(d.kinds)
+}
+
+// recordedConn is a connection of a recordingDialer.
+type recordedConn struct {
+	net.Conn
+	dialer *recordingDialer
+	writes int // guarded by dialer.mu
+}
+
+func (c *recordedConn) Write(b []byte) (int, error) {
+	c.dialer.mu.Lock()
+	if c.writes++; c.writes == 2 { // the first is the greeting
+		c.dialer.kinds = append(c.dialer.kinds, binary.BigEndian.Uint32(b[8:]))
+	}
+	c.dialer.mu.Unlock()
+	return c.Conn.Write(b)
 }
 
 // A Release of what nobody knows, which the servers do not answer, is not remembered for ever.
