@@ -117,7 +117,8 @@ func TestRedlock(t *testing.T) {
 	if !redistest.Alone(t) { // TestStore must have all Lockers of its process
 		return
 	}
-	f := foundation(realNodes(t, 5), redlock.WithLongestTTL(4*time.Second), redlock.WithNodeTimeout(250*time.Millisecond))
+	// The node timeout is nearly the shortest lease, because Inspect, Break and Jobs are not retried.
+	f := foundation(realNodes(t, 5), redlock.WithLongestTTL(4*time.Second), redlock.WithNodeTimeout(900*time.Millisecond))
 	l := f.New(t, holdfast.WithTTL(time.Second))
 	k, err := l.Acquire(t.Context(), "mature", holdfast.WithWait(time.Minute))
 	require.NoError(t, err)
