@@ -129,10 +129,14 @@ func testLostReplies(t *testing.T, servers []string, root string) {
 		redistest.Eventually(t, patience, "nothing is left", free)
 
 		p.HoldRepliesTo(asks(create))
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		_, err := l.TryAcquire(ctx, "k")
-		cancel()
-		require.ErrorIs(t, err, holdfast.ErrUnavailable)
+		// A create that reached the proxy after the cut would hold back the replies on the next connection.
+		redistest.Eventually(t, patience, "the node of a failed attempt is there", func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			_, err := l.TryAcquire(ctx, "k")
+			require.ErrorIs(t, err, holdfast.ErrUnavailable)
+			return !free()
+		})
 		p.CutAll()
 		p.Hold(false, false)
 		redistest.Eventually(t, patience, "nothing is left", free)
