@@ -139,7 +139,7 @@ func TestFormerPrimaryOfAClusterHidesNoLoss(t *testing.T) {
 	second := hold(t, rival, "k", WithTTL(time.Hour), WithWait(patience))
 
 	require.Equal(t, k.Owner(), former.Admin().Get(ctx, "k").Val())
-	require.ErrorIs(t, k.Release(), ErrLost)
+	require.ErrorIs(t, releaseExpired(t, k), ErrLost)
 	absent(t, former, "k")
 	releaseHeld(t, second)
 }

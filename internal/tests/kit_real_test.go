@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -47,6 +48,17 @@ func nothingLeft(t *testing.T, s *redistest.Server, but ...string) {
 		return len(keys) == len(but)
 	})
 	require.ElementsMatch(t, but, keys)
+}
+
+// releaseExpired releases a lock whose validity has ended, and returns the server's verdict. One Release of such
+// a lock waits for the reply only for releaseLeast, which a busy machine can exceed.
+func releaseExpired(t *testing.T, k *Lock) (err error) {
+	t.Helper()
+	redistest.Eventually(t, patience, "a reply to the release", func() bool {
+		err = k.Release()
+		return !errors.Is(err, ErrUnavailable)
+	})
+	return err
 }
 
 // acquiringMany starts n waiters, of several Lockers in turn, and returns when all have

@@ -64,7 +64,7 @@ func TestManualOnAcknowledgedRenewals(t *testing.T) {
 	second, err := newTestLocker(t, set.Replica.Client(), WithGrace(ttl)).Acquire(t.Context(), "k", WithWait(time.Minute))
 	require.NoError(t, err)
 	require.ErrorIs(t, first.Err(), ErrLost)
-	require.ErrorIs(t, first.Release(), ErrLost, "although the old primary may still have the key")
+	require.ErrorIs(t, releaseExpired(t, first), ErrLost, "although the old primary may still have the key")
 	require.NoError(t, second.Release())
 }
 
