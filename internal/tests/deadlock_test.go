@@ -477,7 +477,9 @@ func TestOutageResolvesItself(t *testing.T) {
 	}
 	require.Positive(t, told)
 	require.Positive(t, yields)
-	require.Empty(t, s.Admin().Keys(t.Context(), "*:waits").Val())
+	redistest.Eventually(t, patience, "no record of a wait is left", func() bool { // one whose removal was slow expires
+		return len(s.Admin().Keys(t.Context(), "*:waits").Val()) == 0
+	})
 }
 
 // A member of a cycle that dies frees the others when its lease has ended; nobody yields to it
