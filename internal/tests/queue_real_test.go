@@ -442,7 +442,7 @@ func TestQueueRights(t *testing.T) {
 			a, b := newTestLocker(t, c, WithPrefix("locks:"), unsubscribed), newTestLocker(t, c, WithPrefix("locks:"))
 			k := hold(t, a, "k")
 			waiting := acquiringManyUnder(t, s.Admin(), 3, "locks:", "k", b)
-			if without == nil {
+			if name == "all" || name == "no publish" { // else this subscription would be counted with those for roll calls
 				subscribedTo(t, s.Admin(), 1)
 			}
 			s.ResetStats()
