@@ -65,6 +65,32 @@ func TestHeartbeatGivesNewEntriesAnExpiry(t *testing.T) {
 	require.Equal(t, k, s.Keys())
 }
 
+// A release takes the first waiter off the queue, and puts it back if it has just rejoined. If it is the only one,
+// that makes the key anew.
+func TestReleaseLeavesARejoinedWaiterWithAnExpiry(t *testing.T) {
+	for name, c := range map[string]struct {
+		others  []string
+		evicted bool // the entries
+		want    time.Duration
+	}{
+		"alone":           {want: 4 * time.Second},
+		"before another":  {others: []string{"b"}, want: 4 * time.Second},
+		"without entries": {evicted: true, want: 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := queued(t, c.others...)
+			require.Equal(t, []any{4}, s.eval(lua.Wait, queueKeys, append(place("a", 2, 0, rest), 0, firstTicket-1)...))
+			s.FastForward(time.Second)
+			if c.evicted {
+				s.Del(queueKeys[2])
+			}
+			require.Equal(t, 1, s.eval(lua.Release, queueKeys, "holder/0", "", "", "a", 2, rest))
+			require.Equal(t, append([]string{"a"}, c.others...), s.c.ZRange(t.Context(), queueKeys[1], 0, -1).Val())
+			require.Equal(t, c.want, s.TTL(queueKeys[1]))
+		})
+	}
+}
+
 func TestHeartbeatKeepsPlaces(t *testing.T) {
 	s := queued(t, "dead", "b", "a")
 	s.SetTime(noon.Add(1500 * time.Millisecond))

@@ -69,6 +69,8 @@ local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
     if owner ~= known then n, rest, left = alive(W, owner, popped[2], time()) end
     if n and mine and rejoining(popped[2]) then -- mine is given by a release
       redis.pcall('ZADD', Q, popped[2], owner)
+      local ms = redis.call('PTTL', W) -- popping the only waiter has deleted Q, and with it its expiry
+      redis.pcall('PEXPIRE', Q, ms > 0 and ms or '5000')
       return nil
     end
     redis.pcall('HDEL', W, owner)
