@@ -336,6 +336,21 @@ func TestQueueSubscribeRefused(t *testing.T) {
 	}
 }
 
+// A subscription for which the user has no permission is not tried again and again.
+func TestQueueSubscribeForbidden(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		refusal := n.Inject(faultproxy.Rule{
+			Match: faultproxy.Command("SUBSCRIBE"),
+			Do:    faultproxy.Refuse("NOPERM this user has no permissions to run the 'subscribe' command"),
+		})
+		k := hold(t, memLocker(t, m), "k")
+		got := acquiring(t.Context(), newTestLocker(t, n.client(t)), "k")
+		time.Sleep(10 * time.Second)
+		require.Equal(t, 1, refusal.Fired())
+		passThrough(t, k, queue.MaxHandOverTTL, got)
+	})
+}
+
 // What is left of the least time may be shorter than the time between two calls.
 func TestQueueMinHoldShort(t *testing.T) {
 	for _, left := range []time.Duration{time.Millisecond, 20 * time.Millisecond, 200 * time.Millisecond, 600 * time.Millisecond} {

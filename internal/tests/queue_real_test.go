@@ -442,12 +442,10 @@ func TestQueueRights(t *testing.T) {
 			a, b := newTestLocker(t, c, WithPrefix("locks:"), unsubscribed), newTestLocker(t, c, WithPrefix("locks:"))
 			k := hold(t, a, "k")
 			waiting := acquiringManyUnder(t, s.Admin(), 3, "locks:", "k", b)
-			if name == "all" || name == "no publish" { // else this subscription would be counted with those for roll calls
+			if without == nil {
 				subscribedTo(t, s.Admin(), 1)
 			}
-			s.ResetStats()
 			passThrough(t, k, patience, waiting...)
-			require.Less(t, s.CommandStats()["subscribe"], int64(3), "a refused one is not tried again and again")
 			nothingLeft(t, s)
 		})
 	}
