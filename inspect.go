@@ -235,6 +235,9 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // half a second after the grant if that is later (then the Reason may be another); or at its next
 // renewal, on a majority and where it may not subscribe. What it still writes until then only a fencing token can stop.
 //
+// On a majority, renewals that run during Break can restore the lock, if there are two of them or the holder
+// reaches a server that Break does not. Inspect shows whether it is gone.
+//
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
 // ErrUnavailable.
