@@ -90,9 +90,7 @@ func TestFailoverAndRollingUpdate(t *testing.T) {
 
 	f.running("outbox")
 	f.running("report")
-	f.await("a Sentinel begins the failover", func() bool {
-		return set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err() == nil
-	})
+	set.BeginFailover()
 	f.await("the replica is promoted", func() bool {
 		return strings.Contains(set.Replica.Admin().Info(t.Context(), "replication").Val(), "role:master")
 	})

@@ -132,6 +132,16 @@ func (s *SentinelSet) Client(opts ...func(*redis.FailoverOptions)) *redis.Client
 	return c
 }
 
+// BeginFailover has the first Sentinel begin a planned failover. It retries, because a Sentinel refuses
+// while its news of the replica is old, as after a pause of the machine.
+func (s *SentinelSet) BeginFailover() {
+	s.t.Helper()
+	c := s.ask(s.Sentinels[0])
+	Eventually(s.t, discoveryLimit, "a Sentinel begins the failover", func() bool {
+		return c.Failover(context.Background(), s.MasterName).Err() == nil
+	})
+}
+
 // AllowFailover makes the Sentinels that run see a primary as down after 500 ms.
 func (s *SentinelSet) AllowFailover() {
 	s.t.Helper()

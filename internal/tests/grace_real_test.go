@@ -91,7 +91,7 @@ func TestGraceWithSentinel(t *testing.T) {
 		require.NoError(t, lent.Ping(t.Context()).Err())
 		l := newTestLocker(t, client, longGrace, WithTTL(time.Hour))
 		k := hold(t, l, "k")
-		require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err())
+		set.BeginFailover()
 		redistest.Eventually(t, patience, "the Locker has switched", func() bool {
 			return set.Replica.Admin().HGet(t.Context(), "holdfast:primary", "kept").Val() == "1"
 		})

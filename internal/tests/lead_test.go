@@ -411,9 +411,7 @@ func TestFollowerIgnoresOtherDatabases(t *testing.T) {
 func TestFollowersThroughSentinelFailover(t *testing.T) {
 	t.Parallel()
 	for name, fail := range map[string]func(*testing.T, *redistest.SentinelSet){
-		"planned": func(t *testing.T, set *redistest.SentinelSet) {
-			require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "SENTINEL", "FAILOVER", set.MasterName).Err())
-		},
+		"planned": func(_ *testing.T, set *redistest.SentinelSet) { set.BeginFailover() },
 		"killed":  func(_ *testing.T, set *redistest.SentinelSet) { set.Primary.Kill() },
 		"stopped": func(_ *testing.T, set *redistest.SentinelSet) { set.Primary.Stop() },
 	} {

@@ -157,7 +157,7 @@ func TestPlannedFailover(t *testing.T) {
 	eachAdapter(t, func(t *testing.T, open opener) {
 		set := redistest.StartSentinel(t)
 		k := hold(t, open.locker(t, sentinelsOf(set), holdfast.WithGrace(time.Minute)), "k")
-		require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err())
+		set.BeginFailover()
 		redistest.Eventually(t, patience, "the Locker has switched", func() bool {
 			return set.Replica.Admin().HGet(t.Context(), "holdfast:primary", "kept").Val() == "1"
 		})

@@ -61,7 +61,7 @@ func TestLockerSwitchesWithItsSentinelClient(t *testing.T) {
 	option := rueidis.ClientOption{InitAddress: set.SentinelAddrs(), Sentinel: rueidis.SentinelOption{MasterSet: set.MasterName}}
 	l, client := idleRueidis(t, option, holdfast.WithGrace(0))
 	require.NoError(t, l.Do(t.Context(), "warm", noWork))
-	require.NoError(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "failover", set.MasterName).Err())
+	set.BeginFailover()
 	redistest.Eventually(t, patience, "the client has switched", func() bool { return client.Nodes()[set.Replica.Addr()] != nil })
 	k := hold(t, l, "k")
 	require.Equal(t, k.Owner(), set.Replica.Admin().Get(t.Context(), "k").Val())
