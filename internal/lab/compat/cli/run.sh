@@ -67,10 +67,11 @@ watch() {
 serve() {
 	for _ in 1 2 3 4 5 6 7 8 9; do
 		port=$((20000 + RANDOM))
-		redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$tmp" --daemonize no "$@" >"$tmp/redis.log" &
+		log=$(mktemp "$tmp/redis.XXXXXX") # a shared log would still say that the previous server is ready
+		redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$tmp" --daemonize no "$@" >"$log" &
 		pid=$!
 		while kill -0 "$pid" 2>/dev/null; do # it ends if the port is another's
-			if grep -q 'Ready to accept' "$tmp/redis.log"; then return; fi
+			if grep -q 'Ready to accept' "$log"; then return; fi
 			sleep 0.05
 		done
 	done
