@@ -11,7 +11,7 @@ trap 'kill $(jobs -rp) 2>/dev/null || true; wait; rm -rf "$tmp"' EXIT
 go build -C "$here/../../../../cmd/holdfast" -o "$tmp/holdfast" .
 go build -o "$tmp/fields" "$here/fields.go"
 export PATH="$tmp:$PATH"
-unset REDIS_URL REDISCLI_AUTH HOLDFAST_TOKEN
+unset REDIS_URL REDISCLI_AUTH VALKEYCLI_AUTH HOLDFAST_TOKEN HOLDFAST_PREFIX CRON_TZ
 passed=0 failed=0
 
 # tell GOT WANT WHAT
@@ -247,6 +247,39 @@ code 0 holdfast ls '*' --url "127.0.0.1:$port" --password-file "$tmp/password"
 code 0 env REDISCLI_AUTH=word holdfast ls '*' --url "127.0.0.1:$port"
 code 69 holdfast ls '*' --url "127.0.0.1:$port" --tls --timeout 300ms
 
+# Since the fourth release: more variables and flags to connect, exact ages, failures of jobs, and the grace period.
+code 0 env VALKEYCLI_AUTH=word holdfast ls '*' --url "127.0.0.1:$port"
+code 0 env REDISCLI_AUTH=word VALKEYCLI_AUTH=wrong holdfast ls '*' --url "127.0.0.1:$port"
+code 69 holdfast ls '*' --url "redis://word@127.0.0.1:$port" --sni redis.test --timeout 300ms # each turns TLS on
+code 69 holdfast ls '*' --url "redis://word@127.0.0.1:$port" --insecure --timeout 300ms
+code 0 env HOLDFAST_PREFIX=shop: holdfast run cart -- redis-cli -p "$main" EXISTS shop:cart
+says 1
+code 0 env HOLDFAST_PREFIX=shop: holdfast run cart --prefix own: -- redis-cli -p "$main" EXISTS own:cart
+says 1
+code 0 env HOLDFAST_PREFIX=shop: holdfast run cart --label a=b -- holdfast ls --json
+json 'age_ms number' 'age_exact bool' 'waiters number'
+code 0 env CRON_TZ=Asia/Tokyo holdfast run tokyo --prefix cron: --cron @yearly -- sh -c 'echo "${HOLDFAST_TICK#*-}"'
+says 12-31T15:00:00Z
+code 3 holdfast run broken --prefix cron: --cron @yearly -- sh -c 'exit 3'
+code 0 holdfast jobs broken --prefix cron: --json
+json 'server string' 'key string' 'last_failure string'
+code 0 holdfast jobs --prefix cron: --scan --json
+json 'last_tick string' 'last_failure string'
+code 1 holdfast jobs --prefix cron: --max-age 60w # one has never succeeded
+code 0 holdfast forget broken --prefix cron:
+code 0 holdfast jobs --prefix cron: --max-age 60w
+code 2 holdfast run job --node-timeout 1s -- true
+code 2 holdfast serve --listen 127.0.0.1:0 --job backup
+: >"$tmp/seen"
+holdfast serve --listen 127.0.0.1:0 --job backup=25h --job 'a=b=1w' --leader boss --long-hold 5min --allow-host page.test --allow-break --json >"$tmp/seen" &
+run=$!
+await grep url "$tmp/seen"
+json 'url string'
+kill "$run" || true
+code 0 wait "$run"
+code 0 holdfast doctor --json
+tell "$(grep -c '"check":"failover"' "$tmp/out")" 1 'check failover'
+
 # doctor.
 code 0 holdfast doctor
 code 0 holdfast doctor --fence --json
@@ -266,6 +299,8 @@ code 0 holdfast ls '*' $all --json
 code 0 holdfast run api $all --durable --limit 2 -- true
 code 0 holdfast run daily $all --durable --tick 87600h -- true
 code 0 holdfast lead boss $all --durable --longest-ttl 1m -- true
+code 0 holdfast run job $all --durable --node-timeout 2s -- true
+code 0 holdfast lead boss $all --durable --node-timeout 2s -- true
 
 # Other kinds of URLs.
 code 0 holdfast ls '*' --url "unix://$tmp/socket?db=0"
@@ -273,6 +308,12 @@ serve --cluster-enabled yes
 redis-cli -p "$port" CLUSTER ADDSLOTSRANGE 0 16383 >/dev/null
 await holdfast run job --wait 0 --url "redis+cluster://127.0.0.1:$port" -- true
 code 0 holdfast run job --url "redis+cluster://127.0.0.1:$port" -- true
+# A grace period of a minute, as the fourth release records it on a member of a Cluster.
+info() { redis-cli -p "$port" INFO | tr -d '\r' | sed -n "s/^$1://p"; }
+now=$(redis-cli -p "$port" TIME | head -n 1)000
+redis-cli -p "$port" HSET 'lock:holdfast:primary:{3560}' id "$(info run_id) " node "$(redis-cli -p "$port" CLUSTER MYID)" \
+	replication "$(info master_replid)" previous '' previous-since 0 since "$now" began "$now" ends $((now + 60000)) kept 0 lost 0 >/dev/null
+code 69 holdfast run job --prefix lock: --wait 1s --url "redis+cluster://127.0.0.1:$port" -- true
 # This is no Sentinel, and has no TLS: the URLs are understood, and nothing can be learned.
 for url in "redis+sentinel://127.0.0.1:$port/shop/0?sentinel_username=a&sentinel_password=b" "rediss://user:password@127.0.0.1:$port/0" \
 	"rediss+sentinel://127.0.0.1:$port/shop" "rediss+cluster://127.0.0.1:$port"; do
