@@ -235,8 +235,8 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // half a second after the grant if that is later (then the Reason may be another); or at its next
 // renewal, on a majority and where it may not subscribe. What it still writes until then only a fencing token can stop.
 //
-// On a majority, renewals that run during Break can restore the lock, if there are two of them or the holder
-// reaches a server that Break does not. Inspect shows whether it is gone.
+// On a majority, the holder's renewals can restore the lock although Break returns nil: if they are very frequent,
+// or reach a server that Break cannot. Check with [Locker.Inspect] a moment later, and call Break again if needed.
 //
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
