@@ -133,13 +133,18 @@ func (s *SentinelSet) Client(opts ...func(*redis.FailoverOptions)) *redis.Client
 }
 
 // BeginFailover has the first Sentinel begin a planned failover. It retries, because a Sentinel refuses
-// while its news of the replica is old, as after a pause of the machine.
+// while its last INFO from the replica is stale, as after a pause of the machine.
 func (s *SentinelSet) BeginFailover() {
 	s.t.Helper()
 	c := s.ask(s.Sentinels[0])
-	Eventually(s.t, discoveryLimit, "a Sentinel begins the failover", func() bool {
-		return c.Failover(context.Background(), s.MasterName).Err() == nil
+	var err error
+	begun := poll(2*time.Minute, func() bool {
+		err = c.Failover(context.Background(), s.MasterName).Err()
+		return err == nil
 	})
+	if !begun {
+		s.t.Fatalf("redistest: the Sentinel does not begin a failover: %v", err)
+	}
 }
 
 // AllowFailover makes the Sentinels that run see a primary as down after 500 ms.
