@@ -66,7 +66,7 @@ func TestHeartbeatGivesNewEntriesAnExpiry(t *testing.T) {
 }
 
 // A release takes the first waiter off the queue, and puts it back if it has just rejoined. If it is the only one,
-// that makes the key anew.
+// that recreates the key.
 func TestReleaseLeavesARejoinedWaiterWithAnExpiry(t *testing.T) {
 	for name, c := range map[string]struct {
 		others  []string

@@ -88,7 +88,7 @@ func TestOperators(t *testing.T) {
 	t.Run("real servers", func(t *testing.T) {
 		x := startFleet(t, 3, 0)
 		x.servers.do(t, "rpush", "a*:list", "data")
-		// Not lasting: its frequent renewals can restore a lock while a Break goes from one server to the next.
+		// A long TTL: frequent renewals could restore a lock while a Break goes from one server to the next.
 		operate(t, x, WithDurableInstances(), holdfast.WithTTL(time.Hour), WithNodeTimeout(5*time.Second))
 	})
 	virtualCase(t, "all up", 3, func(t *testing.T, x *fleet) { operate(t, x) })

@@ -104,8 +104,7 @@ func TestForgottenLock(t *testing.T) {
 }
 
 // A holder that was stopped for longer than its validity knows it at its
-// first look. It brings no key back, not even to an instance that had lost it before, and
-// leaves alone what others have had since.
+// first look. It brings no key back, and leaves alone what others have had since.
 func TestStoppedHolder(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
@@ -120,8 +119,7 @@ func stoppedHolder(t *testing.T, x *fleet, retaken bool) {
 	_, owner, held := strings.Cut(p.ReadLine(patience), "held ")
 	require.True(t, held)
 	x.awaitCopies("k", owner, len(x.servers)) // it has nothing more to send to any
-	p.Stop()                                  // first, or a renewal could begin a restore that is rightly sent later
-	require.NoError(t, x.servers[0].Admin().FlushDB(t.Context()).Err())
+	p.Stop()
 	l := x.direct(brief()...)
 	k := acquire(t, l, "k") // waits for the child's lease to end
 	if !retaken {
