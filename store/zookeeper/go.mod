@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20261228012259-0db3e0b0e79b
+	github.com/holdfast-go/holdfast v0.0.0-20261228043451-78e0ed5dc958
 	github.com/stretchr/testify v1.12.1
 )
 
