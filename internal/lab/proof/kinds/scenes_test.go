@@ -50,7 +50,9 @@ func groups(w *world) {
 		}
 	}
 	w.rest(ttl)
-	w.expectFree("k", "{k}:holders", "{k}:places", "{k}:queue")
+	w.expectFree("k", "{k}:holders", "{k}:places")
+	pass(w.t.Context(), 5*time.Second) // a delayed request may have joined the queue, which is kept for that long
+	w.expectFree("{k}:queue")
 }
 
 func (w *world) use(l *holdfast.Locker, c client) {
