@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -36,17 +37,20 @@ func (l *Locker) settleOwner(asked Lease, owner string) {
 
 // settlePlace gives up the place that k has in a queue, and the lock if that has been handed to it.
 func (l *Locker) settlePlace(k *Lock) {
-	l.settler.Add(settle.Entry{Lease: k.longestLease(), Once: true})
+	l.settler.Add(settle.Entry{Lease: k.longestLease(), Once: true, Answered: k.cleaned})
 }
 
 // cleaned notes that the settler has deleted the key of a lost lock before any Release. A later Release
 // then reports the loss, even if the store remembers the deletion as a success: others may have had
-// the lock since.
+// the lock since. It also notifies an abandoned acquisition.
 func (k *Lock) cleaned(err error, _, _ bool) {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
 	if p := k.release.progress; err == nil && (p == releaseNotBegun || p == releaseDetaching) {
 		k.noteFinding(foundAfterLoss)
+	}
+	if !k.awaiting {
+		notify.Wake(k.extraForRead().settled)
 	}
 }
 

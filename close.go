@@ -22,9 +22,9 @@ const (
 	maxNamed   = 20              // keys in the error of Close
 )
 
-// Shutdown ends all waits with ErrClosed and refuses new acquisitions, lets the holders finish until
-// ctx ends, and then calls Close. Meanwhile locks are renewed as usual, and a holder may still take
-// further locks under its lock's context if they are free.
+// Shutdown lets the holders finish until ctx is canceled, and then calls Close. Meanwhile locks are renewed as
+// usual, and a holder may take and wait for further locks under its lock's context. All other waits and
+// acquisitions return ErrClosed at once, and so do the campaigns of Lead.
 //
 // It returns the error of Close, joined with that of ctx if holders were still at work when it ended.
 func (l *Locker) Shutdown(ctx context.Context) error {
@@ -44,6 +44,28 @@ func (l *Locker) Shutdown(ctx context.Context) error {
 		return l.Close()
 	}
 	return errors.Join(fmt.Errorf("holdfast: shutdown: locks were still held: %w", bound.Err(ctx)), l.Close())
+}
+
+// refuses reports whether the Locker gives a caller no more locks. During Shutdown a holder still gets those that it
+// needs to finish.
+func (l *Locker) refuses(isHolder bool) bool {
+	return l.serving.Err() != nil && (!isHolder || l.open.Err() != nil)
+}
+
+// servingContext returns a context that Shutdown cancels with ErrClosed. If outer is a lock that is held at that time,
+// only Close does.
+func (l *Locker) servingContext(outer *Lock) (context.Context, context.CancelCauseFunc) {
+	if outer == nil {
+		return context.WithCancelCause(l.serving)
+	}
+	ctx, cancel := context.WithCancelCause(context.Background())
+	afterFuncUntil(ctx, l.open, func() { cancel(ErrClosed) })
+	afterFuncUntil(ctx, l.serving, func() {
+		if !outer.inEffect() {
+			cancel(ErrClosed)
+		}
+	})
+	return ctx, cancel
 }
 
 // Close ends all waits and the contexts of all locks at once, with ErrClosed. It then waits for each

@@ -109,7 +109,7 @@ func (f *fill[T]) awaitTurn(ctx context.Context) error {
 		return nil
 	default:
 	}
-	waiting, _, stop := f.l.waitContext(ctx, f.waitEnd())
+	waiting, _, stop := f.l.waitContext(ctx, f.waitEnd(), nil)
 	defer stop()
 	observed := f.l.observeWait(ctx, f.cfg, f.key, clock.Early())
 	var err error

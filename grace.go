@@ -103,7 +103,7 @@ func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
 	if grace, _ := errors.AsType[*contract.GraceError](err); inGrace && grace.Unseen && a.end != 0 && until < end {
 		a.end = max(a.end, until.Add(briefAttempt)) // a call without a wait would get the lock
 	}
-	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	ctx, _, done := a.waitContext()
 	defer done()
 	return bound.Sleep(ctx, max(min(until, end).Sub(clock.Now()), 0)) && clock.Now() < end
 }

@@ -61,7 +61,7 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	endCampaign := l.observeCampaign(cfg, key)
 	defer endCampaign()
 	c := candidate{l: l, cfg: cfg, key: key, ctx: ctx}
-	waits, _, done := l.waitContext(ctx, 0)
+	waits, _, done := l.waitContext(ctx, 0, nil)
 	defer done()
 	c.waits = waits
 	if l.redis != nil {
@@ -236,7 +236,7 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 			yield(Leader{}, err)
 			return
 		}
-		waits, _, done := l.waitContext(ctx, 0)
+		waits, _, done := l.waitContext(ctx, 0, nil)
 		defer done()
 		var follower *redisstore.Follower
 		if l.redis != nil {

@@ -91,6 +91,8 @@ type extraState struct {
 	renewalErr error // of the last try
 	releaseErr error // of the last Release that got no answer
 
+	settled chan struct{} // see acquisition.abandon
+
 	hold *observedHold // nil: there are no observers
 
 	lost       context.Context // see lossContext; nil until somebody asks

@@ -124,6 +124,16 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 	return held
 }
 
+// innermostIn returns the innermost lock on resource that ctx's flow holds, or nil.
+func innermostIn(ctx context.Context, resource any) *Lock {
+	for k := range flowOf(ctx) {
+		if k.root == nil && k.l.resource == resource {
+			return k
+		}
+	}
+	return nil
+}
+
 // outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
 // background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
 // Package context cannot name a parent, so the walk follows exported fields of that type, such as an embedded Context.
@@ -217,7 +227,7 @@ func waitsForItself(key string, outer *Lock) error {
 // whether that has come. The holder may be waiting for the task, so a wait without a limit of its own
 // gets that of WithDeadlockAfter.
 func (a *acquisition) awaitEnd(k *Lock) bool {
-	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	ctx, _, done := a.waitContext()
 	defer done()
 	if _, limited := a.ctx.Deadline(); !limited && a.end == 0 {
 		var cancel context.CancelFunc

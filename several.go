@@ -152,9 +152,12 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 		ctx.Err() != nil || l.serving.Err() != nil || l.watch.overloaded.Load() {
 		return nil, nil
 	}
+	if cfg.source != nil && cfg.wait > 0 { // retryToken would wait for a key while later ones are held
+		return nil, nil
+	}
 	l.group.Add()
 	defer l.group.Done()
-	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}, start: start}
+	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}, start: start, outer: innermostIn(ctx, l.resource)}
 	a.begin(wait)
 	sent, primaryChanges := clock.Early(), l.primaryChanges.Load()
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))

@@ -90,7 +90,7 @@ func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context
 		return err
 	case !supports[store.TickStore](l):
 		return invalid("OnSchedule, ForTick, EachTick: this store cannot remember ticks")
-	case l.open.Err() != nil, l.serving.Err() != nil && len(heldIn(ctx, l.resource)) == 0:
+	case l.refuses(innermostIn(ctx, l.resource) != nil):
 		return ErrClosed
 	}
 	j := job{l: l, cfg: cfg, key: key, full: full, tick: cfg.tick, start: clock.Early()}
@@ -163,9 +163,37 @@ func (j *job) runUnderTickKey(ctx context.Context, fn func(context.Context) erro
 	return runUnder(k, func(ctx context.Context) error { return j.run(ctx, fn) })
 }
 
-// runUnderJobKey runs fn for OnSchedule. It takes the tick's lock first: whoever has that and finds the job's key held
-// knows that the holder is not running this tick. That lock also excludes replicas that still use ForTick or EachTick.
+// runUnderJobKey runs fn for OnSchedule. If the source of tokens fails, it retries within WithWait. It holds neither
+// lock in between, because the source may work for another replica.
 func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
+	for n := 1; ; n++ {
+		called := false
+		err := j.tryUnderJobKey(ctx, func(ctx context.Context) error {
+			called = true
+			return fn(ctx)
+		})
+		if called || j.cfg.wait <= 0 || ctx.Err() != nil || !tokenMayCome(err) {
+			return err
+		}
+		if n == 1 {
+			j.cfg.warn(j.key, "", retryingToken, err)
+		}
+		j.locked = false
+		waits, _, done := j.waitContext(ctx)
+		again := bound.Sleep(waits, tokenPause(n))
+		done()
+		if errors.Is(context.Cause(waits), ErrClosed) {
+			return ErrClosed
+		}
+		if !again {
+			return withContext(ctx, err)
+		}
+	}
+}
+
+// tryUnderJobKey takes the tick's lock first: whoever has that and finds the job's key held
+// knows that the holder is not running this tick. That lock also excludes replicas that still use ForTick or EachTick.
+func (j *job) tryUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
 	cfg := j.auxiliaryConfig()
 	cfg.fencing, cfg.counterExpires, cfg.source = false, false, nil
 	tickLock, err := j.acquire(ctx, j.tickLockKey(), cfg)
@@ -197,7 +225,7 @@ func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error
 
 // acquire takes a lock for OnSchedule, within what is left of WithWait.
 func (j *job) acquire(ctx context.Context, key string, cfg *config) (*Lock, error) {
-	a := acquisition{l: j.l, ctx: ctx, scoped: true, start: j.start}
+	a := acquisition{l: j.l, ctx: ctx, scoped: true, start: j.start, drawsOnce: true}
 	return a.acquireKey("acquire", key, cfg, cfg.wait > 0)
 }
 
@@ -398,11 +426,16 @@ func (j *job) read(ctx context.Context, key string) (r tickRecord, err error) {
 	return r, err
 }
 
+// waitContext returns the context that ends the waits of the call, which has WithWait.
+func (j *job) waitContext(ctx context.Context) (waits context.Context, interrupt context.CancelCauseFunc, done func()) {
+	return j.l.waitContext(ctx, capAt(j.start, j.cfg.wait), innermostIn(ctx, j.l.resource))
+}
+
 // retry calls try, and again after a failure for as long as WithWait says.
 func (j *job) retry(ctx context.Context, op string, try func() error) error {
 	err := try()
 	if err != nil && j.cfg.wait > 0 {
-		waits, _, done := j.l.waitContext(ctx, capAt(j.start, j.cfg.wait))
+		waits, _, done := j.waitContext(ctx)
 		defer done()
 		for n := 1; err != nil && !isFinal(err) && bound.Sleep(waits, schedule.Pause(n)); n++ {
 			err = try()

@@ -48,7 +48,7 @@ func (a *acquisition) waitForLock() (err error) {
 	l, key, kind := a.l, a.k.key, a.queueKind()
 	joins := kind == handOverQueue && !a.isBrief(clock.Early()) // else there may be time for one attempt only
 	contended := (joins && l.redis.Queue.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
-	if !contended || a.finishing {
+	if !contended {
 		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
 		}
@@ -67,7 +67,7 @@ func (a *acquisition) waitForLock() (err error) {
 		}
 		return err
 	}
-	ctx, interrupt, done := a.l.waitContext(a.ctx, a.end)
+	ctx, interrupt, done := a.waitContext()
 	defer done()
 	prober := a.probeForDeadlock(held, interrupt)
 	outage := outage{since: a.start, lastFailure: clock.Early()}
@@ -110,7 +110,7 @@ func (a *acquisition) othersQueue() (busy bool) {
 
 // waitForAnswer makes attempts until one is answered: a tick waits for its server, but not for a holder.
 func (a *acquisition) waitForAnswer() error {
-	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	ctx, _, done := a.waitContext()
 	defer done()
 	for n := 1; ; n++ {
 		err := a.makeAttempt(call{})
@@ -168,11 +168,16 @@ func (a *acquisition) keepsWaiting(err error) bool {
 	return !a.timeIsUp() && !errors.Is(err, errWaitOver) && !isFinal(err) && !a.barred()
 }
 
+// waitContext returns the context that ends the waits of this acquisition.
+func (a *acquisition) waitContext() (ctx context.Context, interrupt context.CancelCauseFunc, done func()) {
+	return a.l.waitContext(a.ctx, a.end, a.outer)
+}
+
 // waitContext returns the one context that ends a wait. Its cause is the reason: the caller's context,
 // end (unless 0), the end of the Locker, or what is given to interrupt. After done the caller's context is not
-// used any more.
-func (l *Locker) waitContext(caller context.Context, end clock.Instant) (ctx context.Context, interrupt context.CancelCauseFunc, done func()) {
-	ctx, interrupt = context.WithCancelCause(l.serving)
+// used any more. outer is the lock under which the caller works, or nil; see [Locker.servingContext].
+func (l *Locker) waitContext(caller context.Context, end clock.Instant, outer *Lock) (ctx context.Context, interrupt context.CancelCauseFunc, done func()) {
+	ctx, interrupt = l.servingContext(outer)
 	var timer *time.Timer
 	if end != 0 {
 		timer = time.AfterFunc(end.Sub(clock.Now()), func() { interrupt(errWaitOver) })
@@ -225,7 +230,7 @@ func (a *acquisition) admit(wait bool) error {
 	if !a.l.watch.overloaded.Load() {
 		return nil
 	}
-	ctx, _, done := a.l.waitContext(a.ctx, a.end)
+	ctx, _, done := a.waitContext()
 	defer done()
 	for n := 1; a.l.watch.overloaded.Load(); n++ {
 		if !wait || !bound.Sleep(ctx, schedule.Pause(n)) {

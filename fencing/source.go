@@ -11,6 +11,9 @@ import (
 // Its tokens are drawn after the lock was granted. By then the lock may have ended, and
 // somebody else may have drawn a lower one; so holdfast asks once more whether the lock is
 // still ours before it hands it out.
+//
+// Next has 5 seconds. If it fails, the lock is released. A call with holdfast.WithWait then tries again until its wait
+// ends, unless the error has a method Final() bool that returns true.
 type Source interface {
 	// Next returns a token for key, above 0 and greater than all that were returned for
 	// this key before, by any process.

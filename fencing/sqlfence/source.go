@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // Source returns a source of tokens from the database, for holdfast.WithFencing: a row for
@@ -14,7 +15,8 @@ import (
 // by one with each token. It is as lasting as the database, and is not lost with Redis. It is
 // safe for concurrent use, also by several processes, and no longer of use when db is closed.
 //
-// Each token is a small transaction. A key must be a name as in the package comment. The
+// Each token is a small transaction on a connection of its own, so take the lock before you begin yours.
+// A key must be a name as in the package comment. The
 // errors are about that, or the driver's, wrapped; a token that was drawn by then is
 // never given again.
 //
@@ -32,7 +34,7 @@ type source struct {
 // Next returns only what is committed: a token that was rolled back would be given twice.
 func (s source) Next(ctx context.Context, key string) (token fencing.Token, err error) {
 	if err := errors.Join(s.f.dialect.check(), checkName("key", key)); err != nil {
-		return 0, err
+		return 0, refusal.Final(err)
 	}
 	err = s.f.transact(ctx, s.db, "next token", func(tx *sql.Tx) error {
 		token, err = s.f.next(ctx, tx, key)

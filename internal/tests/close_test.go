@@ -255,8 +255,9 @@ func TestShutdownServesOnlyHolders(t *testing.T) {
 		synctest.Wait()
 		go func() { done <- l.Shutdown(t.Context()) }()
 		require.ErrorIs(t, (<-waiter).err, ErrClosed)
-		acquire(outer.Context(), l, "inner").fails(t, ErrClosed) // no wait
-		require.NoError(t, before.Release())
+		nested := acquiring(outer.Context(), l, "inner")
+		synctest.Wait()
+		passThrough(t, before, time.Second, nested)
 		time.Sleep(100 * time.Millisecond)
 		acquire(t.Context(), l, "inner").fails(t, ErrClosed)
 		for range 20 {

@@ -173,7 +173,7 @@ func TestQueueHangingServer(t *testing.T) {
 		acquire(ctx, l, "k", WithWait(200*time.Millisecond)).after(t, 200*time.Millisecond).fails(t, ErrUnavailable)
 		cancel()
 		allCancelled(t, waiting)
-		require.Equal(t, 200*time.Millisecond, time.Since(start))
+		require.Equal(t, 200*time.Millisecond+cleanupWait, time.Since(start))
 		n.Heal()
 		cleanedUp(t, m, "k")
 		require.NoError(t, k.Release())

@@ -1,0 +1,108 @@
+package tests
+
+import (
+	"context"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/lua"
+)
+
+const cleanupWait = 100 * time.Millisecond // how long a refused call waits to leave the queue
+
+// sourceDownFor returns a source of tokens that calls fail for a time.
+func sourceDownFor(d time.Duration, fail func(context.Context) error) Option {
+	end := time.Now().Add(d)
+	return WithFencing(sourceFunc(func(ctx context.Context, _ string) (fencing.Token, error) {
+		if time.Now().Before(end) {
+			return 0, fail(ctx)
+		}
+		return 1, nil
+	}))
+}
+
+func refuseToken(context.Context) error { return errDead }
+
+func TestSourceIsRetriedWithinTheWait(t *testing.T) {
+	calls := maps.Clone(waitingCalls)
+	calls["EachTick"] = func(ctx context.Context, l *Locker, opts ...Option) error {
+		return l.Do(ctx, "k", noWork, append(opts, EachTick(time.Hour))...)
+	}
+	busy := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	for name, call := range calls {
+		for fault, fail := range map[string]func(context.Context) error{"busy": busy, "restarting": refuseToken} {
+			t.Run(name+" "+fault, func(t *testing.T) {
+				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+					l, start := memLocker(t, m, sourceDownFor(20*time.Second, fail), WithMaxHold(6*time.Second)), time.Now()
+					requireError(t, call(t.Context(), l, WithWait(7*time.Second)), ErrUnavailable, "source of tokens")
+					require.Equal(t, 7*time.Second, time.Since(start).Truncate(time.Second))
+					time.Sleep(time.Second)
+					require.NoError(t, call(t.Context(), l, WithWait(time.Minute)))
+				})
+			})
+		}
+	}
+}
+
+func TestFailingSourceBlocksNoOtherProcess(t *testing.T) {
+	for name, call := range waitingCalls {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				sick := memLocker(t, m, sourceDownFor(time.Hour, refuseToken))
+				failed := inBackground(func() error { return call(t.Context(), sick, WithWait(5*time.Second)) })
+				time.Sleep(time.Second)
+				require.NoError(t, call(t.Context(), memLocker(t, m, WithFencing(&counting{})), WithWait(time.Second)))
+				require.Error(t, <-failed)
+			})
+		})
+	}
+}
+
+func TestBrokenSourceIsNotRetried(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		l := fakeLocker(t, s, WithWait(time.Minute))
+		for key, fail := range map[string]func(context.Context) error{
+			"zero":  noWork,
+			"panic": func(context.Context) error { panic("no database") },
+		} {
+			acquire(t.Context(), l, key, sourceDownFor(time.Hour, fail)).after(t, 0).fails(t, ErrUnavailable)
+		}
+	})
+}
+
+func TestRefusedCallHasLeftTheQueue(t *testing.T) {
+	for name, call := range waitingCalls {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				var server holdfasttest.Server
+				for holder, l := range map[*Locker]*Locker{
+					memLocker(t, m):                intercepted(t, m, delayScript(lua.Release, 10*time.Millisecond)),
+					closeAtEnd(t, server.Locker()): closeAtEnd(t, server.Locker()),
+				} {
+					k := hold(t, holder, "k")
+					require.ErrorIs(t, call(t.Context(), l, WithWait(time.Second)), ErrNotAcquired)
+					require.Empty(t, infoOf(t, holder, "k").Waiters)
+					require.ErrorIs(t, call(timeoutAfter(t, time.Second), l, WithWait(time.Hour)), ErrNotAcquired)
+					require.Empty(t, infoOf(t, holder, "k").Waiters)
+					releaseHeld(t, k)
+				}
+			})
+		})
+	}
+}
+
+func TestSlowStoreDelaysARefusalBriefly(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		hold(t, memLocker(t, m), "k")
+		l := intercepted(t, m, delayScript(lua.Release, time.Second))
+		hold(t, l, "first") // which checks that the server runs this script
+		acquire(t.Context(), l, "k", WithWait(time.Second)).after(t, time.Second+cleanupWait).fails(t, ErrNotAcquired)
+	})
+}

@@ -1,0 +1,122 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file draws tokens from a [fencing.Source].
+
+const retryingToken = "no fencing token could be drawn; retrying until the wait ends"
+
+// tokenError is the error of an acquisition that got its lock, but no token.
+type tokenError struct{ error }
+
+func (e *tokenError) Unwrap() error { return e.error }
+
+// tokenMayCome reports whether err is a failure to draw a token that a retry may heal.
+func tokenMayCome(err error) bool {
+	failure, ok := errors.AsType[*tokenError](err)
+	return ok && !isFinal(failure)
+}
+
+// tokenPause returns the pause after the nth such failure.
+func tokenPause(n int) time.Duration { return schedule.Backoff(n, briefWait, time.Second) }
+
+// retryToken reports whether to acquire again after the nth try was abandoned with err. It first waits for the release
+// of that try's lock, and pauses. To keep the lock instead would use up its maximum hold, and block processes whose source works.
+func (a *acquisition) retryToken(n int, err error, settled <-chan struct{}) bool {
+	if a.end == 0 || a.drawsOnce || !tokenMayCome(err) || a.timeIsUp() || a.barred() {
+		return false
+	}
+	if n == 1 {
+		a.l.warnings.warn(a.k, retryingToken, err)
+	}
+	ctx, _, done := a.waitContext()
+	defer done()
+	select {
+	case <-settled:
+		return bound.Sleep(ctx, tokenPause(n))
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// confirmTries is how often a lock is confirmed whose token has been drawn.
+const confirmTries = 3
+
+// drawToken gets the token of a lock that has just been granted from the source of the config.
+// If it fails the lock is given back.
+//
+// Invariant: a token is handed out only if a renewal that was sent after it had been drawn
+// has found the lock still ours. So all later grants draw later, and get greater tokens. A
+// holder that was stopped between grant and draw may get one that is greater than that of
+// the next, but not the renewal.
+func (a *acquisition) drawToken() error {
+	l, k := a.l, a.k
+	stop := k.ctx.Done()
+	if k.config.withoutCancel {
+		stop = a.ctx.Done() // this is still part of the wait
+	}
+	ctx := bound.New(k.ctx, l.open, stop, min(attemptLimit, a.timeLeft(clock.Now(), a.attempts == 1)))
+	defer ctx.End()
+	l.group.Add()
+	token, err := bound.Call(ctx, func() (fencing.Token, error) { // the user's code may panic, or ignore ctx
+		defer l.group.Done()
+		return refusal.Call(func() (fencing.Token, error) { return k.config.source.Next(ctx, k.key) })
+	})
+	switch {
+	case err != nil:
+		err = fmt.Errorf("source of tokens: %w", err)
+	case token <= 0:
+		err = refusal.Final(fmt.Errorf("source of tokens: not a token: %d", token))
+	default:
+		err = l.confirmDrawn(ctx, k)
+	}
+	if err != nil {
+		err = &tokenError{err}
+		k.cancel(err)
+		a.unknown, a.lastSeen.Failure = true, err
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	k.token, k.ctx = token, fencing.WithClaim(k.ctx, fencing.Claim{Token: token, Owner: k.owner})
+	return nil
+}
+
+// confirmDrawn renews the lock once, after its token was drawn.
+func (l *Locker) confirmDrawn(ctx context.Context, k *Lock) error {
+	lease := Lease{Key: k.key, Owner: k.owner, TTL: k.config.ttl, Kind: k.kind()}
+	for n := 1; ; n++ {
+		sent := clock.Now()
+		_, err := l.run(&call{op: opRenew, request: Request{Lease: lease}, lock: k, caller: ctx, stop: ctx.Done(), limit: k.tryLimit(sent)})
+		if err == nil {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			if k.stage != live || clock.Now() >= k.validUntil() {
+				return errTooLate
+			}
+			l.confirm(k, sent, lease.TTL)
+			return nil
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if lost, ok := errors.AsType[*LostError](err); ok { // nobody has held it yet, so for the caller nothing is lost
+			return fmt.Errorf("the lock had ended before its token was drawn: %v", lost) //nolint:errorlint // not wrapped
+		}
+		if isFinal(err) || n == confirmTries {
+			return fmt.Errorf("after the token was drawn: %w", err)
+		}
+		bound.Sleep(ctx, schedule.Pause(n))
+	}
+}
