@@ -2,23 +2,29 @@ package holdfast
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
+	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store"
 )
 
 // Detach leaves the lock in the store for another goroutine or process, which takes it over by passing the value
 // of [Lock.Owner] to [Locker.Attach]. Until then nobody renews the lock and nobody else can acquire it; it expires
-// after its TTL. The lock's context is canceled with ErrReleased before anything is sent.
+// a full TTL from now. See also [Locker.ExtendDetached] and [Locker.ReleaseDetached].
+// The lock's context is canceled with ErrReleased before anything is sent.
 //
 // Detach takes at most as long as [Lock.Release]. After it has succeeded, the Lock's methods return ErrNotHeld.
 // Its errors are:
 //   - ErrLost: the lock had been lost.
 //   - ErrUnavailable: the store did not reply, so the lock may or may not be detached. Call Detach again, or
 //     Release. Release does not delete a lock that was detached after all; that one expires.
-//   - ErrInvalid: the lock is not exclusive, it is shared with [Reentrant] calls, or the store is not one Redis.
-//     The lock is still held.
+//   - ErrInvalid: the lock is not exclusive, it is shared with [Reentrant] calls, or the store is neither one Redis
+//     nor in memory. The lock is still held.
 func (k *Lock) Detach() error {
 	switch {
 	case k == nil || k.l == nil:
@@ -42,11 +48,15 @@ func (k *Lock) Detach() error {
 // [Locker.Inspect] reports. If several callers attach, one gets the lock. Attach makes one attempt, like
 // [Locker.TryAcquire], and takes the same options, except for a fencing.Source and WithReplicas.
 //
-// The new Lock has a new owner value. If both calls have WithFencing, it has the Token and Claim of the old one.
+// The new Lock has a new owner value, and the TTL and labels of its own options.
+// If both calls have WithFencing, it has the Token and Claim of the old one.
 //
 // Attach returns ErrNotAcquired if the lock is not detached, has expired, or was attached by somebody else. With
 // WithFencing it returns ErrUnavailable if the lock has no token; the lock then remains detached. Other errors are
 // those of TryAcquire.
+//
+// An Attach that fails never frees or shortens the lock. If its request was executed all the same, the Locker undoes it
+// as soon as the store replies. Until then a retry gets ErrNotAcquired.
 func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) (*Lock, error) {
 	cfg, err := l.settings(ctx, opts)
 	switch {
@@ -63,6 +73,133 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	if err := checkOwner("Attach", owner); err != nil {
 		return nil, err
 	}
-	a := acquisition{l: l, ctx: ctx, from: &owner}
-	return a.acquireKey("attach", key, cfg, false)
+	a := acquisition{l: l, ctx: ctx, from: &attachment{owner: owner}}
+	k, err := a.acquireKey("attach", key, cfg, false)
+	if err == nil && a.from.overlong {
+		limited, cancel := context.WithTimeout(ctx, attemptLimit)
+		defer cancel()
+		_ = k.Extend(limited, cfg.ttl) // if this fails, the key only outlasts a dead holder for longer
+	}
+	return k, err
+}
+
+// attachment is the state of a call of Attach.
+type attachment struct {
+	owner    string // who has detached the lock
+	claimant string // who has drawn its token
+	overlong bool   // it has more time left than the new TTL
+}
+
+// ask makes one attempt.
+func (at *attachment) ask(ctx context.Context, s store.Attacher, r Request) (g Grant, err error) {
+	g, at.claimant, err = s.Attach(ctx, r, at.owner)
+	if g.Left > r.TTL {
+		g.Left, at.overlong = 0, true
+	}
+	return g, err
+}
+
+// undoAttach returns the lock that a failed Attach may have taken to the owner from, in the background. If the store cannot
+// do that, the lock expires. l.mu is held.
+func (l *Locker) undoAttach(k *Lock, from string) {
+	s, ok := l.store.(contract.Detacher)
+	if !ok {
+		return
+	}
+	lease := k.lease()
+	c := call{op: opOther, caller: context.Background(), stop: l.closed, limit: settleLimit}
+	c.other = func(ctx context.Context) error { return s.UndoAttach(ctx, lease, from) }
+	l.settler.Add(settle.Entry{Lease: lease, MayAcquire: true, Answered: k.cleaned, Undo: func() error {
+		_, err := l.run(&c)
+		return err
+	}})
+}
+
+// askDetach makes one attempt to detach the lock. Its labels must last as long as the new lease.
+func (k *Lock) askDetach(ctx context.Context, lease Lease) error {
+	err := k.l.store.(store.Attacher).Detach(ctx, lease, k.Claim().Owner)
+	if s, ok := k.l.store.(contract.Describer); ok && err == nil && k.config.description != "" {
+		lease.Owner += identity.DetachedSuffix
+		s.Describe(ctx, []contract.Described{{Lease: lease, Description: k.description(), Since: k.since.Wall()}})
+	}
+	return err
+}
+
+// ExtendDetached makes a detached lock last for at least ttl from now. It never shortens the lock, and keeps its owner value,
+// token and labels. holder is the name that was given to [WithHolder], such as the ID of a session. Any process may call it,
+// also concurrently. It returns within 5 seconds. Its errors are:
+//   - ErrNotHeld: holder has no detached lock on key. If the key is in use, [errors.As] finds a [*HeldError].
+//   - ErrUnavailable: the store did not reply. The lock has at least the time that it had, and the call may be repeated.
+//   - ErrInvalid, also if the store is neither one Redis nor in memory.
+//   - ErrClosed after Close, but not during Shutdown.
+func (l *Locker) ExtendDetached(ctx context.Context, key, holder string, ttl time.Duration) error {
+	if err := checkTTL(ttl); err != nil {
+		return err
+	}
+	return l.changeDetached(ctx, "ExtendDetached", key, holder, func(ctx context.Context, s contract.Detacher, lease Lease) error {
+		lease.TTL = ttl
+		return s.ExtendDetached(ctx, lease)
+	})
+}
+
+// ReleaseDetached releases a detached lock, and hands it to the next waiter. Its arguments and errors are those of
+// [Locker.ExtendDetached], except that after ErrUnavailable the lock may have been released. A retry then returns ErrNotHeld.
+func (l *Locker) ReleaseDetached(ctx context.Context, key, holder string) error {
+	return l.changeDetached(ctx, "ReleaseDetached", key, holder, func(ctx context.Context, s contract.Detacher, lease Lease) error {
+		defer l.turns.Wake(lease.Key)
+		return s.ReleaseDetached(ctx, lease)
+	})
+}
+
+// changeDetached looks up the owner value of holder's detached lock, and calls change with it. That value is unique, so a
+// command that arrives late cannot affect a later lock of the same holder.
+func (l *Locker) changeDetached(ctx context.Context, method, key, holder string, change func(context.Context, contract.Detacher, Lease) error) error {
+	s, err := need[contract.Detacher](ctx, l, method)
+	if err != nil {
+		return err
+	}
+	if err := identity.CheckHolder(holder); err != nil {
+		return invalid("%s: %v", method, err)
+	}
+	full, err := l.config.fullKey(key)
+	switch {
+	case err != nil:
+		return err
+	case l.open.Err() != nil:
+		return ErrClosed
+	case ctx.Err() != nil:
+		return failed(ctx, method, key, errNotAsked)
+	}
+	l.group.Add() // Close waits for it
+	defer l.group.Done()
+	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
+		for {
+			found, err := s.HolderOf(ctx, full)
+			if err != nil {
+				return err
+			}
+			owner, detached := strings.CutSuffix(found.Owner, identity.DetachedSuffix)
+			if !detached || !identity.IsOwner(owner) || identity.Holder(owner) != holder {
+				return notDetached(key, holder, found)
+			}
+			err = change(ctx, s, Lease{Key: full, Owner: owner})
+			if !errors.Is(err, ErrLost) { // else the value has changed since it was read
+				return err
+			}
+		}
+	}})
+	if errors.Is(err, ErrNotHeld) {
+		return err
+	}
+	return failed(ctx, method, key, err)
+}
+
+// notDetached returns the error for a holder that has no detached lock on key, where found was found.
+func notDetached(key, holder string, found store.Holder) error {
+	text := fmt.Sprintf("holdfast: %q has no detached lock on %q", holder, key)
+	if found.Owner == "" {
+		return &chain{text + ": it has expired or was released", []error{ErrNotHeld}}
+	}
+	held := &HeldError{Key: key, Holder: identity.Holder(found.Owner), TTL: found.TTL, Foreign: identity.IsForeign(found.Owner)}
+	return &chain{text + ": " + strings.TrimPrefix(held.Error(), "holdfast: "), []error{ErrNotHeld, held}}
 }

@@ -238,7 +238,7 @@ type call struct {
 	// These need optional interfaces of the store, or one Redis.
 	joins bool         // the caller joins the hand-over queue if this acquisition is refused
 	place *queue.Place // an acquisition is the call of this waiter
-	from  *string      // of Attach: the owner to take over from; afterwards, the owner in the lock's claim
+	from  *attachment  // of Attach
 	brief bool         // the lock that is released was held so briefly that a waiter is unlikely
 }
 
@@ -284,9 +284,9 @@ func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
 			results, _ := l.askRenew(ctx, []Lease{r.Lease}, c.lock.acknowledgement())
 			err = results[0]
 		case c.op == opDetach:
-			err = l.store.(store.Attacher).Detach(ctx, r.Lease, c.lock.Claim().Owner)
+			err = c.lock.askDetach(ctx, r.Lease)
 		case c.from != nil:
-			g, *c.from, err = l.store.(store.Attacher).Attach(ctx, r, *c.from)
+			g, err = c.from.ask(ctx, l.store.(store.Attacher), r)
 		case c.place != nil:
 			g, err = c.place.Call(ctx)
 		case c.joins:
@@ -358,6 +358,7 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 			l.settleLost(k)
 		}
 	case c.op != opAcquire, errors.Is(err, ErrNotAcquired), err != nil && supports[store.SelfCleaner](l):
+	case c.from != nil: // it must not be released, see undoAttach
 	case err == nil && g.Owner != "":
 		l.settleOwner(c.request.Lease, g.Owner)
 	case k.stage == gone:

@@ -119,7 +119,7 @@ func TestDifferencesFromRedis(t *testing.T) {
 	_, onRedis := holdfast.New(newRedis(t), strict)
 	_, diagnose := locker.Diagnose(t.Context())
 	_, survey := locker.Survey()
-	for name, err := range map[string]error{"on Redis": onRedis, "Diagnose": diagnose, "Survey": survey, "Detach": lock.Detach()} {
+	for name, err := range map[string]error{"on Redis": onRedis, "Diagnose": diagnose, "Survey": survey} {
 		if !errors.Is(err, holdfast.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}

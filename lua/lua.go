@@ -40,6 +40,8 @@ var (
 	Detach = join("read", "others", "detach")
 	// Attach takes a lock that was left.
 	Attach = join("read", "others", "attach")
+	// Move changes the value of a lock that is detached or attached.
+	Move = join("read", "others", "move")
 	// Describe tells more of a held lock.
 	Describe = join("read", "describe")
 	// Note notes that the flow of a held lock waits.

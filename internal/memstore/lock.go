@@ -45,6 +45,8 @@ type lock struct {
 type holder struct {
 	store.Holder // without TTL
 	announcement string
+	claimant     string                     // who has drawn the token, if the lock was ever detached
+	before       *store.Holder              // what it was before the latest Attach
 	waits        map[string]deadlock.Record // of its flow, by ID
 	end          clock.Instant
 	index        schedule.Index

@@ -34,6 +34,7 @@ var (
 	_ store.Breaker       = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
 	_ contract.Describer  = (*Store)(nil)
+	_ contract.Detacher   = (*Store)(nil)
 	_ deadlock.Store      = (*Store)(nil)
 )
 

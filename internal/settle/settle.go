@@ -55,6 +55,8 @@ type Entry struct {
 	Once bool
 	// Deleted says that the key has just been deleted, so that only the further looks are left.
 	Deleted bool
+	// Undo, if not nil, is called in place of [Config.Release], and has the same results.
+	Undo func() error
 	// Answered, if not nil, is told each answer: nil or a *LostError. first says that it is no further
 	// look, and unsure that an earlier try may have run.
 	Answered func(err error, first, unsure bool)
@@ -233,7 +235,7 @@ func (s *Settler) endPatience(e *Entry) {
 
 // try makes one try, and puts the entry back unless it is settled.
 func (s *Settler) try(r *round, e *Entry) {
-	err := s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))}, e.Deleted)
+	err := s.release(e)
 	_, lost := errors.AsType[*store.LostError](err)
 	answered := err == nil || lost
 	if answered && e.Answered != nil {
@@ -252,6 +254,13 @@ func (s *Settler) try(r *round, e *Entry) {
 		s.endPatience(e)
 	}
 	s.start(r)
+}
+
+func (s *Settler) release(e *Entry) error {
+	if e.Undo != nil {
+		return e.Undo()
+	}
+	return s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))}, e.Deleted)
 }
 
 // goesOn takes in the result of a try, and reports whether there is to be another one; mu is held.

@@ -24,8 +24,7 @@ type WriteKind byte
 const (
 	Released     WriteKind = iota // Value: until when the lock is kept, as a clock.Instant; 0: not at all
 	Left                          // as Released, for a holder in a group
-	Detached                      // Value: until when, as a clock.Instant
-	Attached                      // Owner: who had detached it
+	Moved                         // a lock was detached or attached, or changed while detached; Value: its earliest end, as a clock.Instant
 	Dequeued                      // the owner has the lock, and no longer waits for it
 	DrewToken                     // Value: the token
 	DrewExpiring                  // as DrewToken, from a counter that expires
@@ -39,6 +38,10 @@ type Write struct {
 	Key, Owner string
 	Value      int64
 	Keep       time.Duration
+
+	// Of Moved: Next has replaced the value Owner, or the value From with or without the suffix of a detached lock.
+	// An empty Next has deleted the lock.
+	From, Next string
 }
 
 // journal remembers a Locker's recent writes. It stores them as bytes, so that it costs no allocation for each, and
@@ -57,7 +60,7 @@ type chunk struct {
 
 // add remembers a write. If the journal is full it forgets the oldest.
 func (j *journal) add(w Write) {
-	now, need := clock.Early(), 1+5*binary.MaxVarintLen64+len(w.Key)+len(w.Owner)
+	now, need := clock.Early(), 1+7*binary.MaxVarintLen64+len(w.Key)+len(w.Owner)+len(w.From)+len(w.Next)
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if n := len(j.chunks); n == 0 || cap(j.chunks[n-1].data)-len(j.chunks[n-1].data) < need {
@@ -65,10 +68,13 @@ func (j *journal) add(w Write) {
 	}
 	c := &j.chunks[len(j.chunks)-1]
 	c.data = append(c.data, byte(w.Kind))
-	for _, n := range [...]int64{int64(now), w.Value, int64(w.Keep), int64(len(w.Key)), int64(len(w.Owner))} {
+	for _, n := range [...]int64{int64(now), w.Value, int64(w.Keep)} {
 		c.data = binary.AppendVarint(c.data, n)
 	}
-	c.data, c.latest = append(append(c.data, w.Key...), w.Owner...), now
+	for _, text := range [...]string{w.Key, w.Owner, w.From, w.Next} {
+		c.data = append(binary.AppendVarint(c.data, int64(len(text))), text...)
+	}
+	c.latest = now
 }
 
 // grow appends an empty chunk; mu is held. Chunks are never reused, because recent reads them without mu.
@@ -122,7 +128,9 @@ func decodeWrite(data []byte) (w Write, at clock.Instant, rest []byte) {
 		return n
 	}
 	at, w.Value, w.Keep = clock.Instant(number()), number(), time.Duration(number())
-	keySize, ownerSize := number(), number()
-	w.Key, w.Owner = string(rest[:keySize]), string(rest[keySize:keySize+ownerSize])
-	return w, at, rest[keySize+ownerSize:]
+	for _, text := range [...]*string{&w.Key, &w.Owner, &w.From, &w.Next} {
+		size := number()
+		*text, rest = string(rest[:size]), rest[size:]
+	}
+	return w, at, rest
 }

@@ -40,12 +40,13 @@ func (t *Tracker) Remember(w Write, changes uint32) {
 }
 
 // sortByUrgency sorts writes, which come the oldest first, by what their loss would do: the grace may end before all are repeated.
-// Ticks come first. Then come the releases that may be in the way of a lock that is held or kept, and the writes that keep
+// Ticks come first, and moves in their order, because a release may name the value that one has set or replaced.
+// Then come the releases that may be in the way of a lock that is held or kept, and the writes that keep
 // one. Within the releases and tokens the latest go first, because the new primary has most of the older ones.
 //
 // Of each key's tokens it keeps the greatest, and of its ticks the latest, unless that was forgotten.
 func sortByUrgency(writes []Write, held map[string]bool) []Write {
-	var keeps, inTheWay, rest []Write
+	var moves, keeps, inTheWay, rest []Write
 	ticks, tokens, kept := make(map[string]Write), make(map[string]int64), make(map[string]bool)
 	for _, w := range writes {
 		switch {
@@ -59,6 +60,8 @@ func sortByUrgency(writes []Write, held map[string]bool) []Write {
 			}
 		case w.isToken():
 			tokens[w.Key] = max(tokens[w.Key], w.Value)
+		case w.Kind == Moved:
+			moves = append(moves, w)
 		case !w.isPlainRelease():
 			keeps, kept[w.Key] = append(keeps, w), true
 		}
@@ -74,7 +77,7 @@ func sortByUrgency(writes []Write, held map[string]bool) []Write {
 			rest = append(rest, w)
 		}
 	}
-	return slices.Concat(slices.Collect(maps.Values(ticks)), inTheWay, keeps, rest)
+	return slices.Concat(slices.Collect(maps.Values(ticks)), moves, inTheWay, keeps, rest)
 }
 
 func (w Write) isToken() bool { return w.Kind == DrewToken || w.Kind == DrewExpiring }

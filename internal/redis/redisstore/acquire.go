@@ -1,7 +1,6 @@
 package redisstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -164,28 +162,4 @@ func (s *Store) awaitReplicas(ctx context.Context, conn wire.Pinned, r store.Req
 		return refusal.Final(&store.ReplicaError{Acked: int(acked), Wanted: r.Replicas})
 	}
 	return s.grade(err)
-}
-
-// Attach takes over the lock that from has left by Detach, and returns the owner in its claim: the
-// one that has drawn the token. It is idempotent, and returns a *HeldError for a lock that was not
-// left, with no holder if it is gone.
-func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g store.Grant, claimant string, err error) {
-	s.failover.Activate()
-	args := []any{r.Key}
-	if r.Fencing {
-		args = append(args, keyspace.Fence(r.Key), claimKey(r.Key))
-	}
-	changes := s.failover.Changes()
-	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
-	g, err = grant(r.Key, r.Fencing, reply, err)
-	if err == nil && s.failover.Changes() == changes { // else the Locker attaches again
-		s.failover.Remember(failover.Write{Kind: failover.Attached, Key: r.Key, Owner: from}, changes)
-	}
-	return g, cmp.Or(script.Field[string](reply, 3), from), err
-}
-
-// claimKey is where Detach leaves the claim of a fenced lock that has changed hands before.
-func claimKey(key string) string {
-	name, _ := keyspace.Companion(key, "claim")
-	return name
 }

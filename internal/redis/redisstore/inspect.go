@@ -104,7 +104,8 @@ func (s *Store) inspect(ctx context.Context, key string) (store.LockState, error
 	if ok {
 		counter, _ := s.value(ctx, token, c.Fence)
 		whole.Token = parseToken(counter)
-		if ms, err := strconv.ParseInt(told["since"], 10, 64); err == nil && told["owner"] == value {
+		describes := told["owner"] == value || told["owner"]+identity.DetachedSuffix == value
+		if ms, err := strconv.ParseInt(told["since"], 10, 64); err == nil && describes {
 			whole.Description, whole.Since = told["about"], time.UnixMilli(ms)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/failover"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -40,6 +39,7 @@ func (s *Store) Release(ctx context.Context, l store.Lease) error {
 
 // afterRelease remembers a release that the server has replied to, and returns its result.
 func (s *Store) afterRelease(ctx context.Context, l store.Lease, changes uint32, sent clock.Instant, err error) error {
+	err = s.releaseFormerValues(ctx, l, changes, err)
 	if err != nil {
 		lost, ok := errors.AsType[*store.LostError](err)
 		if !ok {
@@ -160,19 +160,4 @@ func (s *Store) appendKeys(args []any, key string) []any {
 		return append(args, key)
 	}
 	return append(args, key, c.Queue, c.Waiters, c.Fence) // as strings, which hooks of the client may expect
-}
-
-// Detach leaves the lock, for its TTL, to whoever attaches to it. claimant is the owner in its claim,
-// or "" without a token. The results are those of Extend.
-func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) error {
-	args := []any{l.Key}
-	if claimant != "" && claimant != l.Owner {
-		args = append(args, claimKey(l.Key))
-	}
-	changes, sent := s.failover.Changes(), clock.Early()
-	err := s.ownership(s.run(ctx, s.ordinary, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
-	if err == nil {
-		s.failover.Remember(failover.Write{Kind: failover.Detached, Key: l.Key, Owner: l.Owner, Value: int64(sent.Add(l.TTL))}, changes)
-	}
-	return err
 }

@@ -52,6 +52,7 @@ func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Wr
 	s := r.s
 	errs := make([]error, len(writes))
 	var withdrawals []withdrawal
+	var moves []int
 	others := make(map[*script.Script][]int)
 	for i, w := range writes {
 		switch w.Kind {
@@ -60,10 +61,8 @@ func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Wr
 			withdrawals = append(withdrawals, withdrawal{write: i})
 		case failover.Released:
 			withdrawals = append(withdrawals, withdrawal{write: i, value: w.Owner, next: w.Owner + identity.KeptSuffix, until: clock.Instant(w.Value)})
-		case failover.Detached:
-			withdrawals = append(withdrawals, withdrawal{write: i, value: w.Owner, next: w.Owner + identity.DetachedSuffix, until: clock.Instant(w.Value)})
-		case failover.Attached:
-			withdrawals = append(withdrawals, withdrawal{write: i, value: w.Owner}, withdrawal{write: i, value: w.Owner + identity.DetachedSuffix})
+		case failover.Moved:
+			moves = append(moves, i)
 		case failover.Dequeued:
 			withdrawals = append(withdrawals, withdrawal{write: i})
 		case failover.RecordedTick:
@@ -72,6 +71,7 @@ func (r restorer) Repeat(ctx context.Context, runID string, writes []failover.Wr
 			others[counterScript] = append(others[counterScript], i)
 		}
 	}
+	s.repeatMoves(ctx, writes, moves, errs)
 	s.withdraw(ctx, writes, withdrawals, runID, errs)
 	for sc, indexes := range others {
 		runs := make([]*invocation, len(indexes))

@@ -21,6 +21,7 @@ var (
 	queuedScript       = script.New(lua.Queued)
 	detachScript       = script.New(lua.Detach)
 	attachScript       = script.New(lua.Attach)
+	moveScript         = script.New(lua.Move)
 	describeScript     = script.New(lua.Describe)
 	enterScript        = script.New(lua.Enter)
 	leaveScript        = script.New(lua.Leave)

@@ -6,6 +6,7 @@ package redisstore
 import (
 	"context"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -62,6 +63,7 @@ type Store struct {
 	attendance                  attendance
 	rolls                       rolls
 	indexedJobs                 indexedJobs
+	attached                    sync.Map // see attachedFrom
 	failover                    *failover.Tracker
 
 	oneServer     atomic.Pointer[bool] // see isOneServer; nil: not known
@@ -81,7 +83,7 @@ var (
 	_ store.TickLister    = (*Store)(nil)
 	_ store.TickForgetter = (*Store)(nil)
 	_ store.Breaker       = (*Store)(nil)
-	_ store.Attacher      = (*Store)(nil)
+	_ contract.Detacher   = (*Store)(nil)
 	_ store.Sharder       = (*Store)(nil)
 	_ store.Locator       = (*Store)(nil)
 	_ store.RenewMeasurer = (*Store)(nil)

@@ -1,0 +1,212 @@
+package redisstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/redis/failover"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file has the locks that pass from one process to another. Each step is remembered as a move from one value to the
+// next, so a new primary that has missed some steps catches up without the key ever being free.
+
+const (
+	claimTime    = 5 * time.Second // how long a claim outlasts its Attach, which may be repeated or undone
+	attachedTime = time.Minute     // after this long an Attach has reached the new primary, or has been repeated there
+)
+
+// Detach implements [store.Attacher].
+func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) error {
+	args := []any{l.Key}
+	if claimant != "" && claimant != l.Owner {
+		args = append(args, claimKey(l.Key))
+	}
+	detach := func() error {
+		return s.ownership(s.run(ctx, s.ordinary, detachScript, once, len(args), append(args, l.Owner, clock.Millis(l.TTL), claimant)...))
+	}
+	w := failover.Write{
+		Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner),
+		Next: l.Owner + identity.DetachedSuffix, Value: endOf(l),
+	}
+	changes := s.failover.Changes()
+	err := detach()
+	if w.From != "" && errors.Is(err, store.ErrLost) { // a new primary may have missed the Attach
+		err = s.move(ctx, failover.Write{Key: l.Key, From: w.From, Next: l.Owner})
+		if err == nil {
+			err = detach()
+		}
+	}
+	if err == nil {
+		s.attached.Delete(l.Owner)
+		s.failover.Remember(w, changes)
+	}
+	return err
+}
+
+// Attach implements [store.Attacher]. Its *HeldError names no holder if the lock is gone.
+func (s *Store) Attach(ctx context.Context, r store.Request, from string) (g store.Grant, claimant string, err error) {
+	s.failover.Activate()
+	args := []any{r.Key}
+	if r.Fencing {
+		args = append(args, keyspace.Fence(r.Key), claimKey(r.Key))
+	}
+	changes := s.failover.Changes()
+	reply, err := s.run(ctx, s.ordinary, attachScript, repeatable, len(args), append(args, from, r.Owner, clock.Millis(r.TTL))...)
+	g, err = grant(r.Key, r.Fencing, reply, err)
+	if err != nil {
+		return g, "", err
+	}
+	if left := script.Left(script.Field[int64](reply, 2)); left > r.TTL {
+		g.Left = left
+	}
+	if s.failover.Changes() == changes { // else the Locker attaches again
+		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: r.Key, From: from, Next: r.Owner, Value: endOf(r.Lease)}, changes)
+	}
+	s.attached.Store(r.Owner, from)
+	time.AfterFunc(attachedTime, func() { s.attached.Delete(r.Owner) })
+	claimant = script.Field[string](reply, 3)
+	if claimant != "" { // if this fails, the claim expires with the former lease
+		s.ordinary.Send(ctx, wire.New("pexpire", claimKey(r.Key), clock.Millis(claimTime)))
+	}
+	return g, cmp.Or(claimant, from), nil
+}
+
+// attachedFrom returns the owner whose lock owner has recently attached to, or "".
+func (s *Store) attachedFrom(owner string) string {
+	value, _ := s.attached.Load(owner)
+	from, _ := value.(string)
+	return from
+}
+
+// releaseFormerValues completes the release of a lock that was recently attached, which has returned err. A new primary may
+// still have the value from before the Attach.
+func (s *Store) releaseFormerValues(ctx context.Context, l store.Lease, changes uint32, err error) error {
+	w := failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner)}
+	switch {
+	case w.From == "":
+	case err == nil:
+		s.failover.Remember(w, changes)
+	case errors.Is(err, store.ErrLost):
+		if l.Keep > 0 {
+			w.Next, w.Value = l.Owner+identity.KeptSuffix, releaseWrite(l).Value
+		}
+		moved := s.moveAndRemember(ctx, w)
+		if !errors.Is(moved, store.ErrLost) {
+			return moved
+		}
+	}
+	return err
+}
+
+// UndoAttach implements [contract.Detacher].
+func (s *Store) UndoAttach(ctx context.Context, l store.Lease, from string) error {
+	return s.moveAndRemember(ctx, failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, Next: from + identity.DetachedSuffix})
+}
+
+// HolderOf implements [contract.Detacher].
+func (s *Store) HolderOf(ctx context.Context, key string) (store.Holder, error) {
+	s.failover.Activate() // the write that follows must be remembered
+	reply, err := s.run(ctx, s.ordinary, moveScript, repeatable, 1, key, "", 0)
+	return store.Holder{Owner: script.Field[string](reply, 1), TTL: script.Left(script.Field[int64](reply, 2))}, err
+}
+
+// ExtendDetached implements [contract.Detacher].
+func (s *Store) ExtendDetached(ctx context.Context, l store.Lease) error {
+	return s.moveAndRemember(ctx, failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner, Next: l.Owner + identity.DetachedSuffix, Value: endOf(l)})
+}
+
+// ReleaseDetached implements [contract.Detacher].
+func (s *Store) ReleaseDetached(ctx context.Context, l store.Lease) error {
+	changes := s.failover.Changes()
+	err := s.Release(ctx, store.Lease{Key: l.Key, Owner: l.Owner + identity.DetachedSuffix})
+	if lost, ok := errors.AsType[*store.LostError](err); ok && errors.Is(lost.Err, contract.ErrResent) {
+		return lost.Err // it may or may not have been this call
+	}
+	if err == nil {
+		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner}, changes)
+	}
+	return err
+}
+
+// endOf returns the end of a lease that begins now, as the Value of a move.
+func endOf(l store.Lease) int64 { return int64(clock.Now().Add(l.TTL)) }
+
+func (s *Store) moveAndRemember(ctx context.Context, w failover.Write) error {
+	changes := s.failover.Changes()
+	err := s.move(ctx, w)
+	if err == nil {
+		s.failover.Remember(w, changes)
+	}
+	return err
+}
+
+// move makes one move. The results are those of Renew.
+func (s *Store) move(ctx context.Context, w failover.Write) error {
+	return s.moveAll(ctx, []failover.Write{w})[0]
+}
+
+// moveAll makes moves in their order, and returns the result of each.
+func (s *Store) moveAll(ctx context.Context, moves []failover.Write) []error {
+	runs, errs := make([]*invocation, len(moves)), make([]error, len(moves))
+	for i, w := range moves {
+		keys := []any{w.Key}
+		if about, ok := aboutKey(w.Key); ok {
+			keys = append(keys, about, claimKey(w.Key))
+		}
+		runs[i] = &invocation{keys: len(keys), args: appendMoveArgs(keys, w)}
+	}
+	s.runEach(ctx, s.ordinary, moveScript, repeatable, runs)
+	for i, run := range runs {
+		if isSplit(run.Err) { // in a hash slot that is moving, the lock goes alone
+			run.Value, run.Err = s.run(ctx, s.ordinary, moveScript, repeatable, 1, appendMoveArgs([]any{moves[i].Key}, moves[i])...)
+		}
+		errs[i] = s.ownership(script.Field[any](run.Value, 0), run.Err)
+	}
+	return errs
+}
+
+// appendMoveArgs appends the ARGV of move.lua. Next is among the values to replace, which makes a move idempotent.
+func appendMoveArgs(args []any, w failover.Write) []any {
+	args = append(args, w.Next, clock.Millis(max(time.Millisecond, clock.Instant(w.Value).Sub(clock.Now()))))
+	for _, value := range [...]string{w.Owner, w.Next} {
+		if value != "" {
+			args = append(args, value)
+		}
+	}
+	if w.From != "" {
+		args = append(args, w.From, w.From+identity.DetachedSuffix)
+	}
+	return args
+}
+
+// repeatMoves repeats the writes with these indexes, and notes failures in errs. A move that finds another value fails, and
+// so is retried: another process may yet repeat the move before it. A missing lock is not put back, because any process may have released it.
+func (s *Store) repeatMoves(ctx context.Context, writes []failover.Write, indexes []int, errs []error) {
+	moves := make([]failover.Write, len(indexes))
+	for j, i := range indexes {
+		moves[j] = writes[i]
+	}
+	for j, err := range s.moveAll(ctx, moves) {
+		switch lost, isLost := errors.AsType[*store.LostError](err); {
+		case !isLost:
+			errs[indexes[j]] = err
+		case lost.Reason == store.LostTaken:
+			errs[indexes[j]] = errInTheWay
+		}
+	}
+}
+
+// claimKey is where Detach leaves the claim of a fenced lock that has changed hands before.
+func claimKey(key string) string {
+	name, _ := keyspace.Companion(key, "claim")
+	return name
+}

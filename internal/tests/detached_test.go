@@ -1,0 +1,180 @@
+package tests
+
+import (
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+var annsLabels = map[string]string{"who": "Ann"}
+
+// reserveForAnn leaves a lock detached for ten minutes.
+func reserveForAnn(t *testing.T, l *Locker, key string) *Lock {
+	t.Helper()
+	k := hold(t, l, key, WithHolder("ann"), WithTTL(10*time.Minute), WithLabels(annsLabels))
+	require.NoError(t, k.Detach())
+	return k
+}
+
+// passOnForAnn attaches to such a lock, and detaches it again.
+func passOnForAnn(t *testing.T, l *Locker, k *Lock) *Lock {
+	t.Helper()
+	k = attach(t.Context(), l, k.Key(), k.Owner(), WithHolder("ann"), WithTTL(10*time.Minute), WithLabels(annsLabels)).lock(t)
+	require.NoError(t, k.Detach())
+	return k
+}
+
+// checkDetached takes a detached lock through its life. later lets less than an hour pass.
+func checkDetached(t *testing.T, a, b *Locker, later func()) {
+	t.Helper()
+	ctx := t.Context()
+	requireError(t, b.ExtendDetached(ctx, "k", "ann", time.Hour), ErrNotHeld, "expired or was released")
+	first := reserveForAnn(t, a, "k")
+	k := passOnForAnn(t, a, first)
+	require.False(t, tryAcquire(ctx, b, "k", WithHolder("ann")).refusal(t).Self)
+	for _, err := range []error{b.ExtendDetached(ctx, "k", "bob", time.Hour), b.ReleaseDetached(ctx, "k", "an")} {
+		require.ErrorIs(t, err, ErrNotHeld)
+		require.Equal(t, "ann", errorAs[*HeldError](t, err).Holder)
+	}
+	together(4, func(int) { assert.NoError(t, b.ExtendDetached(ctx, "k", "ann", 2*time.Hour)) })
+	require.NoError(t, b.ExtendDetached(ctx, "k", "ann", time.Second))
+	later()
+	require.Greater(t, infoOf(t, b, "k").TTL, time.Hour)
+	require.Equal(t, annsLabels, infoOf(t, b, "k").Labels)
+
+	k = attach(ctx, b, "k", k.Owner(), WithHolder("ann")).lock(t)
+	require.Equal(t, first.Claim(), k.Claim())
+	require.LessOrEqual(t, infoOf(t, b, "k").TTL, defaultTTL)
+	require.ErrorIs(t, a.ReleaseDetached(ctx, "k", "ann"), ErrNotHeld, "somebody works under it")
+	require.NoError(t, k.Detach())
+	require.NoError(t, a.ReleaseDetached(ctx, "k", "ann"))
+	require.ErrorIs(t, a.ReleaseDetached(ctx, "k", "ann"), ErrNotHeld)
+	releaseHeld(t, tryAcquire(ctx, b, "k").lock(t))
+}
+
+func TestDetachedLock(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var server holdfasttest.Server
+		opts := []Option{WithFencing(), WithPrefix("p:")}
+		for a, b := range map[*Locker]*Locker{
+			memLocker(t, m, opts...):              memLocker(t, m, opts...),
+			closeAtEnd(t, server.Locker(opts...)): closeAtEnd(t, server.Locker(opts...)),
+		} {
+			checkDetached(t, a, b, func() { time.Sleep(11 * time.Minute) })
+			reserveForAnn(t, a, "k")
+			time.AfterFunc(time.Second, func() { assert.NoError(t, a.ReleaseDetached(t.Context(), "k", "ann")) })
+			releaseHeld(t, acquire(t.Context(), b, "k").after(t, time.Second).lock(t))
+		}
+	})
+}
+
+func TestDetachedLockOnACluster(t *testing.T) {
+	t.Parallel()
+	c := redistest.StartCluster(t, 3)
+	l := newTestLocker(t, c.Client(), WithFencing())
+	checkDetached(t, l, newTestLocker(t, c.Client(), WithFencing()), func() {})
+}
+
+func TestDetachedArguments(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, ctx := memLocker(t, m), t.Context()
+		for _, err := range []error{
+			l.ExtendDetached(ctx, "k", "ann", 0),
+			l.ReleaseDetached(ctx, "", "ann"),
+			l.ReleaseDetached(ctx, "k", ""),
+			(*Locker)(nil).ReleaseDetached(ctx, "k", "ann"),
+			fakeLocker(t, &fakeStore{}).ReleaseDetached(ctx, "k", "ann"),
+		} {
+			requireError(t, err, ErrInvalid)
+		}
+		require.NoError(t, m.Set("data", "ann.detached"))
+		require.ErrorIs(t, l.ReleaseDetached(ctx, "data", "ann"), ErrNotHeld)
+		require.NoError(t, l.Close())
+		requireError(t, l.ReleaseDetached(ctx, "k", "ann"), ErrClosed)
+	})
+}
+
+func TestFailedAttachChangesNothing(t *testing.T) {
+	for name, fault := range map[string]faultproxy.Action{"late reply": faultproxy.HoldReply(), "late request": faultproxy.HoldRequest()} {
+		for _, patience := range []time.Duration{time.Millisecond, time.Minute} {
+			t.Run(name+" "+patience.String(), func(t *testing.T) {
+				networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+					l := newTestLocker(t, n.client(t), WithFencing())
+					first := reserveForAnn(t, l, "k")
+					k, start := passOnForAnn(t, l, first), time.Now()
+					late := n.Inject(faultproxy.Rule{Match: isScript, Do: fault})
+					require.ErrorIs(t, attach(cancelledAfter(t, patience), l, "k", k.Owner()).err, ErrUnavailable)
+					time.Sleep(10 * time.Second)
+					late.Remove()
+					late.Release()
+					time.Sleep(time.Minute)
+					info := infoOf(t, l, "k")
+					require.InDelta(t, 10*time.Minute, time.Since(start)+info.TTL, float64(time.Second))
+					require.Equal(t, annsLabels, info.Labels)
+					require.Equal(t, first.Claim(), attach(t.Context(), l, "k", k.Owner()).lock(t).Claim())
+				})
+			})
+		}
+	}
+}
+
+// The new primary has the locks, but has missed their latest steps. The processes repeat those in the wrong order.
+func TestDetachedLocksCatchUpOnANewPrimary(t *testing.T) {
+	for _, how := range []string{"crash", "planned"} {
+		t.Run(how, func(t *testing.T) {
+			ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+				ctx, a, b := t.Context(), e.process(), e.newcomer()
+				locks := make(map[string]*Lock)
+				for _, key := range []string{"passed", "extended", "released", "finished", "held"} {
+					locks[key] = reserveForAnn(t, a.Locker, key)
+				}
+				require.NoError(t, b.ExtendDetached(ctx, "extended", "ann", time.Minute))
+				change := primaryChanges[how](e)
+				for key, k := range locks {
+					locks[key] = passOnForAnn(t, a.Locker, k)
+				}
+				passed := passOnForAnn(t, b.Locker, locks["passed"])
+				require.NoError(t, b.ExtendDetached(ctx, "extended", "ann", 2*time.Hour))
+				require.NoError(t, b.ReleaseDetached(ctx, "released", "ann"))
+				releaseHeld(t, attach(ctx, b.Locker, "finished", locks["finished"].Owner()).lock(t))
+				k := attach(ctx, b.Locker, "held", locks["held"].Owner()).lock(t)
+				heal := a.cutOff()
+				change()
+				time.Sleep(checkEvery + checkEvery/2)
+				heal()
+				time.Sleep(2 * afterGrace)
+
+				rival := e.newcomer().Locker
+				require.Greater(t, infoOf(t, rival, "extended").TTL, time.Hour)
+				require.True(t, infoOf(t, rival, "released").Free())
+				require.True(t, infoOf(t, rival, "finished").Free())
+				releaseHeld(t, k, attach(ctx, rival, "passed", passed.Owner()).lock(t))
+			})
+		})
+	}
+}
+
+func TestNewPrimaryRightAfterAttach(t *testing.T) {
+	for name, end := range map[string]func(*Lock) error{"Detach": (*Lock).Detach, "Release": (*Lock).Release} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubble(t, func(t *testing.T, e *endpoint) {
+				l := e.process().Locker
+				k, replica := reserveForAnn(t, l, "k"), e.lag()
+				k = attach(t.Context(), l, "k", k.Owner()).lock(t)
+				e.crashTo(replica)
+				require.NoError(t, end(k))
+				time.Sleep(afterGrace)
+				want := map[string]string{"Detach": k.Owner() + ".detached"}
+				require.Equal(t, want[name], infoOf(t, l, "k").Owner)
+			})
+		})
+	}
+}
