@@ -3,8 +3,10 @@ package once
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
 )
 
@@ -32,7 +34,7 @@ var (
 )
 
 // UnknownError says that an operation was begun and that nobody can know how it ended. It
-// matches ErrUnknown, and Err.
+// matches ErrUnknown and Err, but never ErrNotDone.
 type UnknownError struct {
 	ID     string
 	Since  time.Time // by the store's clock; zero: just now, or not known
@@ -50,7 +52,17 @@ func (e *UnknownError) Unwrap() []error {
 	if e.Err == nil {
 		return []error{ErrUnknown}
 	}
-	return []error{ErrUnknown, e.Err}
+	return []error{ErrUnknown, withoutOutcome(e.Err)}
+}
+
+// withoutOutcome returns err as the reason for an outcome. It hides the outcomes in err, which are those of other
+// operations and would contradict that one.
+func withoutOutcome(err error) error {
+	outcomes := []error{ErrNotDone, ErrUnknown, ErrInProgress, ErrNotRemembered}
+	if !slices.ContainsFunc(outcomes, func(outcome error) bool { return errors.Is(err, outcome) }) {
+		return err
+	}
+	return contract.Except(err, outcomes...)
 }
 
 func since(t time.Time) string {
@@ -64,12 +76,13 @@ func since(t time.Time) string {
 type notDone struct{ err error }
 
 func (e *notDone) Error() string   { return ErrNotDone.Error() + ": " + plain.Text(e.err.Error()) }
-func (e *notDone) Unwrap() []error { return []error{ErrNotDone, e.err} }
+func (e *notDone) Unwrap() []error { return []error{ErrNotDone, withoutOutcome(e.err)} }
 
 // NotDone is for the function that Run calls: it says that nothing has happened, because
 // of err, and that the id may be run again. Use it only for what is certain, such as a
 // request that was refused or never sent. Return it as it is: wrapped in another error it
-// does not count, since it may be that of something inside. NotDone(nil) is an error too.
+// does not count, since it may be that of something inside, and the error of Run matches
+// ErrUnknown instead. NotDone(nil) is an error too.
 func NotDone(err error) error {
 	if err == nil {
 		err = errors.New("no reason given")

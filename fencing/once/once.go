@@ -32,8 +32,9 @@ const (
 // Runner runs operations. Make one with New. It is safe for concurrent use, and holds
 // nothing that must be freed.
 type Runner struct {
-	store Store
-	grace time.Duration
+	store  Store
+	grace  time.Duration
+	unused unusedClaims
 }
 
 // Option changes what New makes.
@@ -95,10 +96,11 @@ func printable(id string) bool { return utf8.ValidString(id) && !strings.Contain
 //
 // Other errors: ErrInProgress and *UnknownError for what another call has begun, fn was
 // not called then; ErrNotRemembered, the only one that comes with a result; those of the
-// store and of ctx, which say that fn was not called and match ErrNotDone. After an error
-// of the store the id may have been claimed all the same, and then is ErrInProgress until
-// somebody calls Forget; Run has tried to give it back, which can take until the end of ctx and
-// the time of WithGrace after that.
+// store and of ctx, which say that fn was not called and match ErrNotDone.
+//
+// After an error of the store the id may have been claimed all the same. Run tries to give it back for the
+// time of WithGrace, also after ctx is canceled, and then every second in the background, for an hour. Until that
+// succeeds other Runners get ErrInProgress. If the process exits first, they do until somebody calls Forget.
 func (r *Runner) Run(
 	ctx context.Context, id string, fn func(ctx context.Context) ([]byte, error),
 ) ([]byte, error) {
@@ -113,7 +115,7 @@ func (r *Runner) Run(
 	}
 	run := uuid.Must(uuid.NewRandomFromReader(rand.Reader)).String() // not from where uuid.SetRand says
 	record, err := bound.Call(ctx, func() (Record, error) {
-		record, err := r.store.Begin(ctx, id, run)
+		record, err := r.begin(ctx, id, run)
 		if ctx.Err() != nil { // Run does not call fn any more, and may have given back too early
 			r.giveBack(ctx, id, run)
 		}
@@ -132,13 +134,6 @@ func (r *Runner) Run(
 	return r.call(ctx, id, run, fn)
 }
 
-// giveBack makes one try to give a claim back: the caller waits for this.
-func (r *Runner) giveBack(ctx context.Context, id, run string) {
-	ctx, cancel := r.withGrace(ctx)
-	defer cancel()
-	_ = callBounded(ctx, func() error { return r.store.Abandon(ctx, id, run) })
-}
-
 // callBounded returns what call returns, or an error when ctx ends; call may go on then, and does no harm
 // late.
 func callBounded(ctx context.Context, call func() error) error {
@@ -148,7 +143,7 @@ func callBounded(ctx context.Context, call func() error) error {
 
 // uncalled is the error of a Run that did not call its function.
 func uncalled(id string, err error) error {
-	return fmt.Errorf("%w: %q: %w", ErrNotDone, id, plain.Error(err))
+	return fmt.Errorf("%w: %q: %w", ErrNotDone, id, plain.Error(withoutOutcome(err)))
 }
 
 // earlierResult returns what there is of the first call for an id.
@@ -186,6 +181,7 @@ func (r *Runner) call(
 	if nothing, ok := err.(*notDone); ok { //nolint:errorlint
 		err = r.remember(ctx, func(ctx context.Context) error { return r.store.Abandon(ctx, id, run) })
 		if err != nil {
+			r.giveBackLater(claim{id, run}, err)
 			return nil, fmt.Errorf("once: %q: %w; giving the claim back: %w", id, nothing, plain.Error(err))
 		}
 		return nil, fmt.Errorf("once: %q: %w", id, nothing)
