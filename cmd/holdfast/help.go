@@ -100,6 +100,7 @@ an order that cannot deadlock. On a terminal, holdfast says for whom it waits.
 
 The command gets these variables:
   HOLDFAST_KEY, HOLDFAST_OWNER
+  HOLDFAST_HELD   all locks that it runs under, so that a nested run can tell
   HOLDFAST_SLOT   with --limit N: its place, from 0 to N-1
   HOLDFAST_TOKEN  with --fence: the token, for resources that reject older ones
   HOLDFAST_TICK   with --cron or --tick: the planned time (RFC 3339, in UTC)

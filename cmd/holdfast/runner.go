@@ -72,6 +72,10 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { // ends with ctx
+		if err := r.checkNesting(ctx); err != nil {
+			done <- err
+			return
+		}
 		r.reportWait(ctx)
 		done <- do(r, ctx)
 	}()
@@ -255,7 +259,7 @@ func (i *invocation) cannotRun(err error) error {
 }
 
 // lockVariable matches what environment sets. If it is inherited, it is another lock's.
-var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK)(_[0-9]+)?=`)
+var lockVariable = regexp.MustCompile(`^HOLDFAST_(KEY|OWNER|TOKEN|SLOT|TICK|HELD)(_[0-9]+)?=`)
 
 // environment is that of the command.
 func environment(locks []*holdfast.Lock) []string {
@@ -272,6 +276,7 @@ func environment(locks []*holdfast.Lock) []string {
 	if tick := holdfast.TickFrom(locks[0].Context()); !tick.IsZero() {
 		env = append(env, "HOLDFAST_TICK="+tick.UTC().Format(time.RFC3339Nano))
 	}
+	env = append(env, heldEntry(locks))
 	add("", locks[0])
 	if len(locks) > 1 {
 		for n, lock := range locks {

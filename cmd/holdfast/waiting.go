@@ -12,8 +12,7 @@ import (
 // reportWait tells a user at a terminal for whom run or lead is about to wait.
 func (r *runner) reportWait(ctx context.Context) {
 	i := r.i
-	waits := i.wait != 0 && i.tick == nil && (i.cron == nil || i.wait > 0)
-	if !waits || i.quiet || terminal.AsTerminal(i.stderr) == nil {
+	if !i.waits() || i.quiet || terminal.AsTerminal(i.stderr) == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, i.timeout/2)
@@ -25,6 +24,11 @@ func (r *runner) reportWait(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// waits reports whether run or lead waits for a lock that is held.
+func (i *invocation) waits() bool {
+	return i.wait != 0 && i.tick == nil && (i.cron == nil || i.wait > 0)
 }
 
 // mustWait reports whether the kind of lock that is asked for conflicts with the holders or waiters in info.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -19,9 +20,9 @@ func becomeSubreaper() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 // procStat is a process, as the kernel's table has it.
 type procStat struct {
-	pid, parent, group int
-	ended, running     bool
-	start              uint64 // in ticks since the machine has started
+	pid, parent, group, session int
+	ended, running              bool
+	start                       uint64 // in ticks since the machine has started
 }
 
 func readProcStat(pid int) (r procStat, ok bool) {
@@ -32,7 +33,7 @@ func readProcStat(pid int) (r procStat, ok bool) {
 	}
 	number := func(n int) int { v, _ := strconv.Atoi(string(fields[n])); return v }
 	state := fields[0][0]
-	return procStat{pid, number(1), number(2), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
+	return procStat{pid, number(1), number(2), number(3), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
 }
 
 // isRunning reports whether a process is on a processor, or waits for one.
@@ -89,4 +90,25 @@ func (g *group) descendants(sameGroup bool) (pids []int) {
 		}
 	}
 	return pids
+}
+
+// recordSessions notes the sessions of the processes that still descend from the command, and so are no daemons.
+func (g *group) recordSessions() {
+	below := map[int]bool{g.cmd.Process.Pid: true}
+	for _, pid := range g.descendants(false) {
+		r, _ := readProcStat(pid)
+		below[pid] = below[pid] || below[r.parent]
+		if below[pid] && !slices.Contains(g.sessions, r.session) {
+			g.sessions = append(g.sessions, r.session)
+		}
+	}
+}
+
+// workers returns the descendants without the daemons, which have left both their parent and its session.
+func (g *group) workers() []int {
+	self, _ := readProcStat(os.Getpid())
+	return slices.DeleteFunc(g.descendants(false), func(pid int) bool {
+		r, ok := readProcStat(pid)
+		return !ok || (r.session != self.session && !slices.Contains(g.sessions, r.session))
+	})
 }

@@ -22,3 +22,13 @@ func (g *group) descendants(bool) []int {
 
 // isRunning returns false: there is no table of processes that would tell.
 func isRunning(int) bool { return false }
+
+func (g *group) recordSessions() {}
+
+// workers returns the process group of the command, as descendants does, while it has members.
+func (g *group) workers() []int {
+	if !g.alive() {
+		return nil
+	}
+	return g.descendants(true)
+}

@@ -52,3 +52,9 @@ func (g *group) kill() (refused []int) {
 }
 
 func (g *group) alive() bool { return false }
+
+func (g *group) recordSessions() {}
+
+func (g *group) workers() []int { return nil }
+
+func (g *group) forwardToWorkers(os.Signal) {}

@@ -70,13 +70,14 @@ func InterruptSelf() {
 // rest of a pipeline with it, and the shell suspends and resumes us as one job. Else it has a group of
 // its own: a signal to ours, which we pass on, would reach it twice.
 type group struct {
-	cmd     *exec.Cmd
-	guard   *guard                    // nil: there is none
-	guarded *guarded                  // nil: this is no guard, but the parent of the command
-	id      int                       // its process group
-	start   uint64                    // see recordStart
-	stops   chan os.Signal            // by which the terminal asks
-	asked   atomic.Pointer[time.Time] // when the terminal has asked all in our group to stop; nil: dealt with
+	cmd      *exec.Cmd
+	guard    *guard                    // nil: there is none
+	guarded  *guarded                  // nil: this is no guard, but the parent of the command
+	id       int                       // its process group
+	start    uint64                    // see recordStart
+	sessions []int                     // see recordSessions
+	stops    chan os.Signal            // by which the terminal asks
+	asked    atomic.Pointer[time.Time] // when the terminal has asked all in our group to stop; nil: dealt with
 }
 
 // newGroup prepares a command.
@@ -244,6 +245,15 @@ func (g *group) kill() (refused []int) { return send(g.descendants(false), sysca
 // alive reports whether somebody is left that we may end.
 func (g *group) alive() bool {
 	return slices.ContainsFunc(g.descendants(false), func(pid int) bool { return syscall.Kill(pid, 0) == nil })
+}
+
+// forwardToWorkers is forward for a command that has ended. It also reaches the workers in other process groups.
+func (g *group) forwardToWorkers(sig os.Signal) {
+	inGroup := g.descendants(true)
+	others := slices.DeleteFunc(g.workers(), func(pid int) bool { return slices.Contains(inGroup, pid) })
+	g.forward(sig)
+	n, _ := sig.(syscall.Signal)
+	send(others, n, syscall.SIGCONT)
 }
 
 // send sends signals to processes, and returns those that we may not send them to. One that has ended

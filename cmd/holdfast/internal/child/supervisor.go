@@ -19,6 +19,9 @@ import (
 // pollInterval is how often it is looked whether what a command has started has ended.
 const pollInterval = 10 * time.Millisecond
 
+// maxPollInterval is what that grows to in a wait without a limit.
+const maxPollInterval = 200 * time.Millisecond
+
 // Supervisor runs a command once, while locks are held.
 type Supervisor struct {
 	Argv, Env      []string
@@ -39,6 +42,7 @@ type Supervisor struct {
 	done      chan Status      // how the command has ended
 	kill      <-chan time.Time // when the grace is over; nil: it may go on
 	over      bool             // the grace is over
+	signaled  bool             // a terminating signal has come, which may be SIGHUP
 	Lost      bool
 	Final     bool // a signal has asked for the end, or the command cannot be started
 	refused   bool // it was told that somebody cannot be ended
@@ -77,13 +81,16 @@ func (s *Supervisor) Run(path string) (Status, error) {
 				s.group.suspend()
 			}
 		case <-lost:
-			lost, s.Lost = nil, true
-			s.OnLoss()
-			s.terminate()
+			lost = nil
+			s.lose()
 		case <-s.kill:
 			s.over = true
 			s.end()
 		case ended := <-s.done:
+			interrupted := s.Final || ended.Signal != nil || (s.signaled && ended.Code != 0)
+			if interrupted && !s.Lost && !s.Leads {
+				s.awaitWorkers()
+			}
 			if s.Lost {
 				s.awaitDescendants()
 				return ended, nil
@@ -99,8 +106,45 @@ func (s *Supervisor) Run(path string) (Status, error) {
 
 // note remembers a signal that asks for the end, and returns it. SIGHUP often asks for a reload.
 func (s *Supervisor) note(sig os.Signal) os.Signal {
-	s.Final = s.Final || sig != syscall.SIGHUP && slices.Contains(TerminatingSignals, sig)
+	if slices.Contains(TerminatingSignals, sig) {
+		s.signaled, s.Final = true, s.Final || sig != syscall.SIGHUP
+		s.group.recordSessions()
+	}
 	return sig
+}
+
+// lose begins to stop the command, because its locks are lost.
+func (s *Supervisor) lose() {
+	s.Lost = true
+	s.OnLoss()
+	s.terminate()
+}
+
+// awaitWorkers waits for the programs of a command that a signal has ended, or until the locks are lost. A shell dies
+// at once, while the program that it has called may still be finishing.
+func (s *Supervisor) awaitWorkers() {
+	slow := time.After(time.Second)
+	for pause := pollInterval; ; pause = min(2*pause, maxPollInterval) {
+		workers := s.group.workers()
+		if len(workers) == 0 {
+			workers = s.group.workers() // one may have started another and ended while the first list was read
+		}
+		if len(workers) == 0 {
+			return
+		}
+		select {
+		case <-s.Held.Done():
+			s.lose()
+			return
+		case sig := <-s.Signals:
+			if slices.Contains(TerminatingSignals, sig) {
+				s.group.forwardToWorkers(sig)
+			}
+		case <-slow:
+			s.Warnf("the command has ended; keeping the lock until its processes %v have ended too", workers)
+		case <-time.After(pause):
+		}
+	}
 }
 
 // terminate asks the command and all that it has started to end, and begins the grace.

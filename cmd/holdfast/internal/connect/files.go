@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -72,10 +73,16 @@ func readPassword(path string) (string, error) {
 	return password, nil
 }
 
-// TrimLine removes what editors put around the only line of a file.
+// TrimLine removes what editors put around the only line of a file, including blank lines. Blanks in the line itself stay.
 func TrimLine(text string) string {
-	return strings.TrimRight(strings.TrimPrefix(text, byteOrderMark), "\r\n")
+	text = blankLinesAfter.ReplaceAllString(strings.TrimPrefix(text, byteOrderMark), "")
+	return blankLinesBefore.ReplaceAllString(text, "")
 }
+
+var (
+	blankLinesBefore = regexp.MustCompile(`^[\s\pZ]*\n`)
+	blankLinesAfter  = regexp.MustCompile(`[\r\n][\s\pZ]*$`)
+)
 
 // readSmallFile is [os.ReadFile] with a size limit, and without the path in its errors.
 func readSmallFile(path string) (data []byte, err error) {
