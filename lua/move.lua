@@ -1,7 +1,7 @@
 -- Changes the value of a lock that is detached or attached. It never creates the lock, and never shortens it.
 -- KEYS[1] lock; KEYS[i] further keys, which are to last as long: its description and its claim
 -- ARGV[1] the new value, or '' to delete the lock; ARGV[2] its least TTL in ms; ARGV[i] the values to replace: without any it only reads
--- Returns {1} done; {0, '', -2} absent; {-1, value, PTTL in ms} another value; an error for another type.
+-- Returns {1, the new value, its PTTL in ms} done, or {1} deleted; {0, '', -2} absent; {-1, value, PTTL in ms} another value; an error for another type.
 local value = read(KEYS[1])
 if type(value) == 'table' then return value end
 local left, found = redis.call('PTTL', KEYS[1]), false
@@ -11,4 +11,4 @@ if ARGV[1] == '' then return {redis.call('DEL', KEYS[1])} end
 left = math.max(left, tonumber(ARGV[2]))
 for i = 1, #KEYS do redis.call('PEXPIRE', KEYS[i], left) end -- after a write, a full server lets a script go on
 redis.call('SET', KEYS[1], ARGV[1], 'PX', left)
-return {1}
+return {1, ARGV[1], left}

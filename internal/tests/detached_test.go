@@ -1,6 +1,8 @@
 package tests
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -81,6 +83,21 @@ func TestDetachedLockOnACluster(t *testing.T) {
 	c := redistest.StartCluster(t, 3)
 	l := newTestLocker(t, c.Client(), WithFencing())
 	checkDetached(t, l, newTestLocker(t, c.Client(), WithFencing()), func() {})
+
+	ctx, client := t.Context(), c.Client()
+	reserveForAnn(t, l, "seat")
+	slot := int(client.ClusterKeySlot(ctx, "seat").Val())
+	to := (c.SlotOwner(slot) + 1) % 3
+	for i, step := range []func(slot, to int){c.BeginMove, c.MoveKeys} {
+		step(slot, to)
+		ttl := time.Duration(i+1) * time.Hour
+		require.NoError(t, l.ExtendDetached(ctx, "seat", "ann", ttl))
+		for _, key := range []string{"seat", "{seat}:about"} {
+			require.Greater(t, client.PTTL(ctx, key).Val(), ttl/2, key)
+		}
+	}
+	require.NoError(t, l.ReleaseDetached(ctx, "seat", "ann"))
+	require.Zero(t, client.Exists(ctx, "seat").Val())
 }
 
 func TestDetachedArguments(t *testing.T) {
@@ -177,4 +194,34 @@ func TestNewPrimaryRightAfterAttach(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Two processes keep extending 100 locks, half of them by Attach and Detach, while Sentinel replaces the primary.
+func TestDetachedLocksInAPlannedFailover(t *testing.T) {
+	t.Parallel()
+	set, ctx := redistest.StartSentinel(t), t.Context()
+	lockers := []*Locker{newTestLocker(t, set.Client()), newTestLocker(t, set.Client())}
+	keys := make([]string, 100)
+	for i := range keys {
+		keys[i] = reserveForAnn(t, lockers[i%2], fmt.Sprint("seat:", i)).Key()
+	}
+	onReplica := func() int { return int(set.Replica.Admin().Exists(ctx, keys...).Val()) }
+	require.Eventually(t, func() bool { return onReplica() == len(keys) }, time.Minute, 10*time.Millisecond)
+	set.BeginFailover()
+	end := time.Now().Add(2 * defaultGrace)
+	together(len(keys), func(i int) {
+		for n := 0; time.Now().Before(end); n++ {
+			time.Sleep(rand.N(time.Second))
+			l := lockers[n%2]
+			if i%2 == 0 {
+				assert.NotErrorIs(t, l.ExtendDetached(ctx, keys[i], "ann", time.Hour), ErrNotHeld)
+				continue
+			}
+			info, _ := l.Inspect(ctx, keys[i])
+			k, _ := l.Attach(ctx, keys[i], info.Owner, WithTTL(time.Hour))
+			_ = k.Detach() // any of these may fail, but must not free the lock
+		}
+	})
+	set.WaitFailover(time.Minute)
+	require.Equal(t, len(keys), onReplica())
 }

@@ -158,20 +158,38 @@ func (s *Store) move(ctx context.Context, w failover.Write) error {
 func (s *Store) moveAll(ctx context.Context, moves []failover.Write) []error {
 	runs, errs := make([]*invocation, len(moves)), make([]error, len(moves))
 	for i, w := range moves {
-		keys := []any{w.Key}
-		if about, ok := aboutKey(w.Key); ok {
-			keys = append(keys, about, claimKey(w.Key))
-		}
+		keys := append([]any{w.Key}, lastingKeys(w.Key)...)
 		runs[i] = &invocation{keys: len(keys), args: appendMoveArgs(keys, w)}
 	}
 	s.runEach(ctx, s.ordinary, moveScript, repeatable, runs)
 	for i, run := range runs {
-		if isSplit(run.Err) { // in a hash slot that is moving, the lock goes alone
-			run.Value, run.Err = s.run(ctx, s.ordinary, moveScript, repeatable, 1, appendMoveArgs([]any{moves[i].Key}, moves[i])...)
+		if isSplit(run.Err) {
+			run.Value, run.Err = s.moveKeyByKey(ctx, moves[i])
 		}
 		errs[i] = s.ownership(script.Field[any](run.Value, 0), run.Err)
 	}
 	return errs
+}
+
+// moveKeyByKey makes a move in a hash slot that is being migrated, where no script can name a key that does not exist.
+func (s *Store) moveKeyByKey(ctx context.Context, w failover.Write) (reply any, err error) {
+	reply, err = s.run(ctx, s.ordinary, moveScript, repeatable, 1, appendMoveArgs([]any{w.Key}, w)...)
+	if script.Field[int64](reply, 0) != 1 || w.Next == "" {
+		return reply, err
+	}
+	for _, key := range lastingKeys(w.Key) {
+		err = cmp.Or(err, s.ordinary.Send(ctx, wire.New("pexpire", key, script.Field[int64](reply, 2))).Err)
+	}
+	return reply, s.grade(err)
+}
+
+// lastingKeys returns the companions that must last as long as a detached lock.
+func lastingKeys(key string) []any {
+	about, ok := aboutKey(key)
+	if !ok {
+		return nil
+	}
+	return []any{about, claimKey(key)}
 }
 
 // appendMoveArgs appends the ARGV of move.lua. Next is among the values to replace, which makes a move idempotent.
