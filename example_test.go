@@ -442,6 +442,45 @@ func Example_shutdown() {
 	// holdfast: locker closed
 }
 
+// A pool of workers finishes the jobs that it has begun, and begins no others.
+func ExampleLocker_Shutdown() {
+	locker, err := holdfast.New(client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	stop, terminate := signal.NotifyContext(ctx, syscall.SIGTERM)
+	defer terminate()
+	orders := make(chan string, 1)
+	orders <- "4"
+	close(orders)
+
+	work := context.WithoutCancel(stop) // a job that has begun may finish
+	for range 8 {
+		go func() {
+			for order := range orders {
+				err := locker.Do(work, "order:"+order, func(ctx context.Context) error {
+					terminate()             // stands for a SIGTERM during the job
+					return ship(ctx, order) // acknowledge it here too: Shutdown waits only for the lock
+				})
+				if errors.Is(err, holdfast.ErrClosed) {
+					return // the order is not done: leave it unacknowledged
+				} else if err != nil {
+					log.Print(err)
+				}
+			}
+		}()
+	}
+
+	<-stop.Done()
+	grace, cancel := context.WithTimeout(work, 20*time.Second)
+	defer cancel()
+	fmt.Println("error:", locker.Shutdown(grace))
+	// Output:
+	// shipped order 4
+	// error: <nil>
+}
+
 func ExampleLock_Detach() {
 	locker, err := holdfast.New(client)
 	if err != nil {

@@ -314,6 +314,8 @@ func ExampleMiddleware() {
 	mux.Handle("PUT /stock/{sku}", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent) // write here, while r.Context() lasts
 	})))
+	// This route changes nothing. A new holder calls it before it reads.
+	mux.Handle("POST /stock/{sku}/enter", guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
 	server := httptest.NewServer(mux)
 	defer server.Close()
 

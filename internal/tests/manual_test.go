@@ -92,6 +92,9 @@ func TestManualLinksLeadSomewhere(t *testing.T) {
 				t.Errorf("%s: %s leads nowhere", page, found[1])
 				continue
 			}
+			if strings.HasPrefix(page, "docs/") && strings.HasPrefix(target, "internal/") && isTest(target) {
+				t.Errorf("%s: %s is an internal test: show the code, or link to an Example", page, found[1])
+			}
 			if anchor == "" {
 				continue
 			}
