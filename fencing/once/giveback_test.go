@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -33,6 +34,7 @@ func TestNotDoneMayRunAfterAnOutage(t *testing.T) {
 				s.SetError("")
 				if !atOnce {
 					time.Sleep(time.Second)
+					synctest.Wait()
 					require.Empty(t, s.HGet("once:x", "state"), "any process may run it")
 				}
 				r.returns("x", gives("done", nil), "done")
