@@ -5,7 +5,6 @@ import (
 	"encoding"
 	"fmt"
 	"io"
-	"math"
 	"strconv"
 	"strings"
 
@@ -15,6 +14,15 @@ import (
 const (
 	readSize = 16 << 10
 	maxDepth = 32 // of lists in lists
+
+	// A peer that never ends its reply must not use up the memory.
+	maxLine  = 64 << 10
+	maxReply = 128 << 20
+)
+
+var (
+	errLongLine  = fmt.Errorf("a line of a reply is longer than %d KiB", maxLine>>10)
+	errLongReply = fmt.Errorf("a reply is longer than %d MiB", maxReply>>20)
 )
 
 func appendCommand(b []byte, cmd wire.Command) []byte {
@@ -34,6 +42,32 @@ func appendCommand(b []byte, cmd wire.Command) []byte {
 		}
 	}
 	return b
+}
+
+// AppendReply encodes the value of a [wire.Reply], or an error, as a server would.
+func AppendReply(b []byte, value any) []byte {
+	switch value := value.(type) {
+	case nil:
+		return appendHeader(b, '$', -1)
+	case error:
+		text := value.Error()
+		return fmt.Appendf(b, "!%d\r\n%s\r\n", len(text), text)
+	case int64:
+		return fmt.Appendf(b, ":%d\r\n", value)
+	case []any:
+		b = appendHeader(b, '*', len(value))
+		for _, element := range value {
+			b = AppendReply(b, element)
+		}
+		return b
+	case map[any]any:
+		b = appendHeader(b, '%', len(value))
+		for key, element := range value {
+			b = AppendReply(AppendReply(b, key), element)
+		}
+		return b
+	}
+	return appendBulk(b, fmt.Sprint(value))
 }
 
 func appendHeader(b []byte, kind byte, n int) []byte {
@@ -61,6 +95,8 @@ func (d *decoder) fill(r io.Reader) error {
 	switch {
 	case len(unread) == 0 && len(d.buf) != readSize: // also after a large reply
 		d.buf = make([]byte, readSize)
+	case len(unread) >= maxReply:
+		return errLongReply
 	case len(unread) == len(d.buf):
 		d.buf = make([]byte, 2*len(unread))
 		fallthrough
@@ -100,6 +136,9 @@ func (d *decoder) next() (reply wire.Reply, ok bool, err error) {
 	}
 }
 
+// hasPartialReply reports whether a reply has begun to arrive. It is for after next has found no whole one.
+func (d *decoder) hasPartialReply() bool { return d.start < d.end && d.buf[d.start] != '>' }
+
 // decode returns the first value in data, which is complete, and the rest. A map becomes a list of keys and values.
 func (d *decoder) decode(data []byte, depth int) (value any, rest []byte, err error) {
 	e, _ := cutElement(data)
@@ -114,13 +153,16 @@ func (d *decoder) decode(data []byte, depth int) (value any, rest []byte, err er
 		return d.serverError(string(e.text)), rest, nil
 	case '=':
 		return strings.TrimPrefix(string(e.text), "txt:"), rest, nil
-	case '*', '~', '%', '>':
+	case '*', '~', '%', '>', '|':
 		if depth > maxDepth {
 			return nil, nil, notAReply(data)
 		}
 		list := make([]any, e.children)
 		for i := 0; i < len(list) && err == nil; i++ {
 			list[i], rest, err = d.decode(rest, depth+1)
+		}
+		if e.kind == '|' {
+			return list[len(list)-1], rest, err
 		}
 		return list, rest, err
 	}
@@ -143,13 +185,16 @@ func cutElement(data []byte) (element, error) {
 	if len(data) == 0 {
 		return element{}, nil
 	}
-	const simple, sized = "+-:_,#(", "$=!*~%>"
+	const simple, sized = "+-:_,#(", "$=!*~%>|"
 	kind := data[0]
 	hasSize := strings.IndexByte(sized, kind) >= 0
 	if !hasSize && strings.IndexByte(simple, kind) < 0 {
 		return element{}, notAReply(data)
 	}
-	end := bytes.IndexByte(data, '\n')
+	end := bytes.IndexByte(data[:min(len(data), maxLine)], '\n')
+	if end < 0 && len(data) >= maxLine {
+		return element{}, errLongLine
+	}
 	if end < 0 {
 		return element{}, nil
 	}
@@ -159,12 +204,16 @@ func cutElement(data []byte) (element, error) {
 	}
 	n, err := strconv.Atoi(string(e.text))
 	switch {
-	case err != nil, n > math.MaxInt32/2:
+	case err != nil:
 		return element{}, notAReply(data)
+	case n > maxReply:
+		return element{}, errLongReply
 	case n < 0:
 		e.kind = '_'
 	case kind == '%':
 		e.children = 2 * n
+	case kind == '|': // attributes, and then the value that they describe
+		e.children = 2*n + 1
 	case kind == '*', kind == '~', kind == '>':
 		e.children = n
 	case e.size+n+2 > len(data):

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"reflect"
 	"runtime"
 	"slices"
 	"sync"
@@ -57,7 +58,8 @@ type call struct {
 	next    *call
 	state   callState
 	data    []byte
-	want    int // how many replies
+	want    int  // how many replies
+	isSet   bool // it is a single SET
 	replies []wire.Reply
 	wake    chan struct{} // one element
 }
@@ -148,6 +150,7 @@ func (p *Conn) enqueue(cmds []wire.Command) (c *call) {
 		p.unsent = c
 	}
 	p.tail, c.want = c, len(cmds)
+	c.isSet = len(cmds) == 1 && cmds[0].Name() == "set"
 	return c
 }
 
@@ -277,27 +280,69 @@ func (p *Conn) read() {
 	p.reading = false
 }
 
-// receive reads the replies to the first call, and wakes its caller; mu is held, and released while it reads.
+// receive reads until the first call has its replies, and wakes the callers that have theirs; mu is held, and released
+// while it reads.
 func (p *Conn) receive() error {
-	c := p.head
-	for len(c.replies) < c.want {
-		reply, ok, err := p.in.next()
-		if ok {
-			c.replies = append(c.replies, reply)
-			continue
+	for {
+		waiting, err := p.assignReplies()
+		answered := waiting != p.head
+		for p.head != waiting {
+			c := p.head
+			p.head, c.state = c.next, done
+			c.wakeUp()
 		}
-		if err == nil {
-			p.mu.Unlock()
-			err = p.in.fill(p.socket)
-			p.mu.Lock()
+		if answered || err != nil {
+			return err
 		}
+		p.mu.Unlock()
+		err = p.in.fill(p.socket)
+		p.mu.Lock()
 		if err != nil {
 			return err
 		}
 	}
-	p.head, c.state = c.next, done
-	c.wakeUp()
-	return nil
+}
+
+var errStrayReply = errors.New("the server has sent a reply that no command has asked for")
+
+// assignReplies gives the replies that have arrived to their calls, and returns the first call that lacks one; mu is held.
+func (p *Conn) assignReplies() (waiting *call, err error) {
+	for c := p.head; c != p.unsent; c = c.next {
+		for len(c.replies) < c.want {
+			reply, ok, err := p.in.next()
+			if !ok {
+				return c, err
+			}
+			if c.isSet && !fitsSet(reply) {
+				return p.discardReplies()
+			}
+			c.replies = append(c.replies, reply)
+		}
+	}
+	stray, ok, err := p.in.next()
+	if !ok && err == nil && !p.in.hasPartialReply() {
+		return p.unsent, nil
+	}
+	doubled := ok && p.head.next == p.unsent && reflect.DeepEqual(p.head.replies, []wire.Reply{stray})
+	if doubled && !p.in.hasPartialReply() { // whichever of the two is the stray one, the caller gets the right reply
+		return p.unsent, errStrayReply
+	}
+	return p.discardReplies()
+}
+
+// fitsSet reports whether SET can have this reply. On a connection that is never idle, only a reply of the wrong type shows
+// that there has been a stray one.
+func fitsSet(reply wire.Reply) bool {
+	_, isText := reply.Value.(string)
+	return isText || reply.Value == nil
+}
+
+// discardReplies is the result of assignReplies after a stray reply, which may be any of those that no caller has got yet.
+func (p *Conn) discardReplies() (waiting *call, err error) {
+	for c := p.head; c != p.unsent; c = c.next {
+		c.replies = nil
+	}
+	return p.head, errStrayReply
 }
 
 // fail ends all calls with err, unless that is nil; mu is held.

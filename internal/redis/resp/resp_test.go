@@ -46,20 +46,21 @@ var encoded = map[string]struct {
 	data string
 	want wire.Reply
 }{
-	"status":         {"+OK\r\n", wire.Reply{Value: "OK"}},
-	"error":          {"-ERR no\r\n", wire.Reply{Err: errors.New("ERR no")}},
-	"integer":        {":-2\r\n", wire.Reply{Value: int64(-2)}},
-	"text":           {"$4\r\na\r\nb\r\n", wire.Reply{Value: "a\r\nb"}},
-	"empty text":     {"$0\r\n\r\n", wire.Reply{Value: ""}},
-	"large text":     {fmt.Sprintf("$%d\r\n%s\r\n", len(large), large), wire.Reply{Value: large}},
-	"nil":            {"$-1\r\n", wire.Reply{}},
-	"nil list":       {"*-1\r\n", wire.Reply{}},
-	"empty list":     {"*0\r\n", wire.Reply{Value: []any{}}},
-	"lists":          {"*3\r\n:1\r\n*1\r\n$-1\r\n+a\r\n", wire.Reply{Value: []any{int64(1), []any{nil}, "a"}}},
-	"RESP3 nil":      {"_\r\n", wire.Reply{}},
-	"RESP3 map":      {"%1\r\n+k\r\n,1.5\r\n", wire.Reply{Value: []any{"k", "1.5"}}},
-	"RESP3 verbatim": {"=6\r\ntxt:ab\r\n", wire.Reply{Value: "ab"}},
-	"RESP3 push":     {">2\r\n+invalidate\r\n*0\r\n:7\r\n", wire.Reply{Value: int64(7)}},
+	"status":          {"+OK\r\n", wire.Reply{Value: "OK"}},
+	"error":           {"-ERR no\r\n", wire.Reply{Err: errors.New("ERR no")}},
+	"integer":         {":-2\r\n", wire.Reply{Value: int64(-2)}},
+	"text":            {"$4\r\na\r\nb\r\n", wire.Reply{Value: "a\r\nb"}},
+	"empty text":      {"$0\r\n\r\n", wire.Reply{Value: ""}},
+	"large text":      {fmt.Sprintf("$%d\r\n%s\r\n", len(large), large), wire.Reply{Value: large}},
+	"nil":             {"$-1\r\n", wire.Reply{}},
+	"nil list":        {"*-1\r\n", wire.Reply{}},
+	"empty list":      {"*0\r\n", wire.Reply{Value: []any{}}},
+	"lists":           {"*3\r\n:1\r\n*1\r\n$-1\r\n+a\r\n", wire.Reply{Value: []any{int64(1), []any{nil}, "a"}}},
+	"RESP3 nil":       {"_\r\n", wire.Reply{}},
+	"RESP3 map":       {"%1\r\n+k\r\n,1.5\r\n", wire.Reply{Value: []any{"k", "1.5"}}},
+	"RESP3 verbatim":  {"=6\r\ntxt:ab\r\n", wire.Reply{Value: "ab"}},
+	"RESP3 attribute": {"|1\r\n+age\r\n:1\r\n:7\r\n", wire.Reply{Value: int64(7)}},
+	"RESP3 push":      {">2\r\n+invalidate\r\n*0\r\n:7\r\n", wire.Reply{Value: int64(7)}},
 }
 
 func TestDecode(t *testing.T) {
@@ -132,4 +133,65 @@ func TestLateReplyIsNotTakenForTheNext(t *testing.T) {
 		require.Equal(t, "second", conn.Send(t.Context(), wire.New("echo", "second")).Value)
 		require.NoError(t, conn.Close())
 	})
+}
+
+// endless repeats a text.
+type endless struct {
+	text string
+	at   int
+}
+
+func (e *endless) Read(p []byte) (int, error) {
+	n := copy(p, e.text[e.at:])
+	e.at = (e.at + n) % len(e.text)
+	return n, nil
+}
+
+func TestRepliesHaveLimits(t *testing.T) {
+	for _, c := range []struct {
+		head, repeated string
+		want           error
+	}{
+		{"+", large, errLongLine},
+		{"$200000000\r\n", large, errLongReply},
+		{"*1000000\r\n", encoded["large text"].data, errLongReply},
+	} {
+		_, err := decodeAll(io.MultiReader(strings.NewReader(c.head), &endless{text: c.repeated}))
+		assert.ErrorIs(t, err, c.want, c.head)
+	}
+}
+
+func TestStrayReply(t *testing.T) {
+	ok, stray := wire.Reply{Value: "OK"}, wire.Reply{Err: errStrayReply}
+	for name, c := range map[string]struct {
+		received string
+		want     []wire.Reply // to as many SETs
+		broken   bool
+	}{
+		"none":                      {"+OK\r\n$-1\r\n", []wire.Reply{ok, {}}, false},
+		"a push message":            {"+OK\r\n>1\r\n+news\r\n>1\r\n", []wire.Reply{ok}, false},
+		"the only reply is doubled": {"+OK\r\n+OK\r\n", []wire.Reply{ok}, true},
+		"one of two is doubled":     {"+OK\r\n+OK\r\n$-1\r\n", []wire.Reply{stray, stray}, true},
+		"before the right one":      {"+OK\r\n$-1\r\n", []wire.Reply{stray}, true},
+		"before part of it":         {"+OK\r\n$-", []wire.Reply{stray}, true},
+		"that of a script":          {"+OK\r\n:1\r\n", []wire.Reply{stray, stray}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				socket, server := net.Pipe()
+				conn := New(socket, errors.New)
+				go func() { _, _ = io.Copy(io.Discard, server) }() // ends with the pipe
+				got := make([]wire.Reply, len(c.want))
+				for i := range got {
+					go func() { got[i] = conn.Send(t.Context(), wire.New("set", "k", i, "nx")) }() // ends with conn
+					synctest.Wait()
+				}
+				_, _ = io.WriteString(server, c.received)
+				synctest.Wait()
+				assert.Equal(t, c.want, got)
+				assert.Equal(t, c.broken, conn.Broken())
+				require.NoError(t, conn.Close())
+			})
+		})
+	}
 }
