@@ -1,12 +1,13 @@
 -- What most waits in a crowd begin with: the first call of a waiter whose process has others in this queue. Their
 -- calls watch the lock and keep the keys alive. It must not be sent twice. It stands before wait.lua.
--- KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[4], ARGV[6] as there; ARGV[7] is 1 for such a call
+-- KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[4], ARGV[6] as there, times in ms; ARGV[7] is 1 for such a call
 -- Returns {3, ticket} queued, without the ticket if it was already; or, if the queue is empty, goes on with wait.lua.
 if ARGV[7] == '1' then
   local last = redis.call('ZRANGE', KEYS[2], '-1', '-1', 'WITHSCORES')
   if last[1] then
     local now = time()
     if redis.call('HSET', KEYS[3], ARGV[1], entry(ARGV[2], now + ARGV[4], ARGV[6])) == 1 then
+      redis.call('PEXPIRE', KEYS[3], '5000') -- it is new if it was evicted
       return {3, append(KEYS[2], ARGV[1], last, now)}
     end
     return {3}

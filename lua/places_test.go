@@ -65,6 +65,13 @@ func TestHeartbeatGivesNewEntriesAnExpiry(t *testing.T) {
 	require.Equal(t, k, s.Keys())
 }
 
+func TestJoinGivesEvictedEntriesAnExpiry(t *testing.T) {
+	s := queued(t, "a")
+	s.Del(queueKeys[2])
+	require.Equal(t, 3, s.eval(lua.Wait, queueKeys, append(place("b", 1, 0, rest), 1)...).([]any)[0])
+	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
+}
+
 // A release takes the first waiter off the queue, and puts it back if it has just rejoined. If it is the only one,
 // that recreates the key.
 func TestReleaseLeavesARejoinedWaiterWithAnExpiry(t *testing.T) {
