@@ -503,9 +503,13 @@ func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err
 	w.silence = now
 	msg := "holdfast: no answer from the server; Acquire keeps trying until its context ends: " +
 		"check the address, and limit the wait by WithWait"
-	if refusal.Migrating(err) {
+	switch {
+	case refusal.Migrating(err):
 		msg = "holdfast: a slot migration blocks the lock; Acquire and Lead keep trying until the slot is closed: " +
 			"finish the resharding"
+	case refusal.IsReply(err):
+		msg = "holdfast: the server replies with an error; Acquire keeps trying until its context ends: " +
+			"correct what the error names, and limit the wait by WithWait"
 	}
 	l.notify.Add(func() {
 		defer func() { _ = recover() }() // of the log handler

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -237,4 +238,18 @@ func TestSilenceCountsFromThisOutage(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRefusedPasswordIsNotLoggedAsSilence(t *testing.T) {
+	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+		var log bytes.Buffer
+		l := newTestLocker(t, n.client(t), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		warm(t, l)
+		n.Inject(faultproxy.Rule{Do: faultproxy.Refuse("WRONGPASS invalid username-password pair")})
+		_, err := l.Acquire(t.Context(), "k", WithWait(10*time.Second))
+		require.Error(t, err)
+		require.NoError(t, l.Close())
+		require.Regexp(t, "the server replies with an error.*WRONGPASS", log.String())
+		require.NotContains(t, log.String(), "no answer")
+	})
 }
