@@ -21,8 +21,8 @@ import (
 // Clients of a Cluster, a Ring or a Sentinel set are refused with ErrInvalid: keys
 // that move to another server, or that a failover loses, would vote twice. The clients
 // stay the caller's: Close does not close them, and they must outlive the Locker. WithNodeTimeout
-// is the limit for connecting and reading; their own count only where they are made with
-// ContextTimeoutEnabled, and shorter.
+// is the limit for a request; a shorter ReadTimeout counts only with ContextTimeoutEnabled. A connection
+// that takes longer is finished in the background, within the client's own timeouts.
 //
 // An instance that stops answering, or keeps refusing, is logged, and when it is back; and so is, once,
 // for how long fresh instances give no lock.

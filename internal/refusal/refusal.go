@@ -170,6 +170,17 @@ type outcome struct {
 func (e *outcome) Unwrap() error    { return e.error }
 func (e *outcome) MayHaveRun() bool { return e.mayHaveRun }
 
+// Unmark returns the error that [Final], [Unsent] or [Uncertain] was given, if err is the result of one of them.
+func Unmark(err error) (inner error, ok bool) {
+	switch e := err.(type) { //nolint:errorlint // only the outermost can be removed
+	case *final:
+		return e.error, true
+	case *outcome:
+		return e.error, true
+	}
+	return err, false
+}
+
 // MayHaveRun reports whether a command that failed with err may have run, or may yet. An error can say
 // so by a method MayHaveRun. Otherwise only the known refusals of servers prove that it has not: a
 // proxy also answers with an error when it has lost the server's reply.

@@ -26,25 +26,3 @@ func closedProbe(client *redis.Client) func() bool {
 		return errors.Is(process(ctx, cmd), redis.ErrClosed)
 	}
 }
-
-// discardMetrics is a [redis.OTelRecorder] that records nothing.
-type discardMetrics struct{}
-
-func (discardMetrics) RecordOperationDuration(context.Context, time.Duration, redis.Cmder, int, error, redis.ConnInfo, int) {
-}
-
-func (discardMetrics) RecordPipelineOperationDuration(context.Context, time.Duration, string, int, int, error, redis.ConnInfo, int) {
-}
-
-func (discardMetrics) RecordConnectionRelaxedTimeout(context.Context, int, redis.ConnInfo, string, string) {
-}
-
-func (discardMetrics) RecordStreamLag(context.Context, time.Duration, redis.ConnInfo, string, string, string) {
-}
-func (discardMetrics) RecordConnectionCreateTime(context.Context, time.Duration, redis.ConnInfo) {}
-func (discardMetrics) RecordConnectionHandoff(context.Context, redis.ConnInfo, string)           {}
-func (discardMetrics) RecordError(context.Context, string, redis.ConnInfo, string, bool, int)    {}
-func (discardMetrics) RecordMaintenanceNotification(context.Context, redis.ConnInfo, string)     {}
-func (discardMetrics) RecordConnectionWaitTime(context.Context, time.Duration, redis.ConnInfo)   {}
-func (discardMetrics) RecordConnectionClosed(context.Context, redis.ConnInfo, string, error)     {}
-func (discardMetrics) RecordPubSubMessage(context.Context, redis.ConnInfo, string, string, bool) {}

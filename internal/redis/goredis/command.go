@@ -1,11 +1,9 @@
 package goredis
 
 import (
-	"cmp"
 	"context"
 	"encoding"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -21,17 +19,21 @@ import (
 
 // translated is a [wire.Command] for go-redis.
 type translated struct {
-	cmd   redis.Cmder
-	owner *countedArg // nil: it has none
+	cmd          redis.Cmder
+	owner        *countedArg // nil: it has none
+	writesBefore int32       // of owner, by earlier attempts
 }
 
 func translate(ctx context.Context, c wire.Command) (t translated) {
-	if c.Owner != "" {
-		t.owner = &countedArg{text: c.Owner}
-	}
 	for i, arg := range c.Args {
-		if _, ok := arg.(wire.OwnerArg); ok {
+		switch arg := arg.(type) {
+		case wire.OwnerArg:
+			if t.owner == nil {
+				t.owner = &countedArg{text: c.Owner}
+			}
 			c.Args[i] = t.owner
+		case *countedArg: // the command has been translated before
+			t.owner, t.writesBefore = arg, arg.writes.Load()
 		}
 	}
 	switch c.Name() {
@@ -72,8 +74,8 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 		r.Err = err
 	}
 	once := t.cmd.NoRetry()
-	r.Resent = !once && (t.owner == nil || t.owner.writes.Load() > 1)
-	unwritten := once && t.owner != nil && t.owner.writes.Load() == 0
+	r.Resent = !once && (t.owner == nil || t.owner.writes.Load() > t.writesBefore+1)
+	unwritten := once && t.owner != nil && t.owner.writes.Load() == t.writesBefore
 	if r.Err != nil && unwritten && ctx.Err() == nil && !refusal.IsFinal(err) {
 		r.Err = refusal.Unsent(err)
 	}
@@ -94,16 +96,29 @@ type onceCmd struct{ *redis.Cmd }
 
 func (*onceCmd) NoRetry() bool { return true }
 
-// commandOf returns a command as hooks have left it.
-func commandOf(cmd redis.Cmder) wire.Command {
-	return wire.Command{Args: cmd.Args(), Once: cmd.NoRetry()}
+// commandOf returns a command as hooks have left it. It may also be a hook's own.
+func commandOf(cmd redis.Cmder) (wire.Command, error) {
+	args := cmd.Args()
+	for i, arg := range args {
+		switch arg.(type) {
+		case string, []byte, bool, int, int64, uint64, *countedArg:
+			continue
+		}
+		text, err := encodeArg(arg)
+		if err != nil {
+			return wire.Command{}, refusal.Unsent(err)
+		}
+		args = slices.Clone(args)
+		args[i] = text
+	}
+	return wire.Command{Args: args, Once: cmd.NoRetry()}, nil
 }
 
 // setReply puts a reply into a command, as go-redis would.
 func setReply(cmd redis.Cmder, r wire.Reply) {
 	switch cmd := cmd.(type) {
 	case *redis.BoolCmd:
-		cmd.SetVal(r.Value == "OK")
+		cmd.SetVal(r.Value == "OK" || (r.Int() == 1 && cmd.Name() != "set"))
 	case *redis.ScanCmd:
 		if page := r.Strings(); len(page) > 0 {
 			cursor, _ := strconv.ParseUint(page[0], 10, 64)
@@ -115,7 +130,9 @@ func setReply(cmd redis.Cmder, r wire.Reply) {
 			r.Err = redis.Nil
 		}
 	default:
-		r.Err = cmp.Or(r.Err, fmt.Errorf("a hook has replaced a command with a %T, which cannot take its reply", cmd))
+		if r.Err == nil {
+			r.Err = decodeInto(cmd, r.Value)
+		}
 	}
 	cmd.SetErr(r.Err)
 }

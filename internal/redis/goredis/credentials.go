@@ -26,7 +26,12 @@ func (c *conn) subscribe(ctx context.Context, provider auth.StreamingCredentials
 
 // OnNext implements [auth.CredentialsListener].
 func (c *conn) OnNext(credentials auth.Credentials) {
-	c.refreshed.Store(&credentials)
+	username, password := credentials.BasicAuth()
+	cmd := wire.New("auth", username, password)
+	if username == "" {
+		cmd = wire.New("auth", password)
+	}
+	c.pendingAuth.Store(&cmd)
 	if c.loggedIn.Load() {
 		c.reauthenticate()
 	}
@@ -37,16 +42,14 @@ func (*conn) OnError(error) {}
 
 // reauthenticate sends the latest credentials in the background, unless they have been sent.
 func (c *conn) reauthenticate() {
-	credentials := c.refreshed.Swap(nil)
-	if credentials == nil {
+	if c.pendingAuth.Load() == nil {
 		return
 	}
-	username, password := (*credentials).BasicAuth()
-	cmd := wire.New("auth", username, password)
-	if username == "" {
-		cmd = wire.New("auth", password)
-	}
 	go func() { // ends with the connection at the latest
-		c.refused.Store(c.Send(context.Background(), cmd).Err != nil)
+		c.authTurn <- struct{}{}
+		defer func() { <-c.authTurn }()
+		if cmd := c.pendingAuth.Swap(nil); cmd != nil {
+			c.refused.Store(c.Send(context.Background(), *cmd).Err != nil)
+		}
 	}()
 }

@@ -3,6 +3,7 @@ package goredis
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 
@@ -31,9 +32,7 @@ func (s server) host() *host {
 	if s.addr == "" {
 		return s.adapter.only
 	}
-	h, _ := s.adapter.hosts.Load(s.addr)
-	known, _ := h.(*host)
-	return known
+	return s.adapter.hostAt(s.addr)
 }
 
 // currentHost is host after a look at what the client knows by now.
@@ -75,11 +74,11 @@ func (s server) Pool() wire.Sender {
 }
 
 func (s server) Hooks(next wire.Sender) wire.Sender {
-	return &hooked{next: next, list: func() []redis.Hook {
+	return &hooked{next: next, watchers: func() watchers {
 		if h := s.host(); h != nil {
-			return h.hooks.list()
+			return watchers{h.hooks.list(), h.metrics}
 		}
-		return nil
+		return watchers{}
 	}}
 }
 
@@ -97,7 +96,8 @@ func (s server) Addr() string {
 	if h := s.host(); h != nil {
 		return h.addr()
 	}
-	return s.addr
+	addr, _, _ := strings.Cut(s.addr, serialMark)
+	return addr
 }
 
 func (s server) DB() int {
@@ -125,7 +125,7 @@ func sendLimited(ctx context.Context, limiter redis.Limiter, next wire.Sender, c
 		err = ctx.Err()
 	}
 	_ = refusal.Contain(func() error { // the commands have their replies either way
-		limiter.ReportResult(err)
+		limiter.ReportResult(clientError(err))
 		return nil
 	})
 	return replies

@@ -1,7 +1,6 @@
 package goredis
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
@@ -20,6 +20,9 @@ import (
 const (
 	// sampleKeys is how many keys are located to find a member by its address.
 	sampleKeys = 1024
+
+	// serialMark separates an address from the number that makes it the name of one server.
+	serialMark = "#"
 
 	// slotlessTimeout is how long a primary without slots may take to show that it is alive.
 	slotlessTimeout = 500 * time.Millisecond
@@ -47,68 +50,76 @@ func (a *adapter) locate(ctx context.Context, key string) (addr string, err erro
 	if err != nil {
 		return "", err
 	}
-	return a.remember(client), nil
+	return a.remember(client).name, nil
 }
 
-// remember notes the client of a server, and returns the address by which the other servers know that.
-func (a *adapter) remember(client *redis.Client) (addr string) {
-	o := client.Options()
-	addr = cmp.Or(o.NodeAddress, o.Addr)
-	if h, ok := a.hosts.Load(addr); !ok || h.(*host).client != client {
-		a.hosts.Store(addr, newHost(client))
-		a.loaded.Store(true)
+// hostAt returns the host with this name or announced address, or nil.
+func (a *adapter) hostAt(addr string) *host {
+	h, _ := a.hosts.Load(addr)
+	known, _ := h.(*host)
+	return known
+}
+
+// remember returns the host of a server's client. A server is known by its client, because addresses need not differ: the
+// shards of a Ring may be databases of one server, or Sentinel sets.
+func (a *adapter) remember(client *redis.Client) *host {
+	if h, ok := a.clients.Load(client); ok {
+		return h.(*host)
 	}
-	return addr
-}
-
-// sample returns the addresses of most primaries.
-func (a *adapter) sample(ctx context.Context) (addrs []string) {
-	for n := range sampleKeys {
-		if client, err := a.clientFor(ctx, strconv.Itoa(n)); err == nil && !slices.Contains(addrs, a.remember(client)) {
-			addrs = append(addrs, a.remember(client))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if h, ok := a.clients.Load(client); ok {
+		return h.(*host)
+	}
+	for other, h := range a.clients.Range {
+		if h.(*host).closed() {
+			a.clients.Delete(other)
 		}
 	}
-	return addrs
+	h := newHost(client)
+	h.name = h.options.NodeAddress
+	namesake := a.hostAt(h.name)
+	taken := namesake != nil && namesake.name == h.name && namesake.client != nil && !namesake.closed()
+	if taken || kindOf(a.inner) == wire.Ring { // on a Ring, a shard that has left may have been another server
+		a.serial++
+		h.name += serialMark + strconv.Itoa(a.serial)
+	}
+	a.hosts.Store(h.name, h)
+	a.clients.Store(client, h)
+	a.loaded.Store(true)
+	return h
 }
 
-// members returns the addresses in the client's options, most primaries, and a replica.
-func (a *adapter) members(ctx context.Context) []string {
+// sample returns most primaries.
+func (a *adapter) sample(ctx context.Context) (hosts []*host) {
+	for n := range sampleKeys {
+		client, err := a.clientFor(ctx, strconv.Itoa(n))
+		if err != nil {
+			continue
+		}
+		if h := a.remember(client); !slices.Contains(hosts, h) {
+			hosts = append(hosts, h)
+		}
+	}
+	return hosts
+}
+
+// members returns most primaries, a replica, and the servers in the client's options.
+func (a *adapter) members(ctx context.Context) (names []string) {
 	if !a.loaded.Load() {
 		return nil
 	}
+	for _, h := range a.sample(ctx) {
+		names = append(names, h.name)
+	}
 	cluster := a.inner.(*redis.ClusterClient)
-	addrs := append(a.sample(ctx), cluster.Options().Addrs...)
 	if replica, err := cluster.SlaveForKey(ctx, "0"); err == nil {
-		addrs = append(addrs, a.remember(replica))
+		names = append(names, a.remember(replica).name)
 	}
-	return addrs
-}
-
-// findHost returns the server at addr, or nil. The client must have the layout.
-//
-// A member that is importing its first slot, or was promoted a moment ago, gets a provisional host: the options of a client
-// that is made as the Cluster would make it, and the hooks of another member.
-func (a *adapter) findHost(addr string) *host {
-	known := a.sample(context.Background())
-	if h, ok := a.hosts.Load(addr); ok && (slices.Contains(known, addr) || !h.(*host).closed()) {
-		return h.(*host)
+	for _, addr := range cluster.Options().Addrs {
+		names = append(names, a.resolve(addr))
 	}
-	cluster, ok := a.inner.(*redis.ClusterClient)
-	if !ok || len(known) == 0 {
-		return nil
-	}
-	other, _ := a.hosts.Load(known[0])
-	like, ok := other.(*host)
-	if !ok { // it has just left the Cluster
-		return nil
-	}
-	o := inherit(like.options)
-	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, addr, cluster.Options().Dialer, cluster.Options().TLSConfig
-	client := cluster.Options().NewClient(o)
-	defer client.Close()
-	provisional := &host{options: client.Options(), hooks: like.hooks, closed: like.closed}
-	a.hosts.Store(addr, provisional)
-	return provisional
+	return names
 }
 
 type visit = func(context.Context, *redis.Client) error
@@ -138,7 +149,7 @@ func (a *adapter) primaries(ctx context.Context) (addrs []string, err error) {
 			if !a.retired(ctx, server) {
 				mu.Lock()
 				defer mu.Unlock()
-				addrs = append(addrs, a.remember(server))
+				addrs = append(addrs, a.remember(server).name)
 			}
 			return nil
 		})

@@ -2,8 +2,8 @@
 // the topology, follows redirects and retries. A client is an [Adapter], which only makes connections and names servers.
 //
 // A command passes the client's hooks, and is routed to a node, which stands for one address (route.go, layout.go).
-// All commands of locks share one connection to it, and those for inspection another (node.go). A connection is made on
-// demand, and no command depends on that: while it is slow or refused, the client's pool stands in (slot.go, pool.go).
+// Renewals, the other commands of locks, and those for inspection each share one connection to it (node.go). That is made on
+// demand, and no command depends on it: while it is slow or refused, the client's pool stands in (slot.go, pool.go).
 // A connection that has gone silent is replaced (silence.go). A [wire.Guard] is shown each connection (conn.go).
 package route
 
@@ -19,12 +19,14 @@ import (
 type Adapter struct {
 	wire.Traits
 	Retry
+	Limits
 	Facts
 
 	// Identity is comparable, and the same for all Adapters of one client; nil: there is no such value.
 	Identity any
 
 	// Server returns the way to an address, without network I/O. That is "" unless Locate, Members or Primaries names it.
+	// Two servers never have the same address, so an Adapter may have to make some up.
 	Server func(addr string) Server
 
 	// Wrapper is set if all commands and subscriptions must go through the user's client, which routes and retries them.
@@ -39,6 +41,9 @@ type Adapter struct {
 
 	// Members returns members of a Cluster that the client knows. The Router reads the layout from those.
 	Members func(ctx context.Context) []string
+
+	// Resolve returns the client's address of a member that the Cluster announces as addr, without network I/O.
+	Resolve func(addr string) string
 
 	// Primaries returns all servers that may hold keys. Without it they are those of the layout.
 	Primaries func(ctx context.Context) ([]string, error)
@@ -55,10 +60,16 @@ type Adapter struct {
 	// LoggedIn reports whether the client has a connection on which the server has accepted its credentials.
 	LoggedIn func() bool
 
+	// LimitsAt returns the Limits of one server of a Cluster or Ring, in place of those of the Adapter.
+	LimitsAt func(addr string) Limits
+}
+
+// Limits are those of the connections to one server.
+type Limits struct {
 	DialTimeout  time.Duration // for a connection, with its handshake; 0: a default
 	PatientDial  time.Duration // if set, only the end of the Locker cancels a dial before this
 	ReplyTimeout time.Duration // 0: a default; negative: none
-	MaxPinned    int           // connections to one server; 0: a default
+	MaxPinned    int           // connections; 0: a default
 }
 
 // Facts are what a diagnosis tells of a client. A Router does not use them.

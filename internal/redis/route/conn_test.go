@@ -134,13 +134,13 @@ func TestDeadConnectionOrSlowServer(t *testing.T) {
 		r.Slow(0)
 		r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Times: 1, Do: faultproxy.Hang()})
 		start := time.Now()
-		require.NoError(t, send(t.Context(), l.renewals, "incr", "n"))
+		require.NoError(t, send(t.Context(), l.ordinary, "incr", "n"))
 		require.Equal(t, time.Second, time.Since(start))
 		synctest.Wait()
 		require.EqualValues(t, 1, r.open.Load())
 
 		r.Slow(3 * time.Second)
-		require.NoError(t, send(t.Context(), l.renewals, "incr", "n"))
+		require.NoError(t, send(t.Context(), l.ordinary, "incr", "n"))
 		r.server.CheckGet(t, "n", "2")
 	})
 }
@@ -167,4 +167,54 @@ func TestRepetition(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A proxy replies in order, so a command for a shard that hangs holds up all later ones on its connection.
+func TestRenewalsWaitBehindNothing(t *testing.T) {
+	for name, giveUpAfter := range map[string]time.Duration{"a caller waits": time.Second, "it has given up": time.Millisecond} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, r *rig) {
+				l, _ := r.connect()
+				r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Do: faultproxy.Hang()})
+				ctx, cancel := context.WithTimeout(t.Context(), giveUpAfter)
+				defer cancel()
+				defer concurrently(1, 10*time.Millisecond, func(int) { assert.Error(t, incr(ctx, l.ordinary)) })()
+				require.EqualValues(t, 1, r.open.Load(), "before the first renewal")
+				start := time.Now()
+				require.NoError(t, send(t.Context(), l.renewals, "ping"))
+				require.Zero(t, time.Since(start))
+			})
+		})
+	}
+}
+
+func TestFirstRenewalDoesNotWaitForItsConnection(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, _ := r.connect()
+		r.Inject(faultproxy.Rule{Match: faultproxy.Command("hello"), Do: faultproxy.Delay(100 * time.Millisecond)})
+		require.NoError(t, incr(t.Context(), l.ordinary))
+		start := time.Now()
+		require.NoError(t, incr(t.Context(), l.renewals))
+		require.Zero(t, time.Since(start))
+		l.Holding.Store(true)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 2, r.open.Load())
+	})
+}
+
+func TestDistantServerIsNotRedialed(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, _ := r.connect()
+		r.Slow(280 * time.Millisecond)
+		rounds := func(n int) {
+			for range n {
+				concurrently(2, time.Millisecond, func(int) { assert.NoError(t, incr(t.Context(), l.ordinary)) })()
+				time.Sleep(time.Second)
+			}
+		}
+		rounds(2)
+		r.ResetLog()
+		rounds(10)
+		require.Zero(t, r.Count("hello"))
+	})
 }

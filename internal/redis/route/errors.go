@@ -24,6 +24,20 @@ type brokenError struct{ error }
 
 func (e *brokenError) Unwrap() error { return e.error }
 
+// Cause returns err without what a Router has wrapped around it to decide about retries.
+func Cause(err error) error {
+	switch e := err.(type) { //nolint:errorlint // only the outermost can be removed
+	case *dialError:
+		return Cause(e.error)
+	case *brokenError:
+		return Cause(e.error)
+	}
+	if inner, ok := refusal.Unmark(err); ok {
+		return Cause(inner)
+	}
+	return err
+}
+
 func is[E error](err error) bool {
 	_, ok := errors.AsType[E](err)
 	return ok

@@ -163,6 +163,23 @@ func TestRefreshedCredentials(t *testing.T) {
 	})
 }
 
+func TestLatestCredentialsAreSentLast(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		tokens := new(rotating)
+		r.options.StreamingCredentialsProvider = tokens
+		r.server.RequireUserAuth("me", "old")
+		l, _ := r.connect()
+		require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+		for range 20 {
+			tokens.listener.OnNext(auth.NewBasicCredentials("me", "older"))
+			tokens.listener.OnNext(auth.NewBasicCredentials("me", "newer"))
+			synctest.Wait()
+			sent := r.Commands()
+			require.Contains(t, sent[len(sent)-1].Args, "newer")
+		}
+	})
+}
+
 // A provider without a context cannot be interrupted, so no caller may run it, not even to replace a connection.
 func TestProviderBlocksWhenConnectionIsReplaced(t *testing.T) {
 	bubble(t, func(t *testing.T, r *rig) {

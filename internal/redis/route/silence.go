@@ -63,10 +63,13 @@ func (c *conn) use(now clock.Instant, u usage) *conn {
 }
 
 // noteResult follows a decrement of users.
-func (c *conn) noteResult(now clock.Instant, err error) {
+func (c *conn) noteResult(sentAt, now clock.Instant, err error) {
 	n, silent := c.slot.node, c.silentFor(now)
 	if gotReply(err) {
-		n.roundTrip, c.since, c.deadline = max(silent, 0), now, time.Time{}
+		// Replies to pipelined commands follow each other closely however far away the server is. So a short silence
+		// lowers the estimate only as far as the command itself was fast.
+		n.roundTrip = max(silent, min(n.roundTrip, now.Sub(sentAt)))
+		c.since, c.deadline = now, time.Time{}
 		return
 	}
 	if c.users == 0 {
@@ -79,10 +82,13 @@ func (c *conn) noteResult(now clock.Instant, err error) {
 	}
 }
 
+// isIdle reports whether no reply is outstanding, not even to a caller that has given up.
+func (c *conn) isIdle() bool { return c.users == 0 && c.idleAt == 0 }
+
 func (c *conn) silentFor(now clock.Instant) time.Duration { return now.Sub(c.since) - c.blocked }
 
 func (c *conn) watchAfter(d time.Duration) {
-	if timeout := c.slot.node.router.adapter.ReplyTimeout; timeout > 0 {
+	if timeout := c.slot.node.limits.ReplyTimeout; timeout > 0 {
 		d = min(d, timeout-c.silentFor(clock.Early()))
 	}
 	c.watching = true
@@ -120,7 +126,7 @@ func (c *conn) watch() {
 		}
 	}
 	silent := c.silentFor(clock.Early())
-	switch timeout := r.adapter.ReplyTimeout; {
+	switch timeout := n.limits.ReplyTimeout; {
 	case c.users == 0, c.stage == closed:
 		c.watching = false
 	case timeout > 0 && silent >= timeout:
@@ -158,7 +164,7 @@ func (n *node) keyHasMoved(key string) bool {
 // probe replaces the connection if it stays silent while the server replies on another.
 func (c *conn) probe() {
 	s, n := c.slot, c.slot.node
-	ctx, cancel := context.WithTimeout(n.router.owner.Context, n.router.adapter.DialTimeout)
+	ctx, cancel := context.WithTimeout(n.router.owner.Context, n.limits.DialTimeout)
 	defer cancel()
 	n.mu.Lock()
 	since := c.since

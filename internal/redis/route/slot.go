@@ -14,6 +14,7 @@ import (
 // Whenever the user's client can reach a server, a Locker must too. So no command depends on a new connection. If that is
 // refused, or takes stallTime, the command takes the first of these ways that works:
 //   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
+//   - for renewals, the connection of the other commands of locks. If that is idle, they take it without waiting;
 //   - the client's pool, if that replies;
 //   - another server, if the Cluster now has the key elsewhere.
 //
@@ -71,7 +72,24 @@ func (s *slot) take(ctx context.Context, lane wire.Lane, cmd wire.Command) (*con
 	if c := s.current(now); c != nil {
 		return c.use(now, u), nil
 	}
+	if u.key != "" {
+		n.key.Store(new(u.key))
+	}
+	if c := s.sibling(now); c != nil && c.isIdle() {
+		if !n.router.adapter.KeepsConns { // such a client may have few to spare, and would never get this one back
+			s.dialIfDue(ctx, now)
+		}
+		return c.use(now, u), nil
+	}
 	return s.await(ctx, lane, u)
+}
+
+// sibling returns, for the slot of renewals, the connection of the other commands of locks if that is fit for use.
+func (s *slot) sibling(now clock.Instant) *conn {
+	if s != &s.node.renewals {
+		return nil
+	}
+	return s.node.locks.current(now)
 }
 
 // current returns the connection, if it is fit for use.
@@ -166,15 +184,21 @@ func (s *slot) endWait() {
 	}
 }
 
-// standIn returns the outdated connection, or errUsePool, or neither.
+// standIn returns another connection, or errUsePool, or neither.
 func (s *slot) standIn(now clock.Instant, lane wire.Lane, u usage) (*conn, error) {
 	if c := s.outdated; c != nil && c.raw.State(now.Sub(c.usedAt)) == Dead {
 		c.retire()
 	}
-	switch {
-	case s.outdated != nil && lane == wire.Renewals:
+	if s.outdated != nil && lane == wire.Renewals {
 		return s.outdated.use(now, u), nil
-	case s.node.pool.works(now):
+	}
+	if c := s.sibling(now); c != nil {
+		return c.use(now, u), nil
+	}
+	if s == &s.node.renewals {
+		return s.node.locks.standIn(now, lane, u)
+	}
+	if s.node.pool.works(now) {
 		return nil, errUsePool
 	}
 	return nil, nil
@@ -210,7 +234,7 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 }
 
 func (s *slot) dialIfDue(caller context.Context, now clock.Instant) {
-	if now.Sub(s.dialedAt) >= redialEvery {
+	if s.dialedAt == 0 || now.Sub(s.dialedAt) >= redialEvery {
 		s.dial(caller, now)
 	}
 }
@@ -226,7 +250,7 @@ func (s *slot) dial(caller context.Context, now clock.Instant) {
 	if reused != nil {
 		s.conn, reused.stage, reused.unverified = nil, connecting, false
 	}
-	ctx, cancel := n.router.backgroundContext(n.router.adapter.DialTimeout)
+	ctx, cancel := n.router.backgroundContext(n.limits.DialTimeout)
 	if n.router.owner.Context.Err() != nil {
 		s.lateDials = append(s.lateDials, cancel)
 	}

@@ -57,7 +57,7 @@ type Lane uint8
 // The lanes.
 const (
 	Ordinary Lane = iota
-	Renewals      // they may use a connection that is due for replacement
+	Renewals      // they wait behind no other commands, and may use a connection that is due for replacement
 	Reading       // for inspection: no Guard sees it, and it delays no lock
 )
 

@@ -18,6 +18,9 @@ type Reply struct {
 
 	// Resent says that the command may have been sent before, so that another copy may have run, or may yet.
 	Resent bool
+
+	// Retries is how many attempts have failed before this one, for metrics.
+	Retries int32
 }
 
 // Result returns Value and Err.

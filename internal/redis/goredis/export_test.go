@@ -1,0 +1,4 @@
+package goredis
+
+// DiscardMetrics is for recorders that implement only some methods.
+type DiscardMetrics = discardMetrics
