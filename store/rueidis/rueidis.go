@@ -1,11 +1,23 @@
 // Package rueidis makes a Locker on a client of github.com/redis/rueidis: for one server, Sentinel or a Cluster.
 //
 // The Locker borrows dedicated connections of the client, so that it always knows which server it talks to, and
-// nothing is resent behind its back. A BlockingPoolSize must leave room for them: three for each Locker and primary, and
-// one for each call that waits for WithReplicas.
+// nothing is resent behind its back. A BlockingPoolSize must leave room for them: four for each Locker and primary, one
+// for each call that waits for WithReplicas, and twenty for the dials that hang while a machine is gone.
 //
 // The client calls OnInvalidations with nil for each connection that ends. So the Locker keeps its connections until it is
 // closed or they fail.
+//
+// # What the client does not promise
+//
+// This package relies on the following. Each has a test that fails when it changes:
+//
+//   - A dedicated connection watches the context of each command that it sends, and of no other. It never reconnects
+//     (TestAssumeOnlySentCommandsAreWatched).
+//   - It outlasts a canceled command, and its queue has room for 128 of those (TestAssumeCanceledCommandsReturn).
+//   - A failed handshake is the error of the first command. A closed client repeats the error of its latest dial
+//     (TestAssumeErrorsOfDials).
+//   - Nodes of a Sentinel client names the current primary (TestAssumeNodesFollowSentinels).
+//   - "ERR " is cut off errors (TestErrorsKeepTheirCodes).
 package rueidis
 
 import (

@@ -1,6 +1,8 @@
 package rueidis
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -56,4 +58,22 @@ func TestErrorsKeepTheirCodes(t *testing.T) {
 		reply := client.Do(t.Context(), redisconn.Command{Args: []string{"eval", "return {err = ARGV[1]}", "0", text}})
 		require.Equal(t, redisconn.ServerError(text), reply.Err)
 	}
+}
+
+// With SendToReplicas the former primary answers reads, so only a write makes the client learn of its successor.
+func TestFailoverToANewMemberWithReadsFromReplicas(t *testing.T) {
+	set, ctx := redistest.StartCluster(t, 2), t.Context()
+	client := connect(t, driver.ClientOption{
+		InitAddress: []string{set.Nodes[0].Addr()}, SendToReplicas: func(cmd driver.Completed) bool { return cmd.IsReadOnly() },
+	})
+	l, err := New(client, holdfast.WithWait(30*time.Second), holdfast.WithGrace(0))
+	require.NoError(t, err)
+	defer l.Close()
+	nothing := func(context.Context) error { return nil }
+	require.NoError(t, l.Do(ctx, "{b}before", nothing))
+	require.NoError(t, set.AddReplica(0).Admin().Do(ctx, "cluster", "failover", "takeover").Err())
+	redistest.Eventually(t, time.Minute, "the former primary is a replica", func() bool {
+		return strings.Contains(set.Nodes[0].Admin().Info(ctx, "replication").Val(), "master_link_status:up")
+	})
+	require.NoError(t, l.Do(ctx, "{b}after", nothing))
 }

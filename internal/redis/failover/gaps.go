@@ -25,7 +25,7 @@ func (gap Gap) Text() string {
 			"pass the prefix of the user's keys to the constructor as WithPrefix, without empty or unmatched braces"
 	case GapClientLags:
 		return "the client does not follow a new primary in time, so a planned failover can cost a lock or give it two holders: " +
-			"pass a client that is not wrapped or is a redisconn.Connector; with rueidis or valkey-go on Sentinel, " +
+			"pass a client that is not wrapped or is a redisconn.Connector; with rueidis or valkey-go, raise a small BlockingPoolSize, and on Sentinel " +
 			"check that no replica hangs, and allow the channel " + helloChannel
 	case GapEviction:
 		return "Redis has maxmemory and a maxmemory-policy that evicts locks while they are held: use noeviction"
