@@ -17,6 +17,7 @@ var commits = map[string]string{
 	"release2": "947a724b6beeb85d6f8c894845d00c1d5a661a7b",
 	"release3": "ac59519ea76cdd09ad116db6d2ccbad0ecdcb4fd",
 	"release4": "f58029ed49a7e182688e5f7bb5c5ad676d850d0d",
+	"release5": "a28e618850ffa7e35e0aee9bfbb9c5c5d2334be9",
 }
 
 const checkoutRoot = "../../../.."
@@ -83,6 +84,7 @@ func TestReleasedModulesCompile(t *testing.T) {
 		"release2": {"store/etcd", "store/zookeeper", "fencing/s3fence"},
 		"release3": {"store/etcd", "store/zookeeper", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
 		"release4": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
+		"release5": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
 	} {
 		t.Run(release, func(t *testing.T) {
 			source := extract(t, release)

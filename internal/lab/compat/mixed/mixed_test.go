@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 var (
@@ -46,8 +48,12 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Ticks", ticks, 2, []int{1, 3}},
 		{"Stored", stored, 2, []int{1, 3}},
 		{"Schedule", schedule, 3, []int{1, 3}},
+		{"Listing", listing, 1, []int{1}},
+		{"FailedJob", failedJob, 3, []int{1, 3}},
+		{"Survey", survey, 4, []int{1}},
+		{"Restart", restored, 4, []int{1}},
 	} {
-		for _, release := range []string{"release1", "release2", "release3", "release4"}[scene.since-1:] {
+		for _, release := range []string{"release1", "release2", "release3", "release4", "release5"}[scene.since-1:] {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
@@ -310,4 +316,70 @@ func schedule(t *testing.T, a, b *process) {
 	a.kill()
 	b.refused(done, open)
 	b.take(Call{Key: done.Key})
+}
+
+// The records of a primary and of jobs, which release 4 has added, are no locks to any release.
+func listing(t *testing.T, a, b *process) {
+	a.take(writer)
+	if a.can(tick(1)) {
+		must(t, a.take(tick(1)).release())
+		must(t, a.send("Fail", tick(2), new(bool))())
+	}
+	var keys []string
+	must(t, b.send("List", "*", &keys)())
+	equal(t, "the locks that "+b.name+" lists", keys, []string{"k"})
+}
+
+// The record of a failure is no job of its own, and leaves the tick due.
+func failedJob(t *testing.T, a, b *process) {
+	must(t, a.take(tick(1)).release())
+	must(t, a.send("Fail", tick(2), new(bool))())
+	equal(t, "the jobs that "+b.name+" lists", b.tells("Jobs"), "job:1 ")
+	if a.name != "release3" && b.name != "release3" {
+		equal(t, "the failures that "+b.name+" lists", b.tells("Failures"), "job:2 ")
+	}
+	must(t, b.take(tick(2)).release())
+	equal(t, "the jobs that "+a.name+" lists", a.tells("Jobs"), "job:2 ")
+}
+
+// Without a scan, one process finds the lock of the other by asking it, and its job in the index.
+func survey(t *testing.T, a, b *process) {
+	must(t, a.take(tick(1)).release())
+	a.take(writer)
+	until(t, b.name+" finds the lock and the job", func() bool { return b.tells("Survey") == "lock:k job:job " })
+}
+
+// The server restarts without its data. The grace period that one release begins counts for the other: for a holder that
+// comes later, and for a process that has just started.
+func restored(t *testing.T, a, b *process) {
+	first := a.take(Call{Key: "first"})
+	holds := map[string]*hold{}
+	for key, c := range map[string]Call{"writer": writer, "reader": reader, "pair": pair} {
+		c.Key = key
+		holds[key] = b.take(c)
+	}
+	isBack := func(p *process, key string, h *hold) {
+		until(t, p.name+" reads that "+key+" is put back", func() bool {
+			holders := p.inspect(key).Holders
+			return len(holders) == 1 && fmt.Sprint(holders[0]) == fmt.Sprint(h.Grant)
+		})
+	}
+	must(t, redistest.Suspend(b.os))
+	restart(t, a.sockets[0])
+	isBack(a, "first", first)
+	start(t, b.workers, b.name, b.sockets).refusedInGrace(writer)
+	must(t, redistest.Resume(b.os))
+	for key, h := range holds {
+		isBack(a, key, h)
+		must(t, h.release())
+	}
+	must(t, first.release())
+}
+
+func (p *process) refusedInGrace(c Call) {
+	p.t.Helper()
+	c.Hurried = true
+	h := p.ask(c)
+	must(p.t, h.wait())
+	equal(p.t, "who gets a free lock in the grace period", h.Holder, "")
 }

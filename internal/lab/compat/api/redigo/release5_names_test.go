@@ -1,0 +1,13 @@
+package api
+
+import (
+	"github.com/gomodule/redigo/redis"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store/redigo"
+)
+
+// Functions.
+var (
+	_ func(pools []*redis.Pool, opts ...holdfast.Option) (*holdfast.Locker, error) = redigo.NewMajority
+)
