@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store"
@@ -73,9 +74,9 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	if err := checkOwner("Attach", owner); err != nil {
 		return nil, err
 	}
-	a := acquisition{l: l, ctx: ctx, from: &attachment{owner: owner}}
-	k, err := a.acquireKey("attach", key, cfg, false)
-	if err == nil && a.from.overlong {
+	from := &attachment{owner: owner}
+	k, err := l.acquireKey(ctx, key, cfg, approach{from: from})
+	if err == nil && from.overlong {
 		limited, cancel := context.WithTimeout(ctx, attemptLimit)
 		defer cancel()
 		_ = k.Extend(limited, cfg.ttl) // if this fails, the key only outlasts a dead holder for longer
@@ -168,7 +169,7 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder string,
 	case l.open.Err() != nil:
 		return ErrClosed
 	case ctx.Err() != nil:
-		return failed(ctx, method, key, errNotAsked)
+		return fault.Failed(ctx, method, key, errNotAsked)
 	}
 	l.group.Add() // Close waits for it
 	defer l.group.Done()
@@ -191,15 +192,15 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder string,
 	if errors.Is(err, ErrNotHeld) {
 		return err
 	}
-	return failed(ctx, method, key, err)
+	return fault.Failed(ctx, method, key, err)
 }
 
 // notDetached returns the error for a holder that has no detached lock on key, where found was found.
 func notDetached(key, holder string, found store.Holder) error {
 	text := fmt.Sprintf("holdfast: %q has no detached lock on %q", holder, key)
 	if found.Owner == "" {
-		return &chain{text + ": it has expired or was released", []error{ErrNotHeld}}
+		return fault.Chain(text+": it has expired or was released", ErrNotHeld)
 	}
 	held := &HeldError{Key: key, Holder: identity.Holder(found.Owner), TTL: found.TTL, Foreign: identity.IsForeign(found.Owner)}
-	return &chain{text + ": " + strings.TrimPrefix(held.Error(), "holdfast: "), []error{ErrNotHeld, held}}
+	return fault.Chain(text+": "+strings.TrimPrefix(held.Error(), "holdfast: "), ErrNotHeld, held)
 }

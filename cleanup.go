@@ -1,12 +1,15 @@
 package holdfast
 
 import (
+	"context"
 	"errors"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -100,4 +103,23 @@ func (l *Locker) releasedLater(k *Lock, err error, unsure bool) {
 	k.stage = gone
 	k.noteFinding(foundOurs)
 	l.turns.Wake(k.key)
+}
+
+// newSettler returns what releases locks in the background.
+func (l *Locker) newSettler() *settle.Settler {
+	serverOf := func(context.Context, string) any { return nil }
+	if s, ok := l.store.(store.Locator); ok {
+		serverOf = s.ServerOf
+	}
+	return settle.New(settle.Config{
+		ServerOf: serverOf, MaxCalls: l.roles.MaxReleases, Group: &l.group,
+		Release: func(lease Lease, again bool) error { // when Close is through nothing goes on
+			ctx := context.Background()
+			if again {
+				ctx = contract.AsRepetition(ctx)
+			}
+			_, err := l.run(&call{op: opRelease, request: Request{Lease: lease}, caller: ctx, stop: l.closed, limit: settleLimit})
+			return err
+		},
+	})
 }

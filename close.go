@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -140,7 +140,7 @@ func (l *Locker) releaseAfter(margin time.Duration, locks []*Lock, start clock.I
 	var wg sync.WaitGroup
 	for _, part := range byServer(l, locks, func(k *Lock) string { return k.key }) {
 		wg.Go(func() { // ends with the list: each release is bounded
-			room := make(chan struct{}, l.maxReleases())
+			room := make(chan struct{}, l.roles.MaxReleases)
 			for _, k := range part {
 				room <- struct{}{}
 				wg.Go(func() { // ends within closeLimit
@@ -164,7 +164,7 @@ func (l *Locker) renewNameLocks(names, locks []*Lock) {
 		l.group.Start(func() { // ends within maxGrace
 			ctx, cancel := context.WithTimeout(context.Background(), maxGrace)
 			defer cancel()
-			l.askRenew(ctx, []Lease{lease}, redisstore.Acknowledgement{})
+			l.askRenew(ctx, []Lease{lease}, contract.Acknowledgement{})
 		})
 	}
 }
@@ -192,11 +192,11 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	var err error
 	switch {
 	case now >= end:
-		err = unavailable("release", k.Key(), &contract.NoAnswerError{Limit: closeLimit})
+		err = fault.Unavailable("release", k.Key(), &contract.NoAnswerError{Limit: closeLimit})
 	case k.config.Margin > maxGrace:
 		lease.TTL = max(start.Add(k.config.Margin), k.keepUntil(), now.Add(minTTL)).Sub(now)
 		_, _ = l.run(&call{op: opExtend, request: Request{Lease: lease}, lock: k, caller: l.open, limit: end.Sub(now)}) // else it has its TTL
-		err = unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, and has WithMargin(%v) to do so", k.config.Margin))
+		err = fault.Unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, and has WithMargin(%v) to do so", k.config.Margin))
 	default:
 		if !k.config.internal {
 			l.warnings.warn(k, "Close releases a lock whose holder has not finished", fmt.Errorf("it had %v; WithMargin gives more", now.Sub(start).Round(time.Millisecond)))
@@ -228,7 +228,7 @@ func (l *Locker) unreleasedError(held []*Lock) error {
 	defer l.mu.Unlock()
 	for _, k := range held {
 		if k.release.progress.inFlight() && l.unreleased[k] == nil {
-			l.unreleased[k] = unavailable("release", k.Key(), errInterrupted)
+			l.unreleased[k] = fault.Unavailable("release", k.Key(), errInterrupted)
 		}
 	}
 	locks := slices.SortedFunc(maps.Keys(l.unreleased), func(a, b *Lock) int { return cmp.Compare(a.key, b.key) })

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -49,7 +51,7 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 		return invalid("nil context")
 	}
 	if ctx.Err() != nil || !k.l.waitFor(ctx, k.startExtend) {
-		return failed(ctx, verb, k.Key(), errInterrupted)
+		return fault.Failed(ctx, verb, k.Key(), errInterrupted)
 	}
 	defer k.endExtend()
 	for n := 1; ; n++ {
@@ -63,15 +65,15 @@ func (k *Lock) change(ctx context.Context, verb string, try func() error) error 
 		if err == nil || errors.Is(err, ErrNotHeld) || errors.Is(err, ErrInvalid) {
 			return err
 		}
-		if isFinal(err) || ctx.Err() != nil {
+		if fault.IsFinal(err) || ctx.Err() != nil {
 			if held := k.heldError(verb); held != nil {
 				return held
 			}
-			return failed(ctx, verb, k.Key(), err)
+			return fault.Failed(ctx, verb, k.Key(), err)
 		}
 		// Not beyond the end of validity, which the next look will find.
 		if !bound.Sleep(ctx, min(schedule.Pause(n), k.validUntil().Sub(clock.Now()))) {
-			return failed(ctx, verb, k.Key(), err)
+			return fault.Failed(ctx, verb, k.Key(), err)
 		}
 	}
 }
@@ -85,7 +87,7 @@ func (k *Lock) heldError(verb string) error {
 	case errors.Is(err, ErrNotHeld):
 		return err
 	}
-	return &chain{texts: fmt.Sprintf("holdfast: %s %q: %v", verb, k.Key(), err), errs: []error{ErrNotHeld, err}}
+	return fault.Chain(fmt.Sprintf("holdfast: %s %q: %v", verb, k.Key(), err), ErrNotHeld, err)
 }
 
 // finishing reports whether the lock is still valid and kept for its function, whatever has canceled its context.
@@ -196,7 +198,7 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 	}
 	l.setLease(k, ttl)
 	if !k.extra.draining {
-		k.holdEnd = max(k.holdEnd, capAt(k.since, k.config.maxHoldOf(k.ttl)))
+		k.holdEnd = max(k.holdEnd, contract.CapAt(k.since, k.config.maxHoldOf(k.ttl)))
 	}
 	l.confirm(k, sent, k.ttl)
 	l.wakeWatchdog()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -97,11 +98,11 @@ func (l *Locker) locksRestored(c contract.PrimaryChange) {
 // grace period, at most until end.
 func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
 	until, inGrace := contract.GraceEnd(err)
-	if !inGrace && (!errors.Is(err, contract.ErrPrimaryChanged) || isFinal(err)) {
+	if !inGrace && (!errors.Is(err, contract.ErrPrimaryChanged) || fault.IsFinal(err)) {
 		return false
 	}
 	if grace, _ := errors.AsType[*contract.GraceError](err); inGrace && grace.Unseen && a.end != 0 && until < end {
-		a.end = max(a.end, until.Add(briefAttempt)) // a call without a wait would get the lock
+		a.end = max(a.end, until.Add(contract.BriefAttempt)) // a call without a wait would get the lock
 	}
 	ctx, _, done := a.waitContext()
 	defer done()

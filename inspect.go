@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -123,7 +124,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	defer cancel()
 	found, err := refusal.Call(func() (store.LockState, error) { return inspector.Inspect(limited, full) })
 	if err != nil {
-		return LockInfo{}, failed(ctx, strings.ToLower(what), key, err)
+		return LockInfo{}, fault.Failed(ctx, strings.ToLower(what), key, err)
 	}
 	found.Key = full
 	return l.lockInfo(found), nil
@@ -190,7 +191,7 @@ func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, e
 			return !stopped
 		})
 		if err != nil && !stopped {
-			yield(LockInfo{}, failed(ctx, "list", pattern, err))
+			yield(LockInfo{}, fault.Failed(ctx, "list", pattern, err))
 		}
 	}
 }
@@ -266,7 +267,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 		}
 		return fmt.Errorf("holdfast: break %q: it is not held by %q%s: %w", key, plain.Short(owner), other, ErrNotHeld)
 	}
-	return failed(ctx, "break", key, err)
+	return fault.Failed(ctx, "break", key, err)
 }
 
 // breakLease takes a lock away, within inspectLimit, and returns the store's error.
@@ -340,7 +341,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	case l.takingName <- struct{}{}:
 		defer func() { <-l.takingName }()
 	case <-ctx.Done():
-		return failed(ctx, "use the name", holder, errNotAsked)
+		return fault.Failed(ctx, "use the name", holder, errNotAsked)
 	}
 	l.mu.Lock()
 	known := l.nameLocks[holder]
@@ -357,14 +358,13 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	// It is held by the Locker, not by a flow, and not for the time of this call.
 	base, cancel := context.WithCancel(context.Background())
 	stop := context.AfterFunc(ctx, cancel)
-	a := acquisition{l: l, ctx: base}
-	k, err := a.acquireKey("acquire", holderKey+holder, &cfg, true)
+	k, err := l.acquireKey(base, holderKey+holder, &cfg, approach{wait: true})
 	if !stop() && err == nil {
 		err = errors.Join(context.Cause(ctx), k.Release())
 	}
 	if err != nil {
 		cancel()
-		return withContext(ctx, fmt.Errorf("holdfast: the name %q may be in use: %w", holder, err))
+		return fault.WithContext(ctx, fmt.Errorf("holdfast: the name %q may be in use: %w", holder, err))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -381,7 +381,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 func (l *Locker) regainHolder(holder string) {
 	for l.open.Err() == nil {
 		err := l.useHolder(l.open, holder)
-		if err == nil || isFinal(err) || errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrClosed) {
+		if err == nil || fault.IsFinal(err) || errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrClosed) {
 			return
 		}
 	}
@@ -403,7 +403,7 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 			case err == nil:
 				n++
 			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
-				return n, failed(ctx, "break", info.Key, err)
+				return n, fault.Failed(ctx, "break", info.Key, err)
 			}
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -161,13 +162,13 @@ func TestFinishedAcquisitionIsForgotten(t *testing.T) {
 }
 
 func TestIsFinal(t *testing.T) {
-	require.False(t, isFinal(nil))
-	require.False(t, isFinal(errors.New("x")))
-	require.True(t, isFinal(invalid("x")))
-	require.True(t, isFinal(refusal.Final(errors.New("x"))))
-	require.True(t, isFinal(fmt.Errorf("y: %w", refusal.Final(errors.New("x")))))
-	require.True(t, isFinal(unavailable("acquire", "k", refusal.Final(errors.New("x")))))
-	require.False(t, isFinal(unavailable("acquire", "k", errors.New("x"))))
+	require.False(t, fault.IsFinal(nil))
+	require.False(t, fault.IsFinal(errors.New("x")))
+	require.True(t, fault.IsFinal(invalid("x")))
+	require.True(t, fault.IsFinal(refusal.Final(errors.New("x"))))
+	require.True(t, fault.IsFinal(fmt.Errorf("y: %w", refusal.Final(errors.New("x")))))
+	require.True(t, fault.IsFinal(fault.Unavailable("acquire", "k", refusal.Final(errors.New("x")))))
+	require.False(t, fault.IsFinal(fault.Unavailable("acquire", "k", errors.New("x"))))
 }
 
 // The tests in this file read the private config. All tests of the public API are in internal/tests.

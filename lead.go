@@ -10,8 +10,8 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -64,10 +64,8 @@ func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	waits, _, done := l.waitContext(ctx, 0, nil)
 	defer done()
 	c.waits = waits
-	if l.redis != nil {
-		c.follower = l.redis.Follow(cfg.prefix + key)
-		defer c.follower.Close()
-	}
+	c.follower = l.roles.Leaders.Follow(cfg.prefix + key)
+	defer c.follower.Close()
 	for {
 		pause, again, err := c.term(fn)
 		if !again && err == nil {
@@ -97,7 +95,7 @@ func (l *Locker) leadSettings(ctx context.Context, key string, opts []Option) (*
 		fenced.fencing = true
 		cfg.fencing = l.guarantees(&fenced).Tokens != TokensNone && l.checkCall(&fenced) == nil
 	}
-	if l.redis != nil {
+	if l.roles.Leaders.DescribesLeaders() {
 		cfg.describeLeader()
 	}
 	_, err = cfg.fullKey(key)
@@ -110,10 +108,10 @@ type candidate struct {
 	cfg      *config
 	key      string
 	ctx      context.Context
-	waits    context.Context      // ends with ctx, and when the Locker ends its waits
-	follower *redisstore.Follower // nil: the store is not one Redis
-	failures int                  // of the function, in a row
-	loss     error                // of the latest term's lock
+	waits    context.Context // ends with ctx, and when the Locker ends its waits
+	follower contract.Follower
+	failures int   // of the function, in a row
+	loss     error // of the latest term's lock
 }
 
 // term wins one election and runs fn. It reports whether to campaign again, and after what pause.
@@ -132,11 +130,9 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	}
 	defer func() { c.loss = releaseLead(k) }()
 	defer context.AfterFunc(c.ctx, k.limitDrain)()
-	if c.follower != nil {
-		heartbeats, stop := context.WithCancel(l.open)
-		defer stop()
-		l.group.Start(func() { l.publishHeartbeats(heartbeats, k) }) // ends with this term
-	}
+	heartbeats, stop := context.WithCancel(l.open)
+	defer stop()
+	l.group.Start(func() { l.publishHeartbeats(heartbeats, k) }) // ends with this term
 	switch err := fn(k.Context()); {
 	case k.Err() != nil:
 		return schedule.FirstPause, true, nil
@@ -183,37 +179,22 @@ func releaseLead(k *Lock) error {
 // win waits for the lock. Too few replicas are no reason to stop standing.
 func (c *candidate) win() (*Lock, error) {
 	for {
-		a := acquisition{l: c.l, ctx: c.ctx, follower: c.follower, scoped: true}
-		k, err := a.acquireKey("acquire", c.key, c.cfg, true)
+		k, err := c.l.acquireKey(c.ctx, c.key, c.cfg, approach{wait: true, scoped: true, place: c.follower.Place()})
 		if _, unacknowledged := errors.AsType[*ReplicaError](err); !unacknowledged || !bound.Sleep(c.waits, time.Second) {
 			return k, err
 		}
 	}
 }
 
-// publishHeartbeats notifies the followers of the new leader, and then keeps checking its key and telling them
-// that it is held, so that they need not poll. It returns when ctx is canceled or the key is no longer the leader's.
+// publishHeartbeats keeps the followers informed until ctx is canceled, and ends a term whose key is no longer the leader's.
 func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
-	lease := Lease{Key: k.key, Owner: k.owner}
-	// Stopping does not cancel a command in flight, which would cost its connection.
-	first, cancel := context.WithTimeout(l.open, attemptLimit)
-	l.redis.PublishChange(first, k.key, k.owner)
-	cancel()
-	every := contract.HeartbeatEvery(k.config.ttl)
-	for pause := min(every, contract.LeaderHeartbeat); bound.Sleep(ctx, pause); pause = every {
-		call, cancel := context.WithTimeout(l.open, attemptLimit)
-		err := l.redis.PublishHeartbeat(call, lease)
-		cancel()
-		if errors.Is(err, ErrLost) {
-			l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
-			k.publishEnd(attemptLimit)
-			return
-		}
+	lease := Lease{Key: k.key, Owner: k.owner, TTL: k.config.ttl}
+	err := l.roles.Leaders.PublishHeartbeats(ctx, lease)
+	if err != nil {
+		l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
+		k.publishEnd(attemptLimit)
 	}
 }
-
-// leaderLook is how often Leaders asks a store that does not tell of changes, and pauses at most after an error.
-const leaderLook = 500 * time.Millisecond
 
 // Leader tells who leads key, see Lead. It needs no other rights than locks do, and returns within 5
 // seconds. The answer may be outdated when it comes: only the context of Lead's function says that
@@ -238,11 +219,8 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 		}
 		waits, _, done := l.waitContext(ctx, 0, nil)
 		defer done()
-		var follower *redisstore.Follower
-		if l.redis != nil {
-			follower = l.redis.Follow(l.config.prefix + key)
-			defer follower.Close()
-		}
+		follower := l.roles.Leaders.Follow(l.config.prefix + key)
+		defer follower.Close()
 		type state struct {
 			leader        Leader
 			known, failed bool
@@ -253,8 +231,9 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 			if ctx.Err() != nil || now != last && !yield(leader, err) || errors.Is(err, ErrInvalid) {
 				return
 			}
-			if last = now; follower == nil || now.failed {
-				bound.Sleep(waits, leaderLook)
+			last = now
+			if now.failed {
+				bound.Sleep(waits, contract.LeaderPollInterval)
 			} else {
 				follower.AwaitChange(waits, leader.Owner, left)
 			}
@@ -278,18 +257,14 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 	var leader Leader
 	var left time.Duration
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: inspectLimit, other: func(ctx context.Context) (err error) {
-		if l.redis != nil {
-			leader, left, err = l.redis.LeaderAndTTL(ctx, full)
-		} else {
-			leader, err = l.store.(store.LeaderReader).Leader(ctx, full)
-		}
+		leader, left, err = l.roles.Leaders.LeaderAndTTL(ctx, full)
 		return err
 	}})
 	switch {
 	case err != nil:
-		return Leader{}, 0, failed(ctx, "ask for the leader of", key, err)
+		return Leader{}, 0, fault.Failed(ctx, "ask for the leader of", key, err)
 	case leader.Owner == "" || identity.GivenUp(leader.Owner) || identity.IsGroup(leader.Owner):
-		return Leader{}, left, &chain{fmt.Sprintf("holdfast: nobody leads %q", key), []error{ErrNotHeld}}
+		return Leader{}, left, fault.Chain(fmt.Sprintf("holdfast: nobody leads %q", key), ErrNotHeld)
 	}
 	leader.Holder, leader.Self = identity.Holder(leader.Owner), l.owns(leader.Owner)
 	return leader, left, nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -39,7 +40,7 @@ func (k *Lock) Err() error {
 	if later == nil || errors.Is(cause, later) || errors.Is(cause, ErrReleased) {
 		return cause
 	}
-	return &chain{fmt.Sprintf("%v, and then %v", cause, later), []error{cause, later}}
+	return fault.Chain(fmt.Sprintf("%v, and then %v", cause, later), cause, later)
 }
 
 // drop takes a lock out of the watchdog's care, moves it to the next stage, and reports whether it was live.
@@ -110,7 +111,7 @@ func (k *Lock) expiredError() *LostError {
 		if k.extraForRead().draining {
 			text = "the leader's function has not returned, long after its context was canceled"
 		}
-		return &LostError{Key: k.Key(), Reason: LostMaxHold, Err: &chain{text, []error{ErrMaxHold}}}
+		return &LostError{Key: k.Key(), Reason: LostMaxHold, Err: fault.Chain(text, ErrMaxHold)}
 	}
 	if k.stage == live && !k.held() && !k.config.noRenewal {
 		return &LostError{Key: k.Key(), Reason: LostExpired, Err: errAbandoned}
@@ -120,7 +121,7 @@ func (k *Lock) expiredError() *LostError {
 		err = fmt.Errorf("no answer to %d renewals", k.tries)
 	}
 	if err != nil {
-		err = opaqueContext(err)
+		err = fault.OpaqueContext(err)
 	}
 	return &LostError{Key: k.Key(), Reason: LostExpired, Err: err}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -211,7 +212,7 @@ func (a *acquisition) acquireNested(wait bool) (*Lock, error) {
 	err := waitsForItself(key, outer)
 	if !wait || a.timeIsUp() { // it is also told that the lock is held
 		held := &HeldError{Key: key, Holder: outer.config.holder, TTL: outer.validUntil().Sub(clock.Now()), Self: true}
-		err = withContext(a.ctx, &chain{err.Error(), []error{err, held}})
+		err = fault.WithContext(a.ctx, fault.Chain(err.Error(), err, held))
 	}
 	return nil, err
 }
@@ -313,7 +314,7 @@ func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err er
 		return nil, err
 	}
 	found, err := refusal.Call(func() ([][]deadlock.Edge, error) { return s.Deadlocks(ctx, l.config.prefix) })
-	return deadlockWaits(found), failed(ctx, "look for deadlocks", l.config.prefix, err)
+	return deadlockWaits(found), fault.Failed(ctx, "look for deadlocks", l.config.prefix, err)
 }
 
 func deadlockWaits(found [][]deadlock.Edge) (cycles [][]DeadlockWait) {

@@ -59,6 +59,9 @@ type Observer struct {
 	// its record could not be read.
 	JobChecked func(ctx context.Context, e JobStatus)
 
+	// JobWarned is called for each warning about a tick that is logged, such as that ticks were missed.
+	JobWarned func(e JobWarning)
+
 	// PrimaryChanged is called after a failover or a restart of one Redis, when the Locker has restored what it could. It
 	// runs in the background, and only for the observers of the Locker, not for those of a call.
 	PrimaryChanged func(e PrimaryChange)
@@ -420,7 +423,7 @@ type warnings struct {
 	counts  map[string]int // by message, since the first of this second
 	silence clock.Instant  // when that was logged; 0: never
 
-	offSchedule map[string]bool // the jobs that warnOffSchedule has logged
+	offSchedule map[string]bool // the jobs for which a call off the schedule has been logged
 }
 
 // firstOffSchedule reports whether to log a job's call that came far from its planned times.

@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 const (
-	releaseLimit = 5 * time.Second        // Release comes back within this
+	releaseLimit = contract.ReleaseLimit
 	releaseLeast = 250 * time.Millisecond // for the one try that it always makes
 
 	briefHold = 50 * time.Millisecond // see redisstore.Store.ReleaseBrief
@@ -214,7 +215,7 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		left := end.Sub(now)
 		c.limit = min(left, max(left/3, least))
 		c.request.Keep = max(0, k.keepUntil().Sub(now))
-		c.brief = k.l.redis != nil && now.Sub(k.since) < briefHold
+		c.brief = now.Sub(k.since) < briefHold
 		_, err := k.l.run(c)
 		if err != nil {
 			err = k.interpret(err)
@@ -227,7 +228,7 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		}
 		failure = contract.MoreInformative(failure, err)
 		pause := schedule.Pause(n)
-		if isFinal(err) || clock.Now().Add(pause) >= end {
+		if fault.IsFinal(err) || clock.Now().Add(pause) >= end {
 			break
 		}
 		time.Sleep(pause)
@@ -236,18 +237,16 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		failure = &contract.NoAnswerError{Limit: clock.Now().Sub(start)}
 	}
 	if c.op == opDetach {
-		return unavailable("detach", k.Key(), failure)
+		return fault.Unavailable("detach", k.Key(), failure)
 	}
-	return unavailable("release", k.Key(), failure)
+	return fault.Unavailable("release", k.Key(), failure)
 }
 
 // publishEnd tells the followers that a leader's lock has been released or lost.
 func (k *Lock) publishEnd(limit time.Duration) {
-	if k.l.redis != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), limit)
-		defer cancel()
-		k.l.redis.PublishChange(ctx, k.key, k.owner)
-	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	k.l.roles.Leaders.PublishChange(ctx, k.key, k.owner)
 }
 
 // keepUntil is the moment until which the key is to stay, see WithMinHold.
@@ -282,7 +281,7 @@ func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
 	if !k.release.unsure || k.release.found == foundTaken || clock.Now() >= k.validUntil() {
 		return false
 	}
-	handed := k.l.handsOver(k.key)
+	handed := k.l.roles.Queue.HandsOver(k.key)
 	return lost.Reason == LostGone || lost.Reason == LostTaken && (handed || k.config.minHold > 0)
 }
 
@@ -316,8 +315,8 @@ func (k *Lock) finishRelease(op operation, err error) error {
 	l.mu.Unlock()
 	if definite {
 		l.turns.Wake(k.key)
-		if unsure && l.redis != nil {
-			l.redis.Queue.Recheck(k.key)
+		if unsure {
+			l.roles.Queue.Recheck(k.key)
 		}
 	}
 	k.endHold(clock.Now(), err)

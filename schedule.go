@@ -1,16 +1,11 @@
 package holdfast
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"maps"
-	"slices"
-	"strings"
-	"sync"
+	"log/slog"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/job"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -42,96 +37,23 @@ func OnSchedule(s Schedule) Option {
 			return invalid("OnSchedule: nil schedule")
 		}
 		c.tick, c.tickEvery, c.schedule = time.Time{}, 0, s
-		_, err := plannedAt(s, time.Now())
-		return err
+		return job.CheckSchedule(s)
 	})
 }
 
-// maxEarly is how far a timer may be ahead of the server's clock.
-const maxEarly = 30 * time.Second
+// TickFrom returns the planned time for which the function of [Locker.Do] runs, with [OnSchedule], [ForTick] or
+// [EachTick]. For other contexts it returns the zero time.
+func TickFrom(ctx context.Context) time.Time { return job.TickFrom(ctx) }
 
-// plannedAt returns the tick of a call at now, or the zero time if that is before the first planned time.
-func plannedAt(s Schedule, now time.Time) (time.Time, error) {
-	latest, err := latestPlanned(s, now)
-	if err != nil {
-		return time.Time{}, err
-	}
-	coming, err := nextPlanned(s, cmp.Or(latest, now))
-	switch {
-	case err != nil:
-		return time.Time{}, err
-	case latest.IsZero() && coming.IsZero():
-		return time.Time{}, invalid("OnSchedule: the schedule never fires")
-	case coming.IsZero():
-		return latest, nil
-	}
-	early := maxEarly
-	if !latest.IsZero() {
-		interval := coming.Sub(latest)
-		if interval < minTTL {
-			return time.Time{}, invalid("OnSchedule: the planned times are %v apart: must be at least %v", interval, minTTL)
-		}
-		if again := s.Next(latest.Add(min(interval/2, time.Second)).Local()); !again.Equal(coming) {
-			return time.Time{}, invalid("OnSchedule: the schedule counts from the time of the call, so replicas cannot agree on it; for a period use EachTick")
-		}
-		early = min(early, interval/4)
-	}
-	if coming.Sub(now) <= early {
-		return coming, nil
-	}
-	return latest, nil
-}
+// JobWarning describes a run of a scheduled job that has not happened, or a record or clock that is wrong.
+type JobWarning struct {
+	Key     string
+	Tick    time.Time
+	Text    string      // for people; it may change
+	Details []slog.Attr // what the log has beside the key and the tick
 
-// latestPlanned returns the latest planned time that is not after now, or the zero time if the last ten years have
-// none. A schedule only looks forward, so this searches in growing steps for any such time, and then bisects.
-func latestPlanned(s Schedule, now time.Time) (latest time.Time, err error) {
-	limit := now // no planned time is after limit and not after now
-	for back := time.Second; latest.IsZero(); back *= 2 {
-		if back > 2*maxTTL {
-			return time.Time{}, nil
-		}
-		latest, err = nextPlannedUntil(s, now.Add(-back), now)
-		if err != nil {
-			return time.Time{}, err
-		}
-	}
-	for {
-		next, err := nextPlannedUntil(s, latest, now)
-		if next.IsZero() {
-			return latest, err
-		}
-		middle := next.Add(max(0, limit.Sub(next)/2))
-		latest, err = nextPlannedUntil(s, middle, now)
-		if err != nil {
-			return time.Time{}, err
-		}
-		if latest.IsZero() {
-			latest, limit = next, middle
-		}
-	}
-}
-
-// nextPlannedUntil is nextPlanned, but returns the zero time in place of one that is after end.
-func nextPlannedUntil(s Schedule, t, end time.Time) (time.Time, error) {
-	next, err := nextPlanned(s, t)
-	if next.After(end) {
-		return time.Time{}, nil
-	}
-	return next, err
-}
-
-// nextPlanned calls s.Next, and checks that the result is after t.
-func nextPlanned(s Schedule, t time.Time) (time.Time, error) {
-	next := s.Next(t.Local())
-	if !next.IsZero() && !next.After(t) {
-		return time.Time{}, invalid("OnSchedule: the schedule does not advance: after %s comes %s", tickText(t), tickText(next))
-	}
-	return next, nil
-}
-
-// plannedAfter returns the planned time after a tick, which is truncated to the millisecond.
-func plannedAfter(s Schedule, tick time.Time) time.Time {
-	return s.Next(tick.Add(time.Millisecond - 1).Local()).Truncate(time.Millisecond)
+	// OffSchedule reports that the call was skipped far from any planned time. That is harmless if it was a retry.
+	OffSchedule bool
 }
 
 // JobInfo is the state of a job that runs with [OnSchedule], [ForTick] or [EachTick].
@@ -160,117 +82,27 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	if !supports[store.TickStore](l) || (listsAll && !supports[store.TickLister](l)) {
 		return nil, unsupported("Jobs")
 	}
-	tickHolders := make(map[string]string)
+	q := job.Query{Keys: keys, ListTicks: func(ctx context.Context) ([]string, error) {
+		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
+	}}
 	if supports[store.Inspector](l) {
-		for info, err := range l.List(ctx, "?*"+tickInfix+"*") {
+		for info, err := range l.List(ctx, job.TickLockPattern) {
 			if err != nil {
 				return nil, err
 			}
-			addTickHolder(tickHolders, info)
+			q.AddLock(info.Key, info.Owner)
 		}
 	}
-	return l.jobs(ctx, keys, tickHolders, func(ctx context.Context) ([]string, error) {
-		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
-	})
+	return l.jobs(ctx, q)
 }
 
-// parallelJobs is how many jobs are read at once.
-const parallelJobs = 16
-
-// jobs reads the jobs with these keys. Without keys it reads those that are running, and those whose records listTicks returns.
-func (l *Locker) jobs(ctx context.Context, keys []string, tickHolders map[string]string, listTicks func(context.Context) ([]string, error)) ([]JobInfo, error) {
-	listsAll := len(keys) == 0
-	if listsAll {
-		recorded, err := l.recordedJobs(ctx, listTicks)
-		if err != nil {
-			return nil, err
-		}
-		keys = slices.AppendSeq(recorded, maps.Keys(tickHolders))
+// jobs reads the jobs that q asks for.
+func (l *Locker) jobs(ctx context.Context, q job.Query) (jobs []JobInfo, err error) {
+	found, err := l.jobRecords(l.config).List(ctx, q)
+	for _, info := range found {
+		jobs = append(jobs, JobInfo(info))
 	}
-	var jobs []JobInfo
-	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(keys))), parallelJobs) {
-		infos, recorded, errs := make([]JobInfo, len(batch)), make([]bool, len(batch)), make([]error, len(batch))
-		var wg sync.WaitGroup
-		for i, key := range batch {
-			wg.Go(func() { infos[i], recorded[i], errs[i] = l.jobInfo(ctx, key) }) // ends with ctx
-		}
-		wg.Wait()
-		if err := cmp.Or(errs...); err != nil {
-			return nil, err
-		}
-		for i, info := range infos {
-			info.Holder = cmp.Or(info.Holder, tickHolders[info.Key])
-			if !listsAll || recorded[i] || info.Holder != "" {
-				jobs = append(jobs, info)
-			}
-		}
-	}
-	return jobs, nil
-}
-
-// listJobsLimit bounds the listing of records, which may have to scan millions of keys.
-const listJobsLimit = 5 * time.Minute
-
-// recordedJobs returns the keys of the jobs that have a record.
-func (l *Locker) recordedJobs(ctx context.Context, listTicks func(context.Context) ([]string, error)) (keys []string, err error) {
-	var records []string
-	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: listJobsLimit, other: func(ctx context.Context) (err error) {
-		records, err = listTicks(ctx)
-		return err
-	}})
-	if err != nil {
-		return nil, failed(ctx, "list the jobs with the prefix", l.config.prefix, err)
-	}
-	for _, full := range records {
-		key := strings.TrimSuffix(strings.TrimPrefix(full, l.config.prefix), failureSuffix)
-		if key != "" && !strings.HasSuffix(key, ownRecordSuffix) {
-			keys = append(keys, key)
-		}
-	}
-	return keys, nil
-}
-
-// addTickHolder adds a lock's holder under the key of its job, if it is the lock of a tick.
-func addTickHolder(holders map[string]string, info LockInfo) {
-	at := strings.LastIndex(info.Key, tickInfix)
-	if at <= 0 || identity.GivenUp(info.Owner) {
-		return
-	}
-	_, err := time.Parse(time.RFC3339Nano, info.Key[at+len(tickInfix):])
-	if err == nil {
-		holders[info.Key[:at]] = info.Holder
-	}
-}
-
-// jobInfo reads the records of a job, and the holder of its key. recorded reports whether it has any record.
-func (l *Locker) jobInfo(ctx context.Context, key string) (info JobInfo, recorded bool, err error) {
-	full, err := l.config.fullKey(key)
-	if err != nil {
-		return JobInfo{}, false, err
-	}
-	last, now, err := l.lastTick(ctx, full, attemptLimit)
-	if err != nil {
-		return JobInfo{}, false, failed(ctx, "read the latest tick of", key, err)
-	}
-	failure, _, err := l.lastTick(ctx, full+failureSuffix, attemptLimit)
-	if err != nil {
-		return JobInfo{}, false, failed(ctx, "read the latest failure of", key, err)
-	}
-	info = JobInfo{Key: key, LastTick: last}
-	if !last.IsZero() {
-		info.Age = now.Sub(last)
-	}
-	if !failure.Equal(attempted) {
-		info.LastFailure = failure
-	}
-	if supports[store.LeaderReader](l) {
-		holder, err := l.Leader(ctx, key)
-		if err != nil && !errors.Is(err, ErrNotHeld) {
-			return JobInfo{}, false, err
-		}
-		info.Holder = holder.Holder
-	}
-	return info, !last.IsZero() || !failure.IsZero(), nil
+	return jobs, err
 }
 
 // ForgetTick deletes a job's records, such as those of a retired job, or a success that a wrong clock has put into the future.
@@ -282,16 +114,5 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 	if _, err := need[store.TickForgetter](ctx, l, "ForgetTick"); err != nil {
 		return err
 	}
-	full, err := l.config.fullKey(key)
-	if err != nil {
-		return err
-	}
-	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
-		err := l.forgetTick(ctx, record, time.Time{})
-		if err != nil {
-			return failed(ctx, "forget the latest tick of", key, err)
-		}
-	}
-	l.updateIndex(ctx, func(ctx context.Context) { l.redis.UnindexJob(ctx, l.config.prefix, key) })
-	return nil
+	return l.jobRecords(l.config).Forget(ctx, key)
 }

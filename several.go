@@ -96,19 +96,19 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 	var taken []takenLock // the rest of the current batch
 	var failure error
 	for i, key := range keys {
-		if failure == nil && wait && cfg.wait > 0 && clock.Now().Sub(start)-briefAttempt > cfg.wait {
+		if failure == nil && wait && cfg.wait > 0 && clock.Now().Sub(start)-contract.BriefAttempt > cfg.wait {
 			failure = &contract.NoAnswerError{Limit: cfg.wait} // else each further key would get its first attempt
 		}
 		if failure == nil && i%maxBatch == 0 {
 			taken, failure = l.takeAtOnce(ctx, keys[i:min(i+maxBatch, len(keys))], cfg, start, wait)
 		}
-		a := acquisition{l: l, ctx: inner, parent: inner, start: start, scoped: mode == waitEachScoped, among: all}
+		how := approach{wait: wait, parent: inner, start: start, scoped: mode == waitEachScoped, among: all}
 		if len(taken) > 0 {
-			a.taken = &taken[0]
+			how.taken = &taken[0]
 		} else if failure != nil {
-			a.taken = &takenLock{err: failure}
+			how.taken = &takenLock{err: failure}
 		}
-		k, err := a.acquireNext(ctx, key, cfg, wait)
+		k, err := l.acquireNext(ctx, key, cfg, how)
 		if err != nil {
 			l.settleTaken(taken)
 			return nil, all.abandon(all.locks[:i], err)
@@ -134,21 +134,21 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 
 // acquireNext takes one of several locks, under the context of the one before. With WithoutCancel the caller's
 // context does not cancel that, but must still end the wait.
-func (a *acquisition) acquireNext(caller context.Context, key string, cfg *config, wait bool) (*Lock, error) {
-	if cfg.withoutCancel {
-		parent := a.parent
-		ctx, cancel := context.WithCancelCause(caller)
-		defer cancel(nil)
-		defer context.AfterFunc(parent, func() { cancel(context.Cause(parent)) })()
-		a.ctx = context.WithValue(ctx, lockKey{}, LockFrom(parent))
+func (l *Locker) acquireNext(caller context.Context, key string, cfg *config, how approach) (*Lock, error) {
+	parent := how.parent
+	if !cfg.withoutCancel {
+		return l.acquireKey(parent, key, cfg, how)
 	}
-	return a.acquireKey("acquire", key, cfg, wait)
+	ctx, cancel := context.WithCancelCause(caller)
+	defer cancel(nil)
+	defer context.AfterFunc(parent, func() { cancel(context.Cause(parent)) })()
+	return l.acquireKey(context.WithValue(ctx, lockKey{}, LockFrom(parent)), key, cfg, how)
 }
 
 // takeAtOnce takes a batch of locks in one round trip if it can. If it returns neither locks nor an error, they
 // are to be taken one by one.
 func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, start clock.Instant, wait bool) ([]takenLock, error) {
-	if l.redis == nil || len(keys) < 2 || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
+	if !l.roles.Batcher.Batches() || len(keys) < 2 || !cfg.kind.Exclusive() || cfg.replicas > 0 || cfg.ticks() ||
 		ctx.Err() != nil || l.serving.Err() != nil || l.watch.overloaded.Load() {
 		return nil, nil
 	}
@@ -157,8 +157,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	}
 	l.group.Add()
 	defer l.group.Done()
-	a := acquisition{l: l, ctx: ctx, k: &Lock{config: cfg, ttl: cfg.ttl}, start: start, outer: innermostIn(ctx, l.resource)}
-	a.begin(wait)
+	a := l.newAcquisition(ctx, "", cfg, approach{wait: wait, start: start}) // only for the request and its limits
 	sent, primaryChanges := clock.Early(), l.primaryChanges.Load()
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))
 	for i, key := range keys {
@@ -169,7 +168,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	var repeated bool
 	c := call{op: opOther}
 	c.other = func(ctx context.Context) (err error) {
-		tokens, repeated, err = l.redis.AcquireAll(ctx, c.request, leases, cfg.prefix)
+		tokens, repeated, err = l.roles.Batcher.AcquireAll(ctx, c.request, leases, cfg.prefix)
 		return err
 	}
 	a.completeCall(&c, sent)
@@ -305,7 +304,7 @@ const minReleaseBatch = 8
 func (s *Locks) releaseBy(locks []*Lock, release func(*Lock) error, limit time.Duration) error {
 	s.cancel(ErrReleased)
 	errs := make([]error, len(locks))
-	batched := len(locks) >= minReleaseBatch && locks[0].l.redis != nil
+	batched := len(locks) >= minReleaseBatch && locks[0].l.roles.Batcher.Batches()
 	var begun []releasing
 	var wg sync.WaitGroup
 	for i, k := range locks {
@@ -350,7 +349,7 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 	var results []error
 	c := call{op: opOther, caller: batch[0].k.ctx, limit: end.Sub(now) / 2}
 	c.other = func(ctx context.Context) error {
-		results = l.redis.ReleaseAll(ctx, leases)
+		results = l.roles.Batcher.ReleaseAll(ctx, leases)
 		return nil
 	}
 	_, failure := l.run(&c)

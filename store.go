@@ -12,9 +12,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/deadlock"
-	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
-	"github.com/holdfast-go/holdfast/internal/redis/queue"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -81,9 +78,6 @@ func need[T any](ctx context.Context, l *Locker, method string) (s T, err error)
 	}
 	return s, nil
 }
-
-// handsOver reports whether a release gives the lock of key straight to its next waiter. The waiters for other keys poll.
-func (l *Locker) handsOver(key string) bool { return l.redis != nil && keyspace.HasCompanions(key) }
 
 // callSettings are those of a call with a lease of length ttl.
 func (c *config) callSettings(ttl time.Duration) CallSettings {
@@ -208,7 +202,7 @@ var (
 )
 
 // attemptLimit bounds one call to the store.
-const attemptLimit = 5 * time.Second
+const attemptLimit = contract.AttemptLimit
 
 // operation is what a call asks of the store.
 type operation uint8
@@ -235,11 +229,11 @@ type call struct {
 	limit  time.Duration
 	closes bool // Close ends it
 
-	// These need optional interfaces of the store, or one Redis.
-	joins bool         // the caller joins the hand-over queue if this acquisition is refused
-	place *queue.Place // an acquisition is the call of this waiter
-	from  *attachment  // of Attach
-	brief bool         // the lock that is released was held so briefly that a waiter is unlikely
+	// These need optional interfaces or roles of the store.
+	joins bool                // the caller joins the hand-over queue if this acquisition is refused
+	place contract.QueuePlace // an acquisition is the call of this waiter
+	from  *attachment         // of Attach
+	brief bool                // the lock that is released was held so briefly that a waiter is unlikely
 }
 
 // run makes a call and returns within its bounds, whatever the store does.
@@ -273,13 +267,11 @@ func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
 		case c.op == opShare:
 			g, err = l.store.(store.Sharer).Share(ctx, r)
 		case c.op == opRelease && c.brief:
-			err = l.redis.ReleaseBrief(ctx, r.Lease)
+			err = l.roles.Queue.ReleaseBrief(ctx, r.Lease)
 		case c.op == opRelease:
 			err = l.store.Release(ctx, r.Lease)
-		case c.op == opExtend && c.lock.acknowledgement().Replicas > 0:
-			err = l.redis.ExtendAcknowledged(ctx, r.Lease, c.lock.acknowledgement())
 		case c.op == opExtend:
-			err = l.store.Extend(ctx, r.Lease)
+			err = l.store.Extend(c.lock.acknowledgement().In(ctx), r.Lease)
 		case c.op == opRenew:
 			results, _ := l.askRenew(ctx, []Lease{r.Lease}, c.lock.acknowledgement())
 			err = results[0]
@@ -290,7 +282,7 @@ func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
 		case c.place != nil:
 			g, err = c.place.Call(ctx)
 		case c.joins:
-			g, err = l.redis.AcquireBeforeJoin(ctx, r)
+			g, err = l.roles.Queue.AcquireBeforeJoin(ctx, r)
 		default:
 			g, err = l.store.Acquire(ctx, r)
 		}
@@ -300,15 +292,12 @@ func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
 
 // askRenew renews leases. It returns one result for each, and the indexes of those that have more left
 // than their TTL.
-func (l *Locker) askRenew(ctx context.Context, leases []Lease, ack redisstore.Acknowledgement) (results []error, overlong []int) {
+func (l *Locker) askRenew(ctx context.Context, leases []Lease, ack contract.Acknowledgement) (results []error, overlong []int) {
 	err := refusal.Contain(func() error {
-		switch s, measures := l.store.(store.RenewMeasurer); {
-		case ack.Replicas > 0:
-			results, overlong = l.redis.RenewAcknowledged(ctx, leases, ack)
-		case measures:
-			results, overlong = s.RenewAndMeasure(ctx, leases)
-		default:
-			results = l.store.Renew(ctx, leases)
+		if s, ok := l.store.(store.RenewMeasurer); ok {
+			results, overlong = s.RenewAndMeasure(ack.In(ctx), leases)
+		} else {
+			results = l.store.Renew(ack.In(ctx), leases)
 		}
 		if len(results) != len(leases) {
 			return errors.New("store: wrong number of results")
@@ -373,7 +362,7 @@ func (l *Locker) settleLate(c *call, g Grant, err error) {
 // byServer splits things by the servers of their keys, so that one that hangs delays no other's.
 func byServer[T any](l *Locker, all []T, key func(T) string) (parts [][]T) {
 	s, ok := l.store.(store.Sharder)
-	if !ok || l.oneServer() {
+	if !ok || l.roles.OneServer {
 		return [][]T{all}
 	}
 	leases := make([]Lease, len(all))
@@ -396,17 +385,6 @@ func byServer[T any](l *Locker, all []T, key func(T) string) (parts [][]T) {
 		return [][]T{all}
 	}
 	return parts
-}
-
-// oneServer reports whether all keys are known to live on one server, where commands share writes.
-func (l *Locker) oneServer() bool { return l.redis != nil && !l.redis.Adapter.Kind.Sharded() }
-
-// maxReleases is how many releases in the background may be under way at a time, while they are answered.
-func (l *Locker) maxReleases() int {
-	if l.redis != nil && l.redis.Adapter.Wrapper == nil { // commands share a connection, so many may be in flight
-		return 512
-	}
-	return 16
 }
 
 // check returns an error for a call on a nil or zero Locker, or without a context.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/job"
 	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -40,7 +42,7 @@ func (s *Survey) Scan(ctx context.Context) (done float64, err error) {
 		return 0, err
 	}
 	done, err = s.store.Scan(ctx)
-	return done, failed(ctx, "scan the keys with the prefix", s.l.config.prefix, err)
+	return done, fault.Failed(ctx, "scan the keys with the prefix", s.l.config.prefix, err)
 }
 
 // Locks returns the current state of the locks that it finds, at most 50,000, as [Locker.List] does. It also sets
@@ -63,7 +65,7 @@ func (s *Survey) Locks(ctx context.Context) (locks []LockInfo, err error) {
 		info.Holders[0].Leads = info.Holders[0].Leads || leaders[state.Key]
 		locks = append(locks, info)
 	}
-	return locks, failed(ctx, "find the locks with the prefix", s.l.config.prefix, err)
+	return locks, fault.Failed(ctx, "find the locks with the prefix", s.l.config.prefix, err)
 }
 
 // Deadlocks is [Locker.Deadlocks] among the result of [Survey.Locks].
@@ -78,7 +80,7 @@ func (s *Survey) Deadlocks(ctx context.Context, locks []LockInfo) ([][]DeadlockW
 		}
 	}
 	found, err := s.store.Deadlocks(ctx, keys)
-	return deadlockWaits(found), failed(ctx, "look for deadlocks", s.l.config.prefix, err)
+	return deadlockWaits(found), fault.Failed(ctx, "look for deadlocks", s.l.config.prefix, err)
 }
 
 // Jobs is [Locker.Jobs] for the jobs that the Survey finds, or for those with these keys. locks is the result of
@@ -87,30 +89,11 @@ func (s *Survey) Jobs(ctx context.Context, locks []LockInfo, keys ...string) ([]
 	if err := s.l.check(ctx); err != nil {
 		return nil, err
 	}
-	tickHolders := make(map[string]string)
+	q := job.Query{Keys: keys, ListTicks: s.store.Ticks}
 	for _, info := range locks {
-		addTickHolder(tickHolders, info)
+		q.AddLock(info.Key, info.Owner)
 	}
-	return s.l.jobs(ctx, keys, tickHolders, s.store.Ticks)
-}
-
-// indexTimeout is short because a job waits for it, and on a Cluster the index may be on a server that hangs.
-const indexTimeout = time.Second
-
-// index lets surveys find the job for as long as its record is kept.
-func (j *job) index(ctx context.Context, keep time.Duration) {
-	j.l.updateIndex(ctx, func(ctx context.Context) { j.l.redis.IndexJob(ctx, j.cfg.prefix, j.key, keep) })
-}
-
-// updateIndex calls update if the store has an index of jobs. After a failure a scan still finds the job.
-func (l *Locker) updateIndex(ctx context.Context, update func(context.Context)) {
-	if l.redis == nil {
-		return
-	}
-	_, _ = l.run(&call{op: opOther, caller: ctx, limit: indexTimeout, other: func(ctx context.Context) error {
-		update(ctx)
-		return nil
-	}})
+	return s.l.jobs(ctx, q)
 }
 
 // attendance is whether a Locker answers the surveys of others. It does while a lock has been held for subscribeAfter.
@@ -121,12 +104,12 @@ type attendance struct {
 
 // attendSurveys keeps the attendance up to date; l.mu is held.
 func (l *Locker) attendSurveys(now clock.Instant) {
-	a, surveyor := &l.watch.attendance, l.redis
+	a, surveyor := &l.watch.attendance, l.roles.Directory
 	if a.lock != nil && !a.lock.held() {
 		surveyor.Attend(false)
 		a.lock = nil
 	}
-	if surveyor == nil || a.lock != nil || now < a.searchAt {
+	if a.lock != nil || now < a.searchAt {
 		return
 	}
 	a.searchAt = now.Add(subscribeAfter / 4) // there may be many to look through

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -15,36 +15,20 @@ import (
 
 // This file draws tokens from a [fencing.Source].
 
-const retryingToken = "no fencing token could be drawn; retrying until the wait ends"
-
-// tokenError is the error of an acquisition that got its lock, but no token.
-type tokenError struct{ error }
-
-func (e *tokenError) Unwrap() error { return e.error }
-
-// tokenMayCome reports whether err is a failure to draw a token that a retry may heal.
-func tokenMayCome(err error) bool {
-	failure, ok := errors.AsType[*tokenError](err)
-	return ok && !isFinal(failure)
-}
-
-// tokenPause returns the pause after the nth such failure.
-func tokenPause(n int) time.Duration { return schedule.Backoff(n, briefWait, time.Second) }
-
 // retryToken reports whether to acquire again after the nth try was abandoned with err. It first waits for the release
 // of that try's lock, and pauses. To keep the lock instead would use up its maximum hold, and block processes whose source works.
 func (a *acquisition) retryToken(n int, err error, settled <-chan struct{}) bool {
-	if a.end == 0 || a.drawsOnce || !tokenMayCome(err) || a.timeIsUp() || a.barred() {
+	if a.end == 0 || a.retries != retryAll || !fault.TokenMayCome(err) || a.timeIsUp() || a.barred() {
 		return false
 	}
 	if n == 1 {
-		a.l.warnings.warn(a.k, retryingToken, err)
+		a.l.warnings.warn(a.k, fault.RetryingToken, err)
 	}
 	ctx, _, done := a.waitContext()
 	defer done()
 	select {
 	case <-settled:
-		return bound.Sleep(ctx, tokenPause(n))
+		return bound.Sleep(ctx, fault.TokenPause(n))
 	case <-ctx.Done():
 		return false
 	}
@@ -82,7 +66,7 @@ func (a *acquisition) drawToken() error {
 		err = l.confirmDrawn(ctx, k)
 	}
 	if err != nil {
-		err = &tokenError{err}
+		err = fault.NoToken(err)
 		k.cancel(err)
 		a.unknown, a.lastSeen.Failure = true, err
 		return err
@@ -114,7 +98,7 @@ func (l *Locker) confirmDrawn(ctx context.Context, k *Lock) error {
 		if lost, ok := errors.AsType[*LostError](err); ok { // nobody has held it yet, so for the caller nothing is lost
 			return fmt.Errorf("the lock had ended before its token was drawn: %v", lost) //nolint:errorlint // not wrapped
 		}
-		if isFinal(err) || n == confirmTries {
+		if fault.IsFinal(err) || n == confirmTries {
 			return fmt.Errorf("after the token was drawn: %w", err)
 		}
 		bound.Sleep(ctx, schedule.Pause(n))

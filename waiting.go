@@ -9,8 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/queue"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/turns"
@@ -31,13 +30,13 @@ const (
 
 func (a *acquisition) queueKind() queueKind {
 	switch {
-	case a.follower != nil:
+	case a.place != nil:
 		return leaderFeed
 	case supports[store.Awaiter](a.l):
 		return storeQueue
 	case a.k.config.polls():
 		return noQueue
-	case a.l.handsOver(a.k.key):
+	case a.l.roles.Queue.HandsOver(a.k.key):
 		return handOverQueue
 	}
 	return localQueue
@@ -47,7 +46,7 @@ func (a *acquisition) queueKind() queueKind {
 func (a *acquisition) waitForLock() (err error) {
 	l, key, kind := a.l, a.k.key, a.queueKind()
 	joins := kind == handOverQueue && !a.isBrief(clock.Early()) // else there may be time for one attempt only
-	contended := (joins && l.redis.Queue.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
+	contended := (joins && l.roles.Queue.Contended(key)) || (kind == localQueue && l.turns.Contended(key))
 	if !contended {
 		if err = a.makeAttempt(call{joins: joins}); !a.keepsWaiting(err) {
 			return err
@@ -97,12 +96,12 @@ func (a *acquisition) waitForLock() (err error) {
 // othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves
 // or share it.
 func (a *acquisition) othersQueue() (busy bool) {
-	if !a.l.handsOver(a.k.key) {
+	if !a.l.roles.Queue.HandsOver(a.k.key) {
 		return false
 	}
 	limit := min(attemptLimit, a.timeLeft(clock.Now(), false))
 	_, err := a.l.run(&call{op: opOther, caller: a.ctx, stop: a.ctx.Done(), limit: limit, closes: true, other: func(ctx context.Context) error {
-		busy = a.l.redis.BusyQueue(ctx, a.k.key)
+		busy = a.l.roles.Queue.BusyQueue(ctx, a.k.key)
 		return nil
 	}})
 	return err == nil && busy
@@ -130,12 +129,11 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	switch kind {
 	case handOverQueue:
 		a.queued = true
-		return l.redis.Queue.Join(queue.Waiter{
-			Lease: a.k.lease(), MaxWaiters: cfg.maxWaiters, Terms: cfg.Terms, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
-			Entry: queue.Entry{Fencing: cfg.fencing, ClockFloor: cfg.counterExpires, Holds: redisstore.Holds(holds)},
+		return l.roles.Queue.Join(contract.Waiter{
+			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 		})
 	case leaderFeed:
-		return a.follower
+		return a.place
 	case storeQueue:
 		a.queued = true
 		return &storePlace{store: l.store.(store.Awaiter), k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
@@ -149,7 +147,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 
 // tryFrom makes the attempt of a waiter. After a hand-over there is nothing to ask.
 func (a *acquisition) tryFrom(p contract.Place) error {
-	atServer, _ := p.(*queue.Place)
+	atServer, _ := p.(contract.QueuePlace)
 	if atServer != nil {
 		a.primaryChanges = a.l.primaryChanges.Load()
 		if g, sent, ok := atServer.Handed(); ok {
@@ -162,10 +160,10 @@ func (a *acquisition) tryFrom(p contract.Place) error {
 // keepsWaiting reports whether the wait goes on after an attempt.
 func (a *acquisition) keepsWaiting(err error) bool {
 	held, refused := errors.AsType[*HeldError](err)
-	if err == nil || (refused && held.Full) || (!refused && a.failFast) {
+	if err == nil || (refused && held.Full) || (!refused && a.retries == retryNothing) {
 		return false
 	}
-	return !a.timeIsUp() && !errors.Is(err, errWaitOver) && !isFinal(err) && !a.barred()
+	return !a.timeIsUp() && !errors.Is(err, errWaitOver) && !fault.IsFinal(err) && !a.barred()
 }
 
 // waitContext returns the context that ends the waits of this acquisition.
@@ -211,7 +209,7 @@ func (a *acquisition) mergeLastSeen(n contract.LastSeen, err error) {
 		a.lastSeen.Record(err)
 		a.queued = false
 		return
-	case isFinal(err):
+	case fault.IsFinal(err):
 		a.lastSeen.Record(err)
 		return
 	case a.lastSeen.Failure != nil && n.Since <= a.lastSeen.FailedAt: // what the queue has heard is older
@@ -265,7 +263,7 @@ func (p *storePlace) Await(ctx context.Context, last error) error {
 	start := clock.Now()
 	err := p.await(ctx)
 	p.request.Attempt++
-	if held, ok := errors.AsType[*HeldError](err); ok && held.Full || isFinal(err) {
+	if held, ok := errors.AsType[*HeldError](err); ok && held.Full || fault.IsFinal(err) {
 		return err
 	}
 	if p.quick++; clock.Now().Sub(start) >= schedule.FirstPause {
@@ -298,7 +296,7 @@ func (p *storePlace) await(wait context.Context) error {
 	})
 	select {
 	case err := <-answer:
-		if ctx.Err() == nil || isFinal(err) {
+		if ctx.Err() == nil || fault.IsFinal(err) {
 			return err
 		}
 	case <-wait.Done():

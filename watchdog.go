@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/notify"
-	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -111,9 +111,7 @@ func (l *Locker) watchOnce() (sleep time.Duration, more bool) {
 		d.byOwner = nil
 	}
 	d.running, d.idle = !none || !d.idle && l.open.Err() == nil, none
-	if l.redis != nil {
-		l.redis.Holding(!none)
-	}
+	l.roles.Keeper.Holding(!none)
 	sleep, more = d.next.Sub(now), d.running
 	l.mu.Unlock()
 	for _, k := range lost {
@@ -182,7 +180,7 @@ type renewing struct {
 
 // callLimit is how many renewals may be under way at once; l.mu is held.
 func (l *Locker) callLimit() int {
-	if l.oneServer() {
+	if l.roles.OneServer {
 		return maxCalls
 	}
 	return maxCalls + callsPerBatch*(l.watch.expiries.Len()/maxBatch)
@@ -240,7 +238,7 @@ func (d *watchdog) maySend(k *Lock, now clock.Instant) bool {
 
 // renewAll sends one batch, in a call for each server and each number of replicas that must acknowledge it.
 func (l *Locker) renewAll(batch []renewing) {
-	byAck := make(map[redisstore.Acknowledgement][]renewing, 1)
+	byAck := make(map[contract.Acknowledgement][]renewing, 1)
 	for _, r := range batch {
 		ack := r.k.acknowledgement()
 		byAck[ack] = append(byAck[ack], r)
@@ -357,7 +355,7 @@ func (l *Locker) retryRenewal(k *Lock, now clock.Instant, share float64, err err
 	k.extraForWrite().renewalErr = contract.MoreInformative(k.extraForRead().renewalErr, err)
 	pause := schedule.Jitter(int(k.tries), k.renewEvery()/8+1, k.renewEvery()/2+1, share)
 	l.renewBy(k, now.Add(max(min(pause, k.validUntil().Sub(now)/2), minRenewal)))
-	k.observeRenewal(now, opaqueContext(err))
+	k.observeRenewal(now, fault.OpaqueContext(err))
 }
 
 func (k *Lock) renewEvery() time.Duration { return k.config.renewalOf(k.ttl) }
@@ -409,12 +407,12 @@ const subscribeAfter = 500 * time.Millisecond
 
 // listenForBreaks keeps a subscription while a lock is held for long; l.mu is held.
 func (l *Locker) listenForBreaks(now clock.Instant) {
-	d, listener := &l.watch, l.redis
+	d, listener := &l.watch, l.roles.Keeper
 	if d.listensFor != nil && !d.listensFor.held() {
 		listener.Unsubscribe(d.channel)
 		d.listensFor, d.channel = nil, ""
 	}
-	if listener == nil || d.listensFor != nil || now < d.searchAt {
+	if d.listensFor != nil || now < d.searchAt {
 		return
 	}
 	d.searchAt = now.Add(subscribeAfter / 4) // there may be many to look through
@@ -481,7 +479,7 @@ func (l *Locker) verify(locks []*Lock) {
 				leases[i] = Lease{Key: k.key, Owner: k.owner, Kind: k.kind(), TTL: max(k.validUntil().Sub(now), time.Millisecond)}
 			}
 			ctx, cancel := context.WithTimeout(l.open, attemptLimit)
-			results, _ := l.askRenew(ctx, leases, redisstore.Acknowledgement{})
+			results, _ := l.askRenew(ctx, leases, contract.Acknowledgement{})
 			cancel()
 			for i, err := range results {
 				l.loseIfTold(batch[i], leases[i], err)

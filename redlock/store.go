@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/group"
@@ -135,8 +137,10 @@ func (s *quorumStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 	return holdfast.Guarantees{Tokens: holdfast.TokensQuorum, Failover: holdfast.KeptInFailover}
 }
 
-// KeepsCompanions says that counters and groups of holders have keys beside their locks.
-func (s *quorumStore) KeepsCompanions() {}
+// Roles says that counters and groups of holders have keys beside their locks.
+func (s *quorumStore) Roles() contract.Roles {
+	return contract.Roles{HasCompanions: keyspace.HasCompanions}
+}
 
 // SettlesAcquires says that what a failed attempt has taken is given back here.
 func (s *quorumStore) SettlesAcquires() {}

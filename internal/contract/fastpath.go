@@ -40,26 +40,3 @@ func HeartbeatEvery(ttl time.Duration) time.Duration {
 	const defaultTTL, longest = 30 * time.Second, 30 * time.Second
 	return min(max((ttl-defaultTTL)/10, LeaderHeartbeat), ttl/4, longest)
 }
-
-type holdsKey struct{}
-
-// WithHolds returns a context for [store.Awaiter.Await] that carries the keys of the locks which the waiter holds.
-func WithHolds(ctx context.Context, keys []string) context.Context {
-	if len(keys) == 0 {
-		return ctx
-	}
-	return context.WithValue(ctx, holdsKey{}, keys)
-}
-
-// HoldsFrom returns the keys given to [WithHolds].
-func HoldsFrom(ctx context.Context) []string {
-	keys, _ := ctx.Value(holdsKey{}).([]string)
-	return keys
-}
-
-// CompanionKeeper is a store that keeps tokens and groups of holders in further Redis keys, which must be in the hash
-// slot of their lock. The Locker refuses those features for a key whose braces make that impossible.
-type CompanionKeeper interface {
-	// KeepsCompanions only marks the store. It is never called.
-	KeepsCompanions()
-}

@@ -70,7 +70,7 @@ type followers struct {
 func leadChannel(key string) string { return channelPrefix + "{" + keyspace.Tag(key) + "}:lead:" + key }
 
 // Follow begins to follow the lock of key. Close must end that.
-func (s *Store) Follow(key string) *Follower {
+func (s *Store) Follow(key string) contract.Follower {
 	f := &Follower{s: s, key: key, channel: leadChannel(key), changed: make(chan struct{}, 1), heartbeat: make(chan time.Duration, 1), stale: true}
 	s.followers.mu.Lock()
 	defer s.followers.mu.Unlock()
@@ -89,6 +89,9 @@ func (f *Follower) Close() {
 	}
 	f.s.listener.Leave(f.channel)
 }
+
+// Place keeps a candidate out of the queue, whose heartbeats would never end.
+func (f *Follower) Place() contract.Place { return f }
 
 // Await is AwaitChange for a candidate, whose last attempt has ended with last. It returns why ctx has ended.
 func (f *Follower) Await(ctx context.Context, last error) error {
@@ -214,9 +217,28 @@ func (f *Follower) dropHeartbeat() {
 	}
 }
 
-// PublishHeartbeat checks that a leader still holds its lock, and if so notifies its followers, in one command.
+// PublishHeartbeats notifies the followers of the new leader, and then keeps checking its key and telling them
+// that it is held, so that they need not poll. It returns when ctx is canceled or the key is no longer the leader's.
+func (s *Store) PublishHeartbeats(ctx context.Context, l store.Lease) error {
+	// Stopping does not cancel a command in flight, which would cost its connection.
+	first, cancel := context.WithTimeout(s.ctx, contract.AttemptLimit)
+	s.PublishChange(first, l.Key, l.Owner)
+	cancel()
+	every := contract.HeartbeatEvery(l.TTL)
+	for pause := min(every, contract.LeaderHeartbeat); bound.Sleep(ctx, pause); pause = every {
+		call, cancel := context.WithTimeout(s.ctx, contract.AttemptLimit)
+		err := s.publishHeartbeat(call, l)
+		cancel()
+		if errors.Is(err, store.ErrLost) {
+			return err
+		}
+	}
+	return nil
+}
+
+// publishHeartbeat checks that a leader still holds its lock, and if so notifies its followers, in one command.
 // It returns a [*store.LostError] if the lock is not the leader's.
-func (s *Store) PublishHeartbeat(ctx context.Context, l store.Lease) error {
+func (s *Store) publishHeartbeat(ctx context.Context, l store.Lease) error {
 	return refusal.Contain(func() error {
 		// It goes the way of renewals, so that its reply can be trusted like theirs after a failover.
 		sent := clock.Early()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
@@ -22,6 +23,9 @@ func (s *Store) Renew(ctx context.Context, leases []store.Lease) []error {
 // knows nothing of the others: so a loss is believed only of a script's first key. The others are
 // asked for again, each alone.
 func (s *Store) RenewAndMeasure(ctx context.Context, leases []store.Lease) (results []error, overlong []int) {
+	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
+		return s.renewAcknowledged(ctx, leases, ack)
+	}
 	r := s.renew(ctx, s.renewals, leases)
 	return r.results, r.overlong
 }
@@ -88,6 +92,9 @@ func (s *Store) renewed(reply any, err error) (overlong bool, _ error) {
 
 // Extend sets what is left of the lease.
 func (s *Store) Extend(ctx context.Context, l store.Lease) error {
+	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
+		return s.extendAcknowledged(ctx, l, ack)
+	}
 	sent := clock.Early()
 	return s.failover.UnlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
 }

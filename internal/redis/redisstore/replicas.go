@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
@@ -15,14 +15,8 @@ import (
 
 // This file has the renewals that count only when replicas have acknowledged them.
 
-// Acknowledgement says how many replicas must acknowledge a write, and how long to wait for them.
-type Acknowledgement struct {
-	Replicas int
-	Limit    time.Duration
-}
-
-// RenewAcknowledged is RenewAndMeasure for leases of one server. It sends one WAIT for all.
-func (s *Store) RenewAcknowledged(ctx context.Context, leases []store.Lease, ack Acknowledgement) (results []error, overlong []int) {
+// renewAcknowledged is RenewAndMeasure for leases of one server. It sends one WAIT for all.
+func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack contract.Acknowledgement) (results []error, overlong []int) {
 	r, err := s.acknowledge(ctx, ack, func(conn wire.Pinned) renewal { return s.renew(ctx, conn, leases) })
 	if r.results == nil {
 		r.results = make([]error, len(leases))
@@ -30,7 +24,7 @@ func (s *Store) RenewAcknowledged(ctx context.Context, leases []store.Lease, ack
 	for i, result := range r.results {
 		switch {
 		case len(leases) > 1 && refusal.Redirected(result): // retry it alone, so that the connection follows the redirect
-			alone, _ := s.RenewAcknowledged(ctx, leases[i:i+1], ack)
+			alone, _ := s.renewAcknowledged(ctx, leases[i:i+1], ack)
 			r.results[i] = alone[0]
 		case result == nil:
 			r.results[i] = err
@@ -39,8 +33,8 @@ func (s *Store) RenewAcknowledged(ctx context.Context, leases []store.Lease, ack
 	return r.results, r.overlong
 }
 
-// ExtendAcknowledged is RenewAcknowledged for Extend.
-func (s *Store) ExtendAcknowledged(ctx context.Context, l store.Lease, ack Acknowledgement) error {
+// extendAcknowledged is renewAcknowledged for Extend.
+func (s *Store) extendAcknowledged(ctx context.Context, l store.Lease, ack contract.Acknowledgement) error {
 	sent := clock.Early()
 	r, err := s.acknowledge(ctx, ack, func(conn wire.Pinned) renewal {
 		return renewal{results: []error{s.extend(ctx, conn, l)}}
@@ -50,7 +44,7 @@ func (s *Store) ExtendAcknowledged(ctx context.Context, l store.Lease, ack Ackno
 
 // acknowledge calls write on one connection. If that has renewed a lease, it waits for the replicas, and returns an
 // error unless enough have acknowledged it.
-func (s *Store) acknowledge(ctx context.Context, ack Acknowledgement, write func(wire.Pinned) renewal) (renewal, error) {
+func (s *Store) acknowledge(ctx context.Context, ack contract.Acknowledgement, write func(wire.Pinned) renewal) (renewal, error) {
 	s.group.Add()
 	return bound.Call(ctx, func() (r renewal, err error) {
 		defer s.group.Done()

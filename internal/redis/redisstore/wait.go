@@ -21,9 +21,6 @@ const (
 	batchWeight  = 9
 )
 
-// KeepsCompanions implements [contract.CompanionKeeper].
-func (s *Store) KeepsCompanions() {}
-
 // BusyQueue reports whether callers without WithoutQueue hand the lock of key over among themselves, so that
 // polling would never find it free. It returns false if it cannot tell.
 func (s *Store) BusyQueue(ctx context.Context, key string) bool {

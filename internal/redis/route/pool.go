@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -112,7 +113,7 @@ func (p *pool) guarded(ctx context.Context, through wire.Sender, cmds []wire.Com
 		}
 		doubtful := func(i int) bool {
 			confirmsOwner := cmds[i].Once && replies[i].Int() == 1 // a release or an Extend has found its lock, on whichever primary
-			return !confirmsOwner && !wire.IsRepetition(ctx)
+			return !confirmsOwner && !contract.IsRepetition(ctx)
 		}
 		verify(replies, doubtful, func() error { return p.identify(ctx) })
 		return replies

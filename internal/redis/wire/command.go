@@ -84,16 +84,6 @@ func (c Command) FirstKey() string {
 	return key
 }
 
-type repetitionKey struct{}
-
-// AsRepetition returns a context for commands that repeat one which was answered. Nobody relies on their replies.
-func AsRepetition(ctx context.Context) context.Context {
-	return context.WithValue(ctx, repetitionKey{}, true)
-}
-
-// IsRepetition reports whether ctx comes from [AsRepetition].
-func IsRepetition(ctx context.Context) bool { return ctx.Value(repetitionKey{}) != nil }
-
 // Sender sends commands. Unless its source says otherwise, its methods return when ctx is canceled; a command may
 // then have run, or may yet.
 type Sender interface {

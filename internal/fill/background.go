@@ -1,4 +1,4 @@
-package holdfast
+package fill
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/fault"
 )
 
 // minOvertime is how long a computation may keep running after its caller has left. It is limited so that a
@@ -26,7 +27,7 @@ type computation[T any] struct {
 
 // computeInBackground is computeUnder on another goroutine, which keeps running if the caller leaves. Otherwise a
 // computation that takes longer than its caller has left would never finish.
-func (f *fill[T]) computeInBackground(caller context.Context, k *Lock) (value T, err error) {
+func (f *fill[T]) computeInBackground(caller context.Context, k Lock) (value T, err error) {
 	ctx, cancel := context.WithCancelCause(k.Context())
 	done := make(chan computation[T], 1)
 	go func() { // ends with compute, whose context Close cancels
@@ -53,13 +54,13 @@ func (f *fill[T]) computeInBackground(caller context.Context, k *Lock) (value T,
 		return c.value, c.err
 	case <-caller.Done():
 		f.retain()
-		f.l.group.Start(func() { f.awaitAbandoned(k, done, cancel) }) // ends with compute
-		return value, fmt.Errorf("holdfast: fill %q: %w", f.key, bound.Err(caller))
+		f.engine.Group().Start(func() { f.awaitAbandoned(k, done, cancel) }) // ends with compute
+		return value, fmt.Errorf("holdfast: fill %q: %w", f.Key, bound.Err(caller))
 	}
 }
 
 // awaitAbandoned waits for a computation whose caller has left, and cancels it after its overtime.
-func (f *fill[T]) awaitAbandoned(k *Lock, done <-chan computation[T], cancel context.CancelCauseFunc) {
+func (f *fill[T]) awaitAbandoned(k Lock, done <-chan computation[T], cancel context.CancelCauseFunc) {
 	defer f.leave()
 	overtime := minOvertime << min(f.local.doublings.Load(), 10)
 	select {
@@ -71,18 +72,16 @@ func (f *fill[T]) awaitAbandoned(k *Lock, done <-chan computation[T], cancel con
 	f.local.doublings.Add(1)
 	f.retain()
 	time.AfterFunc(time.Minute, f.leave) // nobody may be waiting now, and the next caller needs the count
-	cancel(fmt.Errorf("holdfast: fill %q: not finished %v after its caller has left: %w", f.key, overtime, context.DeadlineExceeded))
+	cancel(fmt.Errorf("holdfast: fill %q: not finished %v after its caller has left: %w", f.Key, overtime, context.DeadlineExceeded))
 	f.logFailure(k, <-done)
 }
 
 // logFailure logs how a computation has ended, unless it has succeeded or was ended by Close.
-func (f *fill[T]) logFailure(k *Lock, c computation[T]) {
+func (f *fill[T]) logFailure(k Lock, c computation[T]) {
 	switch {
 	case c.panicked != nil:
-		f.cfg.guard(f.key, func() {
-			f.cfg.log().Warn("holdfast: the computation of Fill panicked", "key", f.key, "panic", c.panicked, "stack", string(c.stack))
-		})
-	case c.err != nil && !errors.Is(c.err, ErrClosed):
-		f.l.warnings.warn(k, "the computation of Fill failed after its caller had left", c.err)
+		f.engine.LogPanic(c.panicked, c.stack)
+	case c.err != nil && !errors.Is(c.err, fault.ErrClosed):
+		k.Warn("the computation of Fill failed after its caller had left", c.err)
 	}
 }

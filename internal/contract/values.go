@@ -1,0 +1,56 @@
+package contract
+
+import (
+	"context"
+	"time"
+)
+
+// This file has what the Locker tells a store in the context of a call. That also passes through a store that wraps another.
+
+type holdsKey struct{}
+
+// WithHolds returns a context for [store.Awaiter.Await] that carries the keys of the locks which the waiter holds.
+func WithHolds(ctx context.Context, keys []string) context.Context {
+	if len(keys) == 0 {
+		return ctx
+	}
+	return context.WithValue(ctx, holdsKey{}, keys)
+}
+
+// HoldsFrom returns the keys given to [WithHolds].
+func HoldsFrom(ctx context.Context) []string {
+	keys, _ := ctx.Value(holdsKey{}).([]string)
+	return keys
+}
+
+type repetitionKey struct{}
+
+// AsRepetition returns a context for commands that repeat one which was answered. Nobody relies on their replies.
+func AsRepetition(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repetitionKey{}, true)
+}
+
+// IsRepetition reports whether ctx comes from [AsRepetition].
+func IsRepetition(ctx context.Context) bool { return ctx.Value(repetitionKey{}) != nil }
+
+// Acknowledgement says how many replicas must acknowledge a write, and how long to wait for them.
+type Acknowledgement struct {
+	Replicas int
+	Limit    time.Duration
+}
+
+type acknowledgementKey struct{}
+
+// In returns a context for renewals and Extend that count only with the acknowledgement.
+func (ack Acknowledgement) In(ctx context.Context) context.Context {
+	if ack.Replicas == 0 {
+		return ctx
+	}
+	return context.WithValue(ctx, acknowledgementKey{}, ack)
+}
+
+// AcknowledgementFrom returns the one of [Acknowledgement.In].
+func AcknowledgementFrom(ctx context.Context) (ack Acknowledgement, ok bool) {
+	ack, ok = ctx.Value(acknowledgementKey{}).(Acknowledgement)
+	return ack, ok
+}

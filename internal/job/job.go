@@ -1,0 +1,86 @@
+// Package job runs a scheduled job once for each tick, however many replicas call it. It is a user of the engine, which it
+// knows as an [Engine] and a [Locker]. Package holdfast has the exported names and their documentation.
+package job
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// Call has the key and the options of one call of [Do].
+type Call struct {
+	Key, FullKey string // without and with the prefix
+
+	// Exactly one of these is set.
+	Schedule Schedule
+	Every    time.Duration
+	ForTick  time.Time
+
+	Wait    time.Duration  // of WithWait
+	Fencing bool           // the store draws tokens
+	Source  fencing.Source // this does; may be nil
+}
+
+// Engine takes the locks of one [Call] with its options, and reports to its log and its observers.
+type Engine interface {
+	Acquire(ctx context.Context, r Request) (Lock, error)
+
+	// WaitContext returns a context that is canceled with ctx, at end, by done, or by the end of the Locker. Its cause is
+	// then ErrClosed.
+	WaitContext(ctx context.Context, end clock.Instant) (waits context.Context, done func())
+
+	// Refused reports a call that has ended before it could ask for the function's lock.
+	Refused(ctx context.Context, start clock.Instant, err error)
+
+	// Checked reports what the call has found in the job's record, or left there.
+	Checked(ctx context.Context, lastSuccess time.Time)
+
+	// Warn reports what is wrong with a tick. Of those that are OffSchedule, it reports the first for each job.
+	Warn(w Warning)
+
+	// LogFailure logs an error that is retried.
+	LogFailure(text string, err error)
+}
+
+// Request asks for one lock.
+type Request struct {
+	Purpose Purpose
+	Key     string        // without the prefix
+	Start   clock.Instant // from when WithWait counts; 0: now
+
+	// For RunUnderTickKey.
+	End    clock.Instant  // until when a failing store is retried; 0: it is not
+	Tokens fencing.Source // nil: the lock has none
+}
+
+// Purpose is what a lock is for, which decides which of the call's options apply.
+type Purpose uint8
+
+// The purposes. Observers see only the locks that the function runs under.
+const (
+	RunUnderJobKey  Purpose = iota // it waits within WithWait, but does not retry the source of tokens
+	RunUnderTickKey                // it waits for no holder
+	ClaimTick                      // it waits within WithWait, and has no token
+	DrawToken                      // it waits briefly, and is released at once
+)
+
+// Lock is a lock that is held.
+type Lock interface {
+	// Run runs fn and releases the lock, as holdfast.Locker.Do does.
+	Run(fn func(context.Context) error) error
+	Release() error
+	Token() fencing.Token
+}
+
+// Warning is holdfast.JobWarning.
+type Warning struct {
+	Key         string
+	Tick        time.Time
+	Text        string
+	Details     []slog.Attr
+	OffSchedule bool
+}

@@ -1,0 +1,108 @@
+package job
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// What follows a job's key in the keys that belong to it.
+const (
+	tickInfix       = ":tick:"              // and the time: the lock of a tick
+	tokenLockSuffix = tickInfix + "token"   // see jobTokens
+	ownRecordSuffix = tickInfix + "planned" // see job.record
+
+	// failureSuffix names the record of the latest failure. It ends as the one above, which older releases do not
+	// list as a job.
+	failureSuffix = tickInfix + "failed" + ownRecordSuffix
+)
+
+// Records reads and writes what a store remembers of the jobs with one prefix.
+type Records struct {
+	Locker    Locker
+	Store     store.Store // with the optional interfaces for ticks that a method needs
+	Directory contract.Directory
+	Prefix    string
+}
+
+// Locker is what [Records] need of the engine.
+type Locker interface {
+	// FullKey checks a key, and returns it with the prefix.
+	FullKey(key string) (string, error)
+
+	// Call runs one call to the store, with the values of ctx. It returns within limit, or when stop is closed, which may be
+	// nil. What fn writes may be read only after a success.
+	Call(ctx context.Context, stop <-chan struct{}, limit time.Duration, fn func(context.Context) error) error
+
+	// Leader tells who holds key.
+	Leader(ctx context.Context, key string) (store.Leader, error)
+}
+
+// supports reports whether a store has the optional interface T.
+func supports[T any](s store.Store) bool {
+	_, ok := s.(T)
+	return ok
+}
+
+// recordOnce makes one call of [store.TickStore.RecordTick].
+func (r Records) recordOnce(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
+	return r.Locker.Call(ctx, nil, contract.ReleaseLimit/3, func(ctx context.Context) error {
+		return r.Store.(store.TickStore).RecordTick(ctx, key, tick, keep)
+	})
+}
+
+// lastTick makes one call of [store.TickStore.LastTick].
+func (r Records) lastTick(ctx context.Context, key string, limit time.Duration) (time.Time, time.Time, error) {
+	var last, now time.Time
+	err := r.Locker.Call(ctx, ctx.Done(), limit, func(ctx context.Context) (err error) {
+		last, now, err = r.Store.(store.TickStore).LastTick(ctx, key)
+		return err
+	})
+	if err != nil {
+		return time.Time{}, time.Time{}, err
+	}
+	return last, now, nil
+}
+
+// forgetTick makes one call of [store.TickForgetter.ForgetTick].
+func (r Records) forgetTick(ctx context.Context, key string, from time.Time) error {
+	err := r.Locker.Call(ctx, ctx.Done(), contract.AttemptLimit, func(ctx context.Context) error {
+		return r.Store.(store.TickForgetter).ForgetTick(ctx, key, from)
+	})
+	return err
+}
+
+// Forget deletes all records of a job.
+func (r Records) Forget(ctx context.Context, key string) error {
+	full, err := r.Locker.FullKey(key)
+	if err != nil {
+		return err
+	}
+	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
+		err := r.forgetTick(ctx, record, time.Time{})
+		if err != nil {
+			return fault.Failed(ctx, "forget the latest tick of", key, err)
+		}
+	}
+	r.updateIndex(ctx, func(ctx context.Context) { r.Directory.UnindexJob(ctx, r.Prefix, key) })
+	return nil
+}
+
+// indexTimeout is short because a job waits for it, and on a Cluster the index may be on a server that hangs.
+const indexTimeout = time.Second
+
+// index lets surveys find the job for as long as its record is kept.
+func (r Records) index(ctx context.Context, key string, keep time.Duration) {
+	r.updateIndex(ctx, func(ctx context.Context) { r.Directory.IndexJob(ctx, r.Prefix, key, keep) })
+}
+
+// updateIndex calls update. After a failure a scan still finds the job.
+func (r Records) updateIndex(ctx context.Context, update func(context.Context)) {
+	_ = r.Locker.Call(ctx, nil, indexTimeout, func(ctx context.Context) error {
+		update(ctx)
+		return nil
+	})
+}

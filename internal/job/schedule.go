@@ -1,0 +1,106 @@
+package job
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+)
+
+// Schedule is holdfast.Schedule.
+type Schedule interface {
+	Next(t time.Time) time.Time
+}
+
+// CheckSchedule refuses a schedule that replicas cannot agree on.
+func CheckSchedule(s Schedule) error {
+	_, err := plannedAt(s, time.Now())
+	return err
+}
+
+// maxEarly is how far a timer may be ahead of the server's clock.
+const maxEarly = 30 * time.Second
+
+// plannedAt returns the tick of a call at now, or the zero time if that is before the first planned time.
+func plannedAt(s Schedule, now time.Time) (time.Time, error) {
+	latest, err := latestPlanned(s, now)
+	if err != nil {
+		return time.Time{}, err
+	}
+	coming, err := nextPlanned(s, cmp.Or(latest, now))
+	switch {
+	case err != nil:
+		return time.Time{}, err
+	case latest.IsZero() && coming.IsZero():
+		return time.Time{}, contract.Invalid("OnSchedule: the schedule never fires")
+	case coming.IsZero():
+		return latest, nil
+	}
+	early := maxEarly
+	if !latest.IsZero() {
+		interval := coming.Sub(latest)
+		if interval < contract.MinTTL {
+			return time.Time{}, contract.Invalid("OnSchedule: the planned times are %v apart: must be at least %v", interval, contract.MinTTL)
+		}
+		if again := s.Next(latest.Add(min(interval/2, time.Second)).Local()); !again.Equal(coming) {
+			return time.Time{}, contract.Invalid("OnSchedule: the schedule counts from the time of the call, so replicas cannot agree on it; for a period use EachTick")
+		}
+		early = min(early, interval/4)
+	}
+	if coming.Sub(now) <= early {
+		return coming, nil
+	}
+	return latest, nil
+}
+
+// latestPlanned returns the latest planned time that is not after now, or the zero time if the last ten years have
+// none. A schedule only looks forward, so this searches in growing steps for any such time, and then bisects.
+func latestPlanned(s Schedule, now time.Time) (latest time.Time, err error) {
+	limit := now // no planned time is after limit and not after now
+	for back := time.Second; latest.IsZero(); back *= 2 {
+		if back > 2*contract.MaxTTL {
+			return time.Time{}, nil
+		}
+		latest, err = nextPlannedUntil(s, now.Add(-back), now)
+		if err != nil {
+			return time.Time{}, err
+		}
+	}
+	for {
+		next, err := nextPlannedUntil(s, latest, now)
+		if next.IsZero() {
+			return latest, err
+		}
+		middle := next.Add(max(0, limit.Sub(next)/2))
+		latest, err = nextPlannedUntil(s, middle, now)
+		if err != nil {
+			return time.Time{}, err
+		}
+		if latest.IsZero() {
+			latest, limit = next, middle
+		}
+	}
+}
+
+// nextPlannedUntil is nextPlanned, but returns the zero time in place of one that is after end.
+func nextPlannedUntil(s Schedule, t, end time.Time) (time.Time, error) {
+	next, err := nextPlanned(s, t)
+	if next.After(end) {
+		return time.Time{}, nil
+	}
+	return next, err
+}
+
+// nextPlanned calls s.Next, and checks that the result is after t.
+func nextPlanned(s Schedule, t time.Time) (time.Time, error) {
+	next := s.Next(t.Local())
+	if !next.IsZero() && !next.After(t) {
+		return time.Time{}, contract.Invalid("OnSchedule: the schedule does not advance: after %s comes %s", tickText(t), tickText(next))
+	}
+	return next, nil
+}
+
+// plannedAfter returns the planned time after a tick, which is truncated to the millisecond.
+func plannedAfter(s Schedule, tick time.Time) time.Time {
+	return s.Next(tick.Add(time.Millisecond - 1).Local()).Truncate(time.Millisecond)
+}

@@ -1,0 +1,483 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/plain"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	// tickMemory is how long the success of a tick is remembered, at least.
+	tickMemory = 24 * time.Hour
+
+	// scheduleMemory is how long OnSchedule remembers a success beyond the next planned time. While it
+	// does, a job that has stopped stays visible and missed runs are noticed, also those of a yearly job.
+	scheduleMemory = 400 * 24 * time.Hour
+
+	// recordLimit is how long a success is offered to a server that fails, while the tick's lock is valid.
+	recordLimit = 30 * time.Second
+
+	// maxLate is how long after its tick a call may come from a timer that agrees with the schedule.
+	maxLate = 10 * time.Minute
+
+	// attemptDelay is how long a job without a success runs before its attempt is recorded.
+	attemptDelay = 100 * time.Millisecond
+
+	// maxClockReads is how often the server's clock is read if slow replies leave the tick in doubt.
+	maxClockReads = 3
+)
+
+type tickKey struct{}
+
+// TickFrom is holdfast.TickFrom.
+func TickFrom(ctx context.Context) time.Time {
+	tick, _ := ctx.Value(tickKey{}).(time.Time)
+	return tick
+}
+
+func tickText(tick time.Time) string { return tick.UTC().Format(time.RFC3339Nano) }
+
+// job is one call of Do for a tick.
+type job struct {
+	Call
+	engine      Engine
+	records     Records
+	start       clock.Instant
+	tick        time.Time
+	offSchedule bool       // the call came far from any planned time of OnSchedule
+	locked      bool       // other replicas now leave the tick to this one, so no read is cut short
+	lastSuccess *time.Time // nil: the record has not been read
+}
+
+// tickRecord is one read of a job's record.
+type tickRecord struct {
+	last           time.Time // the latest tick that has succeeded
+	now            time.Time // by the server's clock, at some instant between sent and received
+	sent, received clock.Instant
+	misdated       bool // the store has a record in the future, which does not count and must be deleted
+}
+
+// Do is holdfast.Locker.Do for a tick.
+//
+// Invariant: a success is recorded before the tick's lock is released, and the record is read after it
+// was taken. So no run begins after a recorded success.
+func Do(ctx context.Context, engine Engine, records Records, call Call, fn func(context.Context) error) error {
+	j := job{Call: call, engine: engine, records: records, tick: call.ForTick, start: clock.Early()}
+	defer func() {
+		if j.lastSuccess != nil {
+			engine.Checked(ctx, *j.lastSuccess)
+		}
+	}()
+	r, err := j.findTick(ctx)
+	if err == nil {
+		j.checkClocks(r)
+		_, err = j.checkDue(ctx, r)
+	}
+	if err != nil {
+		return j.refuse(ctx, err)
+	}
+	ctx = context.WithValue(ctx, tickKey{}, j.tick)
+	if j.Schedule != nil {
+		return j.runUnderJobKey(ctx, fn)
+	}
+	return j.runUnderTickKey(ctx, fn)
+}
+
+// refuse notifies the observer of a call that ends without the function's lock, and returns err.
+func (j *job) refuse(ctx context.Context, err error) error {
+	if errors.Is(err, fault.ErrTickSkipped) {
+		j.warnOffSchedule()
+	}
+	j.engine.Refused(ctx, j.start, err)
+	return err
+}
+
+func (j *job) tickLockKey() string { return j.Key + tickInfix + tickText(j.tick) }
+
+// runUnderTickKey runs fn for ForTick and EachTick, which never wait for another replica.
+func (j *job) runUnderTickKey(ctx context.Context, fn func(context.Context) error) error {
+	r := Request{Purpose: RunUnderTickKey, Key: j.tickLockKey()}
+	if j.Fencing || j.Source != nil {
+		r.Tokens = jobTokens{j}
+	}
+	if j.Wait > 0 {
+		r.End = max(contract.CapAt(j.start, j.Wait), clock.Now().Add(contract.BriefAttempt))
+	}
+	k, err := j.engine.Acquire(ctx, r)
+	if err != nil {
+		return skipIfHeld(err)
+	}
+	j.locked = true
+	return k.Run(func(ctx context.Context) error { return j.run(ctx, fn) })
+}
+
+// runUnderJobKey runs fn for OnSchedule. If the source of tokens fails, it retries within WithWait. It holds neither
+// lock in between, because the source may work for another replica.
+func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
+	for n := 1; ; n++ {
+		called := false
+		err := j.tryUnderJobKey(ctx, func(ctx context.Context) error {
+			called = true
+			return fn(ctx)
+		})
+		if called || j.Wait <= 0 || ctx.Err() != nil || !fault.TokenMayCome(err) {
+			return err
+		}
+		if n == 1 {
+			j.engine.LogFailure(fault.RetryingToken, err)
+		}
+		j.locked = false
+		waits, done := j.waitContext(ctx)
+		again := bound.Sleep(waits, fault.TokenPause(n))
+		done()
+		if errors.Is(context.Cause(waits), fault.ErrClosed) {
+			return fault.ErrClosed
+		}
+		if !again {
+			return fault.WithContext(ctx, err)
+		}
+	}
+}
+
+// tryUnderJobKey takes the tick's lock first: whoever has that and finds the job's key held
+// knows that the holder is not running this tick. That lock also excludes replicas that still use ForTick or EachTick.
+func (j *job) tryUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
+	tickLock, err := j.engine.Acquire(ctx, Request{Purpose: ClaimTick, Key: j.tickLockKey(), Start: j.start})
+	if err != nil {
+		return j.refuse(ctx, skipIfHeld(err))
+	}
+	defer func() { _ = tickLock.Release() }() // the result does not depend on it, and a failure is retried in the background
+	j.locked = true
+	r, err := j.readDue(ctx) // the previous holder may have succeeded
+	if err != nil {
+		return j.refuse(ctx, err)
+	}
+	k, err := j.engine.Acquire(ctx, Request{Purpose: RunUnderJobKey, Key: j.Key, Start: j.start})
+	if held, ok := errors.AsType[*store.HeldError](err); ok {
+		holder := held.Holder
+		if held.Foreign {
+			holder = plain.Beginning(holder)
+		}
+		j.warn("tick skipped: the previous run, or another holder of the job's key, is still running", slog.String("holder", holder))
+		if r.last.IsZero() {
+			j.recordFailure(ctx, r, attempted)
+		}
+	}
+	if err != nil {
+		return skipIfHeld(err)
+	}
+	return k.Run(func(ctx context.Context) error { return j.run(ctx, fn) })
+}
+
+// skipIfHeld makes the error of an acquisition match ErrTickSkipped if somebody else has the lock.
+func skipIfHeld(err error) error {
+	if errors.Is(err, fault.ErrUnavailable) {
+		return nestedSkip(err)
+	}
+	if !errors.Is(err, store.ErrNotAcquired) || errors.Is(err, fault.ErrDeadlock) {
+		return err
+	}
+	return fault.Chain(err.Error(), fault.ErrTickSkipped, err)
+}
+
+// run calls fn if the tick is still due, and records its success. The locks are held.
+func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
+	r, err := j.readDue(ctx)
+	if err != nil {
+		return err
+	}
+	if r.misdated {
+		err = j.retry(ctx, "forget the latest tick of", func() error { return j.records.forgetTick(ctx, j.FullKey, j.horizon(r.now)) })
+		if err != nil {
+			return err
+		}
+		j.warn("the job's latest success was recorded for a time in the future, by another period or a wrong clock; that record is deleted")
+		if !r.last.IsZero() { // the success before it still counts if this run fails
+			_ = j.records.recordOnce(ctx, j.FullKey, r.last, j.memory(r.now))
+		}
+	}
+	if j.Schedule != nil && !r.last.IsZero() {
+		if first := plannedAfter(j.Schedule, r.last); !first.IsZero() && first.Before(j.tick) {
+			j.warn("ticks missed: no planned time from first_missed until this tick has succeeded", slog.Time("first_missed", first))
+		}
+	}
+	err = j.attempt(ctx, r, fn)
+	if errors.Is(err, fault.ErrTickSkipped) {
+		return nestedSkip(err)
+	}
+	if err != nil {
+		return err
+	}
+	return j.record(ctx, j.memory(r.now))
+}
+
+// attempt calls fn, and records its failure.
+func (j *job) attempt(ctx context.Context, r tickRecord, fn func(context.Context) error) error {
+	failed := true // also if fn panics
+	defer func() {
+		if failed {
+			j.recordFailure(ctx, r, j.tick)
+		}
+	}()
+	if r.last.IsZero() {
+		stop := j.recordAttemptSoon(ctx, r)
+		defer stop()
+	}
+	err := fn(ctx)
+	failed = err != nil
+	return err
+}
+
+// nestedSkip is for an error that may match ErrTickSkipped because of another job. It hides
+// that, and nothing else: this job has failed.
+func nestedSkip(err error) error { return contract.Except(err, fault.ErrTickSkipped) }
+
+// findTick reads the record, and sets j.tick by the server's clock at the time when Do was called.
+func (j *job) findTick(ctx context.Context) (tickRecord, error) {
+	for n := 1; ; n++ {
+		r, err := j.read(ctx, j.FullKey)
+		if err != nil || !j.ForTick.IsZero() {
+			return r, err
+		}
+		// It is not known whether the request or the reply was slow, so the time of the call is a range.
+		earliest, latest := r.now.Add(-r.received.Sub(j.start)), r.now.Add(-r.sent.Sub(j.start))
+		first, err := j.tickAt(earliest)
+		if err != nil {
+			return r, err
+		}
+		j.tick, err = j.tickAt(latest)
+		if err != nil || j.tick.Equal(first) {
+			return r, err
+		}
+		if n < maxClockReads {
+			continue
+		}
+		// All replies are slow. Within the range, the local clock decides.
+		switch local := j.start.Wall(); {
+		case local.Before(earliest):
+			j.tick = first
+		case local.Before(latest):
+			j.tick, err = j.tickAt(local)
+		}
+		return r, err
+	}
+}
+
+// checkClocks logs if the next planned time has already come by this machine's clock. The call was then probably
+// made for that one, and the job would stay a run behind without any gap in its record. Otherwise it sets j.offSchedule.
+func (j *job) checkClocks(r tickRecord) {
+	if j.Schedule == nil || j.tick.IsZero() {
+		return
+	}
+	next := plannedAfter(j.Schedule, j.tick)
+	if next.IsZero() {
+		return
+	}
+	if !j.start.Wall().Before(next) {
+		j.warn("by this machine's clock the next planned time has come, but not by the server's, which counts; check the clocks",
+			slog.Time("planned", next), slog.Time("server_time", r.now))
+		return
+	}
+	called := r.now.Add(-r.received.Sub(j.start))
+	j.offSchedule = called.Sub(j.tick) > min(max(next.Sub(j.tick)/4, time.Minute), maxLate)
+}
+
+// warnOffSchedule warns of a skipped call that was probably meant as a run of its own.
+func (j *job) warnOffSchedule() {
+	if !j.offSchedule {
+		return
+	}
+	j.engine.Warn(Warning{
+		Key: j.Key, Tick: j.tick, OffSchedule: true,
+		Text: "call skipped, far from any planned time: unless it is a retry or a run by hand, " +
+			"the timer has another time zone or expression than the schedule, or repeats a run after a change of the clocks",
+		Details: []slog.Attr{slog.Time("called", j.start.Wall()), slog.Time("next", plannedAfter(j.Schedule, j.tick))},
+	})
+}
+
+// tickAt returns the tick of a call at the given time.
+func (j *job) tickAt(called time.Time) (time.Time, error) {
+	if j.Schedule == nil {
+		return called.Round(j.Every).Truncate(time.Millisecond), nil
+	}
+	tick, err := plannedAt(j.Schedule, called)
+	return tick.Truncate(time.Millisecond), err
+}
+
+// horizon returns the time from which on a record cannot come from a call with the same option until now.
+func (j *job) horizon(now time.Time) time.Time { return now.Add(j.Every/2 + 2*maxEarly) }
+
+// readDue reads the record, and returns an error unless the tick is due.
+func (j *job) readDue(ctx context.Context) (tickRecord, error) {
+	r, err := j.read(ctx, j.FullKey)
+	if err != nil {
+		return r, err
+	}
+	return j.checkDue(ctx, r)
+}
+
+// checkDue returns an error if the tick or a later one has succeeded, and else the record that counts.
+//
+// A record beyond the horizon comes from another period or a wrong clock, and does not count. But what OnSchedule
+// has recorded always does, so that no planned time runs twice when the server's clock is set back. And ForTick,
+// whose ticks need not follow the server's clock, cannot tell which record is wrong; nor can EachTick without that clock.
+func (j *job) checkDue(ctx context.Context, r tickRecord) (tickRecord, error) {
+	if j.tick.IsZero() {
+		return r, j.skip("is not run: its first planned time has not come")
+	}
+	trustsClock := j.Schedule != nil || (j.Every > 0 && !supports[store.Clockless](j.records.Store))
+	if trustsClock && supports[store.TickForgetter](j.records.Store) && r.last.After(j.horizon(r.now)) {
+		own, err := j.read(ctx, j.FullKey+ownRecordSuffix)
+		if err != nil {
+			return r, err
+		}
+		r.last, r.misdated = own.last, true
+	}
+	j.lastSuccess = new(r.last)
+	if r.last.Before(j.tick) {
+		return r, nil
+	}
+	if r.last.After(j.tick) && r.last.After(r.now) {
+		j.warn(`tick skipped: the job's latest success is recorded for a time in the future; check the clocks, and delete a wrong record with ForgetTick or "holdfast forget"`,
+			slog.Time("recorded", r.last), slog.Time("server_time", r.now))
+	}
+	return r, j.skip(fmt.Sprintf("is not run for %s: it has succeeded for %s", tickText(j.tick), tickText(r.last)))
+}
+
+func (j *job) skip(why string) error {
+	return fault.Chain(fmt.Sprintf("holdfast: %q %s", j.Key, why), fault.ErrTickSkipped, &store.HeldError{Key: j.Key})
+}
+
+func (j *job) warn(text string, details ...slog.Attr) {
+	j.engine.Warn(Warning{Key: j.Key, Tick: j.tick, Text: text, Details: details})
+}
+
+// read reads the record of key.
+func (j *job) read(ctx context.Context, key string) (r tickRecord, err error) {
+	err = j.retry(ctx, "read the latest tick of", func() (err error) {
+		r.sent = clock.Early()
+		limit := contract.AttemptLimit
+		if j.Wait > 0 && !j.locked {
+			limit = min(limit, max(j.Wait-r.sent.Sub(j.start), contract.BriefAttempt))
+		}
+		r.last, r.now, err = j.records.lastTick(ctx, key, limit)
+		r.received = clock.Early()
+		return err
+	})
+	return r, err
+}
+
+// waitContext returns the context that ends the waits of the call, which has WithWait.
+func (j *job) waitContext(ctx context.Context) (waits context.Context, done func()) {
+	return j.engine.WaitContext(ctx, contract.CapAt(j.start, j.Wait))
+}
+
+// retry calls try, and again after a failure for as long as WithWait says.
+func (j *job) retry(ctx context.Context, op string, try func() error) error {
+	err := try()
+	if err != nil && j.Wait > 0 {
+		waits, done := j.waitContext(ctx)
+		defer done()
+		for n := 1; err != nil && !fault.IsFinal(err) && bound.Sleep(waits, schedule.Pause(n)); n++ {
+			err = try()
+		}
+		if err != nil && errors.Is(context.Cause(waits), fault.ErrClosed) {
+			return fault.ErrClosed
+		}
+	}
+	if err != nil {
+		return nestedSkip(fault.Failed(ctx, op, j.Key, err)) // the cause of ctx may be another job's skip
+	}
+	return nil
+}
+
+// memory returns for how long the success of a run that began at now is remembered.
+func (j *job) memory(now time.Time) time.Duration {
+	if j.Schedule == nil {
+		return max(tickMemory, j.Every)
+	}
+	next := plannedAfter(j.Schedule, j.tick)
+	if next.IsZero() {
+		return contract.MaxTTL
+	}
+	return min(max(next.Sub(now), 0), contract.MaxTTL) + scheduleMemory
+}
+
+// record records the success, also if ctx, that of the lock, has ended since. OnSchedule adds a copy that the other
+// options never write. It matters only if the record is later found in the future, so it is tried once.
+func (j *job) record(ctx context.Context, keep time.Duration) error {
+	start := clock.Now()
+	for n := 1; ; n++ {
+		err := j.records.recordOnce(ctx, j.FullKey, j.tick, keep)
+		if err == nil {
+			break
+		}
+		if tried := clock.Now().Sub(start); fault.IsFinal(err) || tried >= recordLimit || (tried >= contract.ReleaseLimit && ctx.Err() != nil) {
+			return fault.Unavailable("the job has succeeded, but may run again: record the tick of", j.Key, err)
+		}
+		time.Sleep(schedule.Pause(n))
+	}
+	j.lastSuccess = new(j.tick)
+	if j.Schedule != nil && supports[store.TickForgetter](j.records.Store) {
+		_ = j.records.recordOnce(ctx, j.FullKey+ownRecordSuffix, j.tick, keep)
+	}
+	j.records.index(ctx, j.Key, keep)
+	return nil
+}
+
+// attempted is the record of a failure for a job that has no success, and whose outcome is not known.
+var attempted = time.UnixMilli(1)
+
+// recordFailure records the tick of a failure, or attempted. It tries once: only [Records.List] reads that record.
+func (j *job) recordFailure(ctx context.Context, r tickRecord, tick time.Time) {
+	keep := j.memory(r.now)
+	err := j.records.recordOnce(ctx, j.FullKey+failureSuffix, tick, keep)
+	if err == nil {
+		j.records.index(ctx, j.Key, keep)
+	}
+}
+
+// recordAttemptSoon makes a job without a success visible even if its process is killed in each run. It does not
+// delay the run, and a short run writes nothing. stop waits for a write in flight.
+func (j *job) recordAttemptSoon(ctx context.Context, r tickRecord) (stop func()) {
+	done := make(chan struct{})
+	timer := time.AfterFunc(attemptDelay, func() {
+		defer close(done)
+		j.recordFailure(ctx, r, attempted)
+	})
+	return func() {
+		if !timer.Stop() {
+			<-done
+		}
+	}
+}
+
+// jobTokens is the source of tokens for ForTick and EachTick. Each tick has a lock of its own, but all must draw from
+// one counter. A store draws tokens only with a grant, so one lock for the whole job is taken and released at once.
+type jobTokens struct{ *job }
+
+func (j jobTokens) Next(ctx context.Context, _ string) (fencing.Token, error) {
+	if j.Source != nil {
+		return j.Source.Next(ctx, j.FullKey)
+	}
+	k, err := j.engine.Acquire(ctx, Request{Purpose: DrawToken, Key: j.Key + tokenLockSuffix})
+	if errors.Is(err, store.ErrNotAcquired) {
+		return 0, errors.New(err.Error()) // must not read as "the tick runs elsewhere"
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = k.Release() }() // a failure is retried in the background
+	return k.Token(), nil
+}
