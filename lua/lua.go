@@ -2,6 +2,9 @@
 // contract in a comment at its head. It is for the library's own packages;
 // the scripts and their arguments may change in any release.
 //
+// The folder single has the scripts of one Redis, of which a majority also uses Renew, Extend, Tick and Forget. The folder
+// majority has those of one instance of a majority, and include the functions that scripts share.
+//
 // The scripts allow for these facts, observed mostly on Redis 7.0:
 //
 //   - EVALSHA on a replica replies NOSCRIPT before it replies READONLY.
@@ -17,7 +20,7 @@ package lua
 
 import "embed"
 
-//go:embed *.lua
+//go:embed include majority single
 var files embed.FS
 
 // The scripts, each with the files that define its functions before it.
@@ -116,11 +119,18 @@ func asStep(script string) string { return "local function step(KEYS, ARGV)\n" +
 
 func join(names ...string) (script string) {
 	for _, name := range names {
-		text, err := files.ReadFile(name + ".lua")
-		if err != nil {
-			panic(err) // a name above is misspelt
-		}
-		script += string(text)
+		script += read(name)
 	}
 	return script
+}
+
+// read returns the text of the file with this name, which only one folder has.
+func read(name string) string {
+	for _, folder := range []string{"include", "single", "majority"} {
+		text, err := files.ReadFile(folder + "/" + name + ".lua")
+		if err == nil {
+			return string(text)
+		}
+	}
+	panic("lua: no file for " + name) // a name above is misspelt
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
-// groupHolder is the holder of a key with places, as in lua/slots.lua.
+// groupHolder is the holder of a key with places, as in lua/include/slots.lua.
 const groupHolder = "WithLimit"
 
 // KeepsKinds says that the store has places of a limit.
@@ -23,7 +23,7 @@ const groupHolder = "WithLimit"
 //
 // No instance has more than two, and three have a majority. But two of the three must ask for the same
 // slot, and their majorities share an instance. So do those of a place and of an exclusive lock, and no
-// instance has both; see lua/slots.lua.
+// instance has both; see lua/include/slots.lua.
 func (s *quorumStore) KeepsKinds() {}
 
 // inSlot makes c the arguments for the place that its value names.
@@ -45,7 +45,7 @@ func slotOf(value string) string {
 // isSlot reports whether key, which has this value, is that of one place of another key.
 func isSlot(key, value string) bool { return strings.Contains(key, ":slot:"+slotOf(value)) }
 
-// slotVerbs tell lua/slot.lua what a request does.
+// slotVerbs tell lua/majority/slot.lua what a request does.
 var slotVerbs = map[operation]string{opAcquire: "take", opRestore: "restore"}
 
 // slotSearch chooses the slots of an attempt. They are random, so that callers of the same moment seldom meet.

@@ -110,7 +110,7 @@ type request struct {
 	list     []any         // the reply to a query; to a renewal a code or an error for each lease
 	holder   string        // the value that stands in the way
 	left     time.Duration // what is left of its lease; negative: no expiry
-	vacant   string        // of a place: see lua/vacant.lua
+	vacant   string        // of a place: see lua/include/vacant.lua
 	smallest int           // likewise
 	counter  int64         // or the instance's clock, with codeAhead
 }

@@ -142,7 +142,7 @@ func luaIndexes(text string) []string {
 
 // Each script begins with its contract: keys, arguments with units, answers.
 func TestScripts(t *testing.T) {
-	for path, text := range readFiles(t, "lua/*.lua", "fencing/*/lua/*.lua") {
+	for path, text := range readFiles(t, "lua/*/*.lua", "fencing/*/lua/*.lua") {
 		lines := strings.Split(strings.TrimSpace(text), "\n")
 		n := slices.IndexFunc(lines, func(l string) bool { return !strings.HasPrefix(l, "--") })
 		require.Positive(t, n, "%s has no header", path)
@@ -168,7 +168,7 @@ func TestScripts(t *testing.T) {
 func scriptCommands(t *testing.T, wanted func(name string) bool) []string {
 	t.Helper()
 	var commands []string
-	for path, text := range readFiles(t, "lua/*.lua") {
+	for path, text := range readFiles(t, "lua/*/*.lua") {
 		if !wanted(strings.TrimSuffix(filepath.Base(path), ".lua")) {
 			continue
 		}
