@@ -1,0 +1,94 @@
+package tests
+
+import (
+	"go/ast"
+	"go/types"
+	"io/fs"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestEngineKnowsNoRedis(t *testing.T) {
+	var importers []string
+	for _, s := range sources(t, ".", isCode) {
+		isEngine := inRoot(s.path) || slices.Contains([]string{"internal/contract", "internal/fill", "internal/job"}, path.Dir(s.path))
+		if isEngine && strings.Contains(s.text, `holdfast/internal/redis/`) {
+			importers = append(importers, s.path)
+		}
+	}
+	require.Equal(t, []string{"diagnose.go", "locker.go", "survey.go"}, importers)
+}
+
+// The map, the walk through Acquire and the sections around them name only what exists.
+func TestContributingNamesWhatExists(t *testing.T) {
+	page, err := fs.ReadFile(repository, ".github/CONTRIBUTING.md")
+	require.NoError(t, err)
+	_, text, _ := strings.Cut(string(page), "## The map")
+	text, _, found := strings.Cut(text, "## Decisions about the interface")
+	require.True(t, found)
+
+	files, declared := pathSuffixes(t), declaredNames(t)
+	for _, quoted := range regexp.MustCompile("`[^`]+`").FindAllString(text, -1) {
+		name := strings.Trim(quoted, "`")
+		isCommand := strings.Contains(name, " ") || name == strings.ToUpper(name) || name == "make"
+		assert.True(t, isCommand || files[name] || declared[name], "%s does not exist", quoted)
+	}
+}
+
+// pathSuffixes returns the path of each file and folder, as seen from each folder above it.
+func pathSuffixes(t *testing.T) map[string]bool {
+	all := make(map[string]bool)
+	require.NoError(t, fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
+		if name == ".git" && d.IsDir() {
+			return fs.SkipDir
+		}
+		for ; name != ""; _, name, _ = strings.Cut(name, "/") {
+			all[name] = true
+		}
+		return err
+	}))
+	return all
+}
+
+// declaredNames returns the functions, types, values and fields of the library: bare, and after their package or type.
+func declaredNames(t *testing.T) map[string]bool {
+	all := make(map[string]bool)
+	for _, s := range sources(t, ".", func(name string) bool { return isCode(name) && !strings.HasPrefix(name, "internal/lab/") }) {
+		file, _ := s.parse(t)
+		var owner string
+		add := func(names ...*ast.Ident) {
+			for _, n := range names {
+				all[n.Name], all[file.Name.Name+"."+n.Name], all[owner+"."+n.Name] = true, true, true
+			}
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.FuncDecl:
+				owner = ""
+				if n.Recv != nil {
+					owner = strings.TrimPrefix(types.ExprString(n.Recv.List[0].Type), "*")
+				}
+				add(n.Name)
+				return false
+			case *ast.TypeSpec:
+				owner = n.Name.Name
+				add(n.Name)
+			case *ast.ValueSpec:
+				owner = ""
+				add(n.Names...)
+			case *ast.Field:
+				add(n.Names...)
+			case *ast.FuncType, *ast.FuncLit:
+				return false
+			}
+			return true
+		})
+	}
+	return all
+}
