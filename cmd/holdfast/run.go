@@ -74,30 +74,19 @@ func (i *invocation) afterRelease(status, failed error) error {
 	return status
 }
 
-// tickLog prints the library's warnings about ticks, also with --quiet: they report runs that did not happen.
+// warnOfTick prints a warning about a tick, also with --quiet: it reports a run that did not happen.
 // The exception is a call far from any planned time, which may be a retry.
-// All else that the library would log, the command reports itself.
-type tickLog struct{ i *invocation }
-
-func (tickLog) Enabled(context.Context, slog.Level) bool { return true }
-func (h tickLog) WithAttrs([]slog.Attr) slog.Handler     { return h }
-func (h tickLog) WithGroup(string) slog.Handler          { return h }
-
-func (h tickLog) Handle(_ context.Context, r slog.Record) error {
+func (i *invocation) warnOfTick(w holdfast.JobWarning) {
+	if w.OffSchedule && i.quiet {
+		return
+	}
 	var details []string
-	hasTick, offSchedule := false, false
-	for a := range r.Attrs {
-		hasTick = hasTick || a.Key == "tick"
-		offSchedule = offSchedule || a.Key == "called"
+	for _, a := range append([]slog.Attr{slog.String("key", w.Key), slog.Time("tick", w.Tick)}, w.Details...) {
 		value := display.QuoteWord(a.Value.String())
 		if a.Value.Kind() == slog.KindTime {
 			value = a.Value.Time().UTC().Format(time.RFC3339Nano)
 		}
 		details = append(details, a.Key+"="+value)
 	}
-	silenced := offSchedule && h.i.quiet
-	if hasTick && !silenced {
-		h.i.warnf("%s (%s)", strings.TrimPrefix(r.Message, "holdfast: "), strings.Join(details, " "))
-	}
-	return nil
+	i.warnf("%s (%s)", w.Text, strings.Join(details, " "))
 }

@@ -183,7 +183,8 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 	opts := []holdfast.Option{
 		holdfast.WithPrefix(i.prefix), holdfast.WithTTL(i.ttl), holdfast.WithMargin(margin),
 		holdfast.WithMaxHold(holdfast.Unlimited),
-		holdfast.WithLogger(slog.New(tickLog{i})),
+		holdfast.WithLogger(slog.New(slog.DiscardHandler)), // the command reports all that itself
+		holdfast.WithObserver(holdfast.Observer{JobWarned: i.warnOfTick}),
 	}
 	if i.wait >= 0 {
 		opts = append(opts, holdfast.WithWait(i.wait))

@@ -200,7 +200,7 @@ func unknownChecks(found *reading) (checks []string) {
 		return nil
 	}
 	for _, f := range found.diagnosis.value.Findings {
-		unknown := f.Check == checkFailover || strings.Contains(strings.ToLower(f.Text), "not known")
+		unknown := f.Check == checkFailover || f.Unknown
 		if unknown && f.Level == holdfast.DiagnosisWarning {
 			checks = append(checks, f.Check)
 		}

@@ -3,9 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"maps"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,12 +18,6 @@ const (
 
 // checkFailover is the check of [holdfast.Diagnose] that reports a new primary.
 const checkFailover = "failover"
-
-// unrecordedChange is what that check says of a new primary that no Locker has reached yet.
-const unrecordedChange = "This server has replaced another primary"
-
-// recordedChange matches what it says afterwards.
-var recordedChange = regexp.MustCompile(`replaced another primary at \S+, (\S+) ago\..* Locks kept: (\d+), lost: (\d+)`)
 
 // newPrimary is a server that has recently replaced another, or has restarted.
 type newPrimary struct {
@@ -47,7 +39,7 @@ func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
 	for _, f := range d.value.Findings {
 		noticed, known := seen[f.Server]
 		moved := !known && hadAddress && isAddress(f.Server)
-		if noticed.IsZero() && (moved || strings.Contains(f.Text, unrecordedChange)) {
+		if noticed.IsZero() && (moved || f.Takeover.Pending) {
 			noticed = d.at
 		}
 		next[f.Server] = cmp.Or(next[f.Server], noticed)
@@ -65,11 +57,8 @@ func (seen seenPrimaries) recent(d outcome[*holdfast.Diagnosis]) (primaries []ne
 			continue
 		}
 		p, began := newPrimary{Server: f.Server}, seen[f.Server]
-		if match := recordedChange.FindStringSubmatch(f.Text); match != nil {
-			ago, _ := time.ParseDuration(match[1]) // by the server's clock; 0 errs on the safe side
-			p.Kept, _ = strconv.Atoi(match[2])
-			p.Lost, _ = strconv.Atoi(match[3])
-			p.Counted, began = true, d.at.Add(-ago)
+		if t := f.Takeover; t.Recorded {
+			p.Counted, p.Kept, p.Lost, began = true, t.Kept, t.Lost, d.at.Add(-t.Ago)
 		}
 		memory := failoverMemory
 		if p.Counted && p.Lost == 0 {

@@ -361,7 +361,7 @@ func TestLossAndReturnOfAQuorum(t *testing.T) {
 func TestSaysWhatItHasNotChecked(t *testing.T) {
 	const all = "the server's settings and failovers"
 	warning := func(check, text string) outcome[*holdfast.Diagnosis] {
-		return diagnosed(holdfast.Finding{Check: check, Level: holdfast.DiagnosisWarning, Text: text})
+		return diagnosed(holdfast.Finding{Check: check, Level: holdfast.DiagnosisWarning, Text: text, Unknown: strings.HasPrefix(text, "Not known")})
 	}
 	noDiagnosis := outcome[*holdfast.Diagnosis]{result: result[*holdfast.Diagnosis]{err: holdfast.ErrInvalid}}
 	for name, test := range map[string]struct {

@@ -109,7 +109,7 @@ func (s *server) checkMemory(ctx context.Context) {
 	case policy == "noeviction":
 		s.add("memory", OK, "maxmemory-policy is noeviction: no lock is evicted.")
 	case why != "":
-		s.add("memory", Warning, "maxmemory-policy is %s. It may delete locks that are held, if there is a memory limit "+
+		s.addUnknown("memory", "maxmemory-policy is %s. It may delete locks that are held, if there is a memory limit "+
 			"(not known: %s): use noeviction.", policy, why)
 	case limit == "0":
 		s.add("memory", Warning, "maxmemory-policy is %s. As soon as maxmemory is set it may delete locks that are held: "+
@@ -131,7 +131,7 @@ func (s *server) checkPersistence(ctx context.Context) {
 		fsync, why := s.setting(ctx, "", "appendfsync")
 		switch {
 		case why != "":
-			s.add(check, Warning, "appendonly is on. How much a crash forgets is not known: %s.", why)
+			s.addUnknown(check, "appendonly is on. How much a crash forgets is not known: %s.", why)
 		case fsync == "always":
 			s.add(check, OK, "Each write is on disk before its answer (appendfsync always). A restart forgets no lock.")
 		case fsync == "everysec":
@@ -145,7 +145,7 @@ func (s *server) checkPersistence(ctx context.Context) {
 	}
 	switch save, why := s.setting(ctx, "", "save"); {
 	case why != "":
-		s.add(check, Warning, "appendonly is off. A restart forgets the locks since the last snapshot, if there are any. "+
+		s.addUnknown(check, "appendonly is off. A restart forgets the locks since the last snapshot, if there are any. "+
 			"%s (Not known: %s.)", unlessPutBack, why)
 	case save == "none":
 		s.add(check, Warning, "Nothing is kept on disk. A restart forgets all locks. %s", unlessPutBack)

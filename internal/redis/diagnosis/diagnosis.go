@@ -66,6 +66,16 @@ type Finding struct {
 	Check  string
 	Level  Level
 	Text   string
+
+	Unknown  bool
+	Takeover Takeover
+}
+
+// Takeover is holdfast.Takeover.
+type Takeover struct {
+	Pending, Recorded bool
+	Ago               time.Duration
+	Kept, Lost        int
 }
 
 // LongestName returns a name as long as the longest that Run puts after the prefix.
@@ -127,7 +137,7 @@ func (x *examination) run(ctx context.Context) error {
 	case !letsIn(said):
 		advice = "Check the user and the password."
 	}
-	x.extra = append(x.extra, Finding{"the cluster", "cluster", Bad, fmt.Sprintf(
+	x.extra = append(x.extra, Finding{Server: "the cluster", Check: "cluster", Level: Bad, Text: fmt.Sprintf(
 		"Its members cannot be learned (%s). Without them the client finds no key. %s", describe(err, passwords...), advice)})
 	return nil
 }
@@ -158,7 +168,7 @@ func (x *examination) addMissingShards() {
 		if slices.ContainsFunc(x.servers, func(s *server) bool { return s.name == addr }) {
 			continue
 		}
-		x.extra = append(x.extra, Finding{addr, checkReachable, Bad, "It does not answer, and the Ring has taken it out. " +
+		x.extra = append(x.extra, Finding{Server: addr, Check: checkReachable, Level: Bad, Text: "It does not answer, and the Ring has taken it out. " +
 			"Its keys live on other servers now, which do not know the locks that are held here."})
 	}
 }

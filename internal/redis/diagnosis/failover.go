@@ -77,6 +77,7 @@ func (s *server) checkRecord(ctx context.Context) {
 	if err == nil {
 		identified, err = s.tryRecord(ctx, key)
 	}
+	history, takeover := s.history(r)
 	switch {
 	case err != nil:
 		s.recordFailed("Writing the key "+oneLine(key), err, s.remedy(stepRecord, err))
@@ -84,10 +85,11 @@ func (s *server) checkRecord(ctx context.Context) {
 		s.add(checkFailover, Warning, "Scripts may not run INFO, or they run on another server. %s "+
 			"Allow INFO in scripts, and use the address of one primary.", withoutIdentity)
 	case s.x.ClientLags:
-		s.add(checkFailover, Warning, "The grace period is on, but %s. %s", failover.GapClientLags.Text(), s.history(r))
+		text := fmt.Sprintf("The grace period is on, but %s. %s", failover.GapClientLags.Text(), history)
+		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Takeover: takeover})
 	default:
-		s.add(checkFailover, OK, "The grace period is on: a new primary grants nothing for %v, while holders put their locks back. %s",
-			s.x.Grace, s.history(r))
+		text := fmt.Sprintf("The grace period is on: a new primary grants nothing for %v, while holders put their locks back. %s", s.x.Grace, history)
+		s.report(Finding{Check: checkFailover, Level: OK, Text: text, Takeover: takeover})
 	}
 }
 
@@ -149,17 +151,17 @@ func (s *server) readRecord(ctx context.Context, key string) (record, error) {
 }
 
 // history says what the record shows of the latest change of the primary.
-func (s *server) history(r record) string {
+func (s *server) history(r record) (string, Takeover) {
 	runID, promotion, _ := strings.Cut(r.id, " ")
 	promotedSince := failover.IsID(s.info["master_replid2"]) && promotion != s.info["master_replid"]
 	hadGrace := r.ends.After(r.began)
 	switch {
 	case r.id == "":
-		return "No Locker with this prefix has left a record here."
+		return "No Locker with this prefix has left a record here.", Takeover{}
 	case runID != s.info["run_id"] || promotedSince:
-		return "This server has replaced another primary. Its grace period begins when the first Locker with this prefix gets here."
+		return "This server has replaced another primary. Its grace period begins when the first Locker with this prefix gets here.", Takeover{Pending: true}
 	case !hadGrace && r.previous == "":
-		return "This server is not known to have replaced another primary."
+		return "This server is not known to have replaced another primary.", Takeover{}
 	}
 	grace := "Its grace period has ended."
 	if !hadGrace {
@@ -167,6 +169,7 @@ func (s *server) history(r record) string {
 	} else if r.now.Before(r.ends) {
 		grace = fmt.Sprintf("Its grace period is running, for another %v.", r.ends.Sub(r.now))
 	}
+	t := Takeover{Recorded: true, Ago: max(r.now.Sub(r.began), 0).Round(time.Second), Kept: int(r.kept), Lost: int(r.lost)}
 	return fmt.Sprintf("This server replaced another primary at %s, %v ago. %s Locks kept: %d, lost: %d.",
-		r.began.UTC().Format(time.RFC3339), max(r.now.Sub(r.began), 0).Round(time.Second), grace, r.kept, r.lost)
+		r.began.UTC().Format(time.RFC3339), t.Ago, grace, t.Kept, t.Lost), t
 }

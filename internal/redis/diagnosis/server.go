@@ -46,14 +46,23 @@ type server struct {
 }
 
 func (s *server) add(check string, level Level, format string, args ...any) {
+	s.report(Finding{Check: check, Level: level, Text: fmt.Sprintf(format, args...)})
+}
+
+// addUnknown adds a warning for a check that could not be completed.
+func (s *server) addUnknown(check, format string, args ...any) {
+	s.report(Finding{Check: check, Level: Warning, Text: fmt.Sprintf(format, args...), Unknown: true})
+}
+
+func (s *server) report(f Finding) {
 	s.x.mu.Lock()
 	defer s.x.mu.Unlock()
-	s.findings = append(s.findings, Finding{Check: check, Level: level, Text: fmt.Sprintf(format, args...)})
+	s.findings = append(s.findings, f)
 }
 
 // unknown adds a check that could not be made.
 func (s *server) unknown(check, why string) {
-	s.add(check, Warning, "Not known: %s.", cmp.Or(why, "INFO does not report it"))
+	s.addUnknown(check, "Not known: %s.", cmp.Or(why, "INFO does not report it"))
 }
 
 // refused says that the server has refused a command, and names the permission if that is what the user lacks.
