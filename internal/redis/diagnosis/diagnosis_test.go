@@ -105,6 +105,9 @@ func TestDiagnoseDocumentedRights(t *testing.T) {
 		requireFinding(t, full, check, holdfast.DiagnosisWarning, "Not known: CONFIG GET "+name+" is refused (NOPERM",
 			"needs the permission +info or +config|get.")
 	}
+	for _, f := range full.Findings {
+		require.Equal(t, strings.HasPrefix(f.Text, "Not known"), f.Unknown, f.Text)
+	}
 	granted := diagnosed(t, aclUser(t, s, append(rights, "+info", "+config|get")...), holdfast.WithPrefix("locks:"))
 	require.NotContains(t, strings.ToLower(listed(granted)), "not known")
 	requireNothingLeft(t, s)

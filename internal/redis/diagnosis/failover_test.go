@@ -77,6 +77,10 @@ func TestFailoverHistory(t *testing.T) {
 		t.Helper()
 		requireFinding(t, diagnosed(t, s.Client()), "failover", holdfast.DiagnosisOK, parts...)
 	}
+	takeover := func() holdfast.Takeover {
+		all := diagnosed(t, s.Client()).Findings
+		return all[slices.IndexFunc(all, func(f holdfast.Finding) bool { return f.Check == "failover" })].Takeover
+	}
 	requireHistory("No Locker with this prefix has left a record")
 	require.Zero(t, s.Admin().DBSize(t.Context()).Val())
 
@@ -95,15 +99,19 @@ func TestFailoverHistory(t *testing.T) {
 	require.NoError(t, s.Admin().Persist(t.Context(), record).Err())
 	before := s.Admin().HGetAll(t.Context(), record).Val()
 	requireHistory("replaced another primary at 20", "is running, for another", "kept: 2, lost: 1.")
+	recorded := takeover()
+	require.Equal(t, holdfast.Takeover{Recorded: true, Ago: recorded.Ago, Kept: 2, Lost: 1}, recorded)
 	require.Equal(t, before, s.Admin().HGetAll(t.Context(), record).Val())
 	require.EqualValues(t, -1, s.Admin().PTTL(t.Context(), record).Val(), "the record has got a TTL")
 
 	require.NoError(t, s.Admin().HSet(t.Context(), record, "began", 1_700_000_000_000, "ends", 1_700_000_003_000).Err())
 	requireHistory("at 2023-11-14T22:13:20Z", "has ended")
+	require.WithinDuration(t, time.UnixMilli(1_700_000_000_000), time.Now().Add(-takeover().Ago), time.Hour)
 	require.NoError(t, s.Admin().HSet(t.Context(), record, "ends", 1_700_000_000_000).Err())
 	requireHistory("had no grace period")
 	require.NoError(t, s.Admin().HSet(t.Context(), record, "id", "another ").Err())
 	requireHistory("begins when the first Locker")
+	require.Equal(t, holdfast.Takeover{Pending: true}, takeover())
 }
 
 // A primary that was a replica in between has the same run_id.
