@@ -127,8 +127,8 @@ func heldIn(ctx context.Context, resource any) (held []*Lock) {
 
 // innermostIn returns the innermost lock on resource that ctx's flow holds, or nil.
 func innermostIn(ctx context.Context, resource any) *Lock {
-	for k := range flowOf(ctx) {
-		if k.root == nil && k.l.resource == resource {
+	for k := LockFrom(ctx); k != nil; k = LockFrom(k.ctx) {
+		if k.root == nil && k.l.resource == resource && k.inEffect() {
 			return k
 		}
 	}
