@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 )
 
 // Record returns the key in which a server records which primary it is, for the locks with a prefix.
@@ -74,10 +75,14 @@ func ownSlots(nodes string) *[Slots]bool {
 	return owned
 }
 
+// tags caches the results of TagFor, whose search takes milliseconds.
+var tags [Slots]atomic.Int32
+
 // TagFor returns the smallest number whose digits hash to slot. Each slot has one below 110,000.
 func TagFor(slot int) string {
-	for n := 0; ; n++ {
+	for n := int(tags[slot].Load()); ; n++ {
 		if tag := strconv.Itoa(n); Slot(tag) == slot {
+			tags[slot].Store(int32(n))
 			return tag
 		}
 	}
