@@ -109,6 +109,39 @@ func (a *acquisition) awaitGrace(err error, end clock.Instant) bool {
 	return bound.Sleep(ctx, max(min(until, end).Sub(clock.Now()), 0)) && clock.Now() < end
 }
 
+// leastLeft is what is left of the validity when a renewal is due; l.mu is held.
+func (k *Lock) leastLeft() time.Duration { return k.config.Validity(k.ttl) - k.renewEvery() }
+
+// ebb returns the lock's [contract.Ebb] until now; l.mu is held.
+func (k *Lock) ebb(now clock.Instant) contract.Ebb {
+	ebb, left := k.extraForRead().ebb, k.validUntil().Sub(now)
+	if left >= k.leastLeft()-k.config.MarginOf(k.ttl) { // the lease is longer than the validity by that
+		return ebb
+	}
+	if ebb.Until != 0 {
+		left = min(left, ebb.Left)
+	}
+	return contract.Ebb{Left: left, Until: now}
+}
+
+// noteRenewal keeps what a failover must know of a renewal or Extend that is about to move the validity; l.mu is held.
+func (k *Lock) noteRenewal(sent clock.Instant) {
+	if ebb := k.ebb(clock.Early()); ebb.Until != 0 {
+		k.extraForWrite().ebb = ebb
+	}
+	if k.unconfirmed() {
+		k.extraForWrite().confirmedAt = sent
+	}
+}
+
+// sawFailover reports whether the Locker has found a new or a deposed primary since the grant; l.mu is held.
+func (k *Lock) sawFailover() bool { return k.since <= k.l.primaryChangedAt }
+
+// unconfirmed reports whether there is a new primary that may never have had the lock; l.mu is held.
+func (k *Lock) unconfirmed() bool {
+	return k.sawFailover() && k.extraForRead().confirmedAt < k.l.primaryChangedAt
+}
+
 // heldLock is a Lock as a [contract.HeldLock].
 type heldLock Lock
 
@@ -122,7 +155,7 @@ func (h *heldLock) Holding() (contract.Holding, bool) {
 	}
 	holding := contract.Holding{
 		Lease: k.lease(), Slots: k.Slots(), CounterExpires: cfg.counterExpires, Since: k.since, Restorable: !cfg.withoutQueue && !k.broken,
-		LeastLeft: cfg.Validity(k.ttl) - k.renewEvery(),
+		LeastLeft: k.leastLeft(), Ebb: k.ebb(clock.Now()),
 	}
 	switch {
 	case k.extraForRead().extending: // the former primary may yet confirm it
@@ -143,6 +176,7 @@ func (h *heldLock) Restored(confirmed bool) {
 	isLive := k.stage == live
 	switch {
 	case isLive && confirmed:
+		k.extraForWrite().confirmedAt = clock.Now()
 		l.renewBy(k, clock.Now()) // its validity may be nearly used up
 		l.wakeWatchdog()
 	case k.stage != gone:
@@ -175,9 +209,8 @@ func (k *Lock) lossInDoubt() error {
 	}
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
-	sawFailover := k.since <= k.l.primaryChangedAt
 	mayBeCutOff := k.acknowledgement().Replicas > 0 // then any loss may mean that the primary is cut off from its replicas
-	if sawFailover || mayBeCutOff {
+	if k.sawFailover() || mayBeCutOff {
 		return lost
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -100,6 +101,9 @@ type extraState struct {
 
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled
+
+	ebb         contract.Ebb
+	confirmedAt clock.Instant // when a new primary last had the lock, see [Lock.unconfirmed]
 
 	extending bool
 	epoch     int32         // counts Extends: renewals sent before one say nothing

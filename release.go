@@ -123,7 +123,13 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 	wasLive := l.drop(k, over)
 	k.beginRelease(op)
 	c := call{op: op, request: Request{Lease: k.lease()}, lock: k, caller: k.ctx}
+	if op == opRelease {
+		c.request.Lease = k.longestLease() // a snapshot may have that one
+	}
 	lost := k.knownLost()
+	if lost != nil && k.sawFailover() { // it may have been lost in doubt, so that its key is still there
+		l.settlePlace(k)
+	}
 	if lost == nil && k.release.found == foundAfterLoss {
 		lost = &LostError{Key: k.Key(), Reason: LostGone}
 	}
@@ -275,10 +281,10 @@ func (k *Lock) interpret(err error) error {
 
 // releasedByEarlierTry reports whether an answer "not yours" to a release is what an earlier try
 // of it has done, whose answer never came: nobody else can have ended a lease that is
-// still valid. That try may have handed the lock on, or left it under another value.
+// still valid, unless a new primary has lacked it. That try may have handed the lock on, or left it under another value.
 // l.mu is held.
 func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
-	if !k.release.unsure || k.release.found == foundTaken || clock.Now() >= k.validUntil() {
+	if !k.release.unsure || k.release.found == foundTaken || k.unconfirmed() || clock.Now() >= k.validUntil() {
 		return false
 	}
 	handed := k.l.roles.Queue.HandsOver(k.key)

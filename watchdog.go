@@ -363,6 +363,7 @@ func (k *Lock) renewEvery() time.Duration { return k.config.renewalOf(k.ttl) }
 // confirm moves the validity of a live lock after a command sent at sent has
 // started its lease anew; l.mu is held. Validity never moves back here.
 func (l *Locker) confirm(k *Lock, sent clock.Instant, lease time.Duration) {
+	k.noteRenewal(sent)
 	until := k.config.validUntil(sent, lease, k.holdEnd)
 	if until > k.validUntil() {
 		l.setValidity(k, until)

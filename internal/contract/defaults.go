@@ -81,6 +81,7 @@ func (noDirectory) UnindexJob(context.Context, string, string)              {}
 
 type noKeeper struct{}
 
+func (noKeeper) Vouch(context.Context, store.Lease) error  { return nil }
 func (noKeeper) Holding(bool)                              {}
 func (noKeeper) RememberToken(string, fencing.Token, bool) {}
 func (noKeeper) Subscribe(string) string                   { return "" }

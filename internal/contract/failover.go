@@ -30,8 +30,16 @@ type Holding struct {
 	CounterExpires bool
 	Slots          []int
 	Since          clock.Instant // when it was granted
-	LeastLeft      time.Duration // what its lease has left at any time, as long as renewals succeed
-	Restorable     bool          // it may be put back if it is missing
+	LeastLeft      time.Duration // what its lease has left at any time after Ebb
+	Ebb            Ebb
+	Restorable     bool // it may be put back if it is missing
+}
+
+// Ebb says that a lease has had less left than its present TTL suggests: before an Extend, or while renewals failed. A
+// replica that lacks the later writes has only that much.
+type Ebb struct {
+	Left  time.Duration // the least
+	Until clock.Instant // the latest such moment; 0: there was none
 }
 
 // PrimaryChange tells how a Locker's locks have fared on a new primary.

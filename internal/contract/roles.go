@@ -152,8 +152,11 @@ type Directory interface {
 	UnindexJob(ctx context.Context, prefix, key string)
 }
 
-// Keeper looks after held locks between their renewals. Its methods do no network I/O, and must not call the Locker.
+// Keeper looks after held locks between their renewals. Its methods do no network I/O, and must not call the Locker, except for Vouch.
 type Keeper interface {
+	// Vouch returns [ErrPrimaryChanged] if a grant that has just arrived may be from a former primary. In doubt it asks the server.
+	Vouch(ctx context.Context, l store.Lease) error
+
 	// Holding says whether locks are held.
 	Holding(locks bool)
 

@@ -142,12 +142,11 @@ func (g *guard) hearSentinel(text string) {
 
 // compareWithNewConn is for a wrapper, whose commands go through a pool. For a Sentinel client, the dial alone moves that.
 func (g *guard) compareWithNewConn(ctx context.Context) {
-	d := &g.deposed
+	askedAt := clock.Now()                                                 // the dial may wait at a former primary that is frozen
 	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error { // the next check tries again
 		if !isNew {
 			return nil
 		}
-		askedAt := clock.Now()
 		replies := conn.SendAll(ctx, []wire.Command{wire.New("info"), wire.New("info", "replication")})
 		info := replies[0].Text()
 		fresh, err := parseReplication(replies[1].Text(), askedAt)
@@ -159,27 +158,47 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 		if refusal.Passing(err) || (err != nil && wire.InfoField(info, "loading") == "1") {
 			return err
 		}
-		// While the old primary is up, one check finds a replica missing, and only the next one dials. If it has
-		// replied a moment ago it counts as up, even if it hangs now.
-		unnoticed := g.t.checkEvery() // for how long there may have been a new primary
-		if g.watch.confirmedSince(askedAt.Add(-2 * unnoticed)) {
-			unnoticed *= 2
-		}
-		known := g.primary.Load()
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		switch {
-		case known == nil || known.foundAt >= askedAt:
-		case fresh.id == known.id, fresh.former == "" && wire.InfoField(info, "run_id") == known.runID: // no restart, no promotion
-			d.open.Store(false)
-		default:
-			if fresh.former != known.id { // it was no replica
-				d.replicatedAt = 0
-			}
-			d.note(askedAt.Add(-unnoticed))
-		}
+		g.noteNewConn(&primary{replication: fresh, runID: wire.InfoField(info, "run_id"), uptime: parseUptime(info)}, err == nil)
 		return nil
 	})
+}
+
+// noteNewConn takes in where a new connection has led. poolReplies says that the known primary has replied since.
+func (g *guard) noteNewConn(fresh *primary, poolReplies bool) {
+	d, known := &g.deposed, g.primary.Load()
+	switch {
+	case known == nil || known.foundAt >= fresh.askedAt:
+		return
+	case fresh.id == known.id, fresh.former == "" && fresh.runID == known.runID: // no restart, no promotion
+		g.watch.endStraying()
+		d.callOffAfter(g.t.checkEvery())
+		return
+	}
+	g.watch.suspect()
+	if poolReplies && !g.hasMoved(known, fresh) {
+		return
+	}
+	// While the old primary is up, one check finds a replica missing, and only the next one dials. If it has
+	// replied a moment ago it counts as up, even if it hangs now.
+	since := fresh.askedAt.Add(-g.t.checkEvery()) // there may have been a new primary
+	if earlier := since.Add(-g.t.checkEvery()); g.watch.confirmedSince(earlier) {
+		since = min(earlier, clock.Instant(g.trustedAt.Load()))
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if fresh.former != known.id { // it was no replica
+		d.replicatedAt = 0
+	}
+	d.note(since)
+}
+
+// callOffAfter takes the failover for called off if there has been no evidence of it for a time.
+func (d *deposed) callOffAfter(quiet time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if clock.Now().Sub(d.evidenceAt) >= quiet {
+		d.open.Store(false)
+	}
 }
 
 // loseUnreplicated ends the locks that the successor of a deposed primary may lack, once its grace may be about to end.
@@ -188,10 +207,8 @@ func (g *guard) loseUnreplicated() {
 	if !d.open.Load() {
 		return
 	}
+	d.callOffAfter(demotionTime)
 	d.mu.Lock()
-	if now.Sub(d.evidenceAt) >= demotionTime { // the failover was called off
-		d.open.Store(false)
-	}
 	due, replicatedAt := now >= d.since.Add(t.grace-t.grace/10), d.replicatedAt
 	d.mu.Unlock()
 	locks := t.store.Distrust(now.Add(2 * refusedEvery))

@@ -12,7 +12,8 @@
 //  5. Protection is never off in silence (gaps.go).
 //
 // A guard sees each connection to one address, and asks the server who it is (guard.go, identify.go). It goes on asking
-// while there is something to restore (watch.go). On a new primary it puts the locks back, and repeats the recent writes
+// while there is something to restore (watch.go). It does not leave a healthy primary lightly (stray.go), nor believe one
+// that may have been replaced (trust.go). On a new primary it puts the locks back, and repeats the recent writes
 // (restore.go, journal.go, replay.go).
 package failover
 
@@ -43,6 +44,9 @@ const (
 type Store interface {
 	// MayGrant reports whether a command may grant a lock, or decides whether a tick runs.
 	MayGrant(cmd wire.Command) bool
+
+	// Prolongs reports whether a command renews or extends a lease.
+	Prolongs(cmd wire.Command) bool
 
 	// Distrust makes the Locker refuse all grants that it has asked for until now, and all hand-overs that follow a call from
 	// before a moment. It returns the live locks, and must not wait.
@@ -83,6 +87,9 @@ type Tracker struct {
 	journal     journal
 	gaps        gapCounts
 
+	only       atomic.Pointer[guard] // of a client with one primary, once that is known, if new connections show a successor
+	catchingUp chan struct{}         // one element while a caller makes a check that is overdue
+
 	restorations atomic.Pointer[[]*restoration] // the recent ones; replaced under mu
 
 	mu     sync.Mutex // held while a new primary is adopted
@@ -92,6 +99,8 @@ type Tracker struct {
 // New returns a Tracker, and the Router that it guards. Configure must follow before either is used.
 func New(adapter *route.Adapter, owner route.Owner, store Store) (*Tracker, *route.Router) {
 	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, traits: adapter.Traits, gaps: gapCounts{servers: make(map[Gap]int)}}
+	t.catchingUp = make(chan struct{}, 1)
+	context.AfterFunc(t.ctx, t.journal.stopExpiry)
 	owner.NewGuard = func(l wire.Link) wire.Guard { return &guard{t: t, link: l} }
 	owner.Unreachable = func() { t.sawOutage.Store(true) }
 	t.router = route.New(adapter, owner)

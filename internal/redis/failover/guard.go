@@ -35,6 +35,7 @@ type guard struct {
 	unidentified atomic.Pointer[unidentified]        // nil: the server identifies itself, as far as is known
 	infoFailures atomic.Int32                        // connections in a row that have broken at INFO
 	gaps         sync.Map                            // the Gaps that the server has
+	trustedAt    atomic.Int64                        // a clock.Instant, see [guard.trust]
 	watch        watch
 	deposed      deposed
 }
@@ -79,6 +80,10 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 			return err
 		}
 		err = g.identify(ctx, conn) // the outage may have just ended
+	}
+	if errors.Is(err, errSpread) && g.t.poolMayStray() { // that passes, unlike a proxy
+		g.watch.suspect()
+		return errStray
 	}
 	u := unidentifiedBy(err)
 	if err != nil && u == nil {
@@ -132,6 +137,10 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		return err
 	}
 	known := g.primary.Load()
+	if known != nil && r.id == known.id && !conn.WasIdentified() && t.traits.Kind != wire.Wrapper {
+		g.watch.endStraying()
+		g.trust(conn.Dialed())
+	}
 	settled := known != nil && (known.recorded || !active)
 	if settled && r.id == known.id && !g.watch.recordIsDue(known) {
 		g.confirm(r)
@@ -145,8 +154,9 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		g.refresh(ctx, conn, known, p)
 		return nil
 	}
-	if !p.sameAs(known) && known.supersedes(p, conn) {
-		return errFormerPrimary
+	if known != nil && !p.sameAs(known) && g.isStray(ctx, conn, known, p) {
+		g.watch.suspect()
+		return errStray
 	}
 	previous := g.predecessor(p)
 	request := recordRequest{grace: t.grace, replaced: previous != nil || (active && (p.formerRecordKey != "" || t.startedInOutage(p)))}
@@ -168,19 +178,6 @@ func (t *Tracker) startedInOutage(p *primary) bool {
 	tried := clock.Now().Sub(clock.Instant(t.activeSince.Load()))
 	hidden := t.traits.Kind == wire.Wrapper && tried >= max(hiddenOutage, p.uptime)
 	return p.uptime <= t.grace+time.Second && (t.sawOutage.Load() || hidden)
-}
-
-var errFormerPrimary = errors.New("the connection leads to a former primary")
-
-// supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
-// it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
-// failover was called off. p may be nil.
-func (p *primary) supersedes(other *primary, conn wire.Conn) bool {
-	if p == nil {
-		return false
-	}
-	older := conn.Dialed() < p.foundAt && !conn.WasIdentified()
-	return older || (other.sameAs(p.predecessor) && clock.Now().Sub(p.foundAt) < demotionTime)
 }
 
 // refresh keeps the record of a known primary from expiring, or writes it anew. A grace period that others may have begun
@@ -230,7 +227,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		return nil
 	case p.sameAs(known): // the Locker has become active
 	case known.supersedes(p, conn):
-		return errFormerPrimary
+		return errStray
 	case known != nil:
 		conn.DiscardOthers()
 		p.predecessor = &primary{runID: known.runID, promotion: known.promotion}
@@ -251,21 +248,35 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 	if (previous != nil || p.graceOverAt != 0) && !seenElsewhere { // a Cluster client may have two Links to one member
 		t.beginRestoration(p, previous, asked, g.link)
 	}
-	var suspectFor time.Duration
-	switch {
-	case previous != nil && p.former != "":
-		suspectFor = demotionTime
-	case known == nil && t.traits.MayHaveSentinels:
-		suspectFor = min(t.grace, demotionTime)
+	if p.sameAs(known) {
+		g.watch.noteReply(p.replication) // a replica may have left since the Locker only read
 	}
-	g.watch.begin(p.replication, suspectFor)
+	g.watch.begin(p.replication, t.suspicion(p, previous != nil))
+	if t.traits.Kind != wire.Wrapper || previous != nil || !g.watch.isSuspect() { // a pool may have waited long at a frozen server
+		g.trust(conn.Dialed())
+	}
 	g.deposed.end()
 	g.noteSettings(p)
 	g.primary.Store(p) // last: other connections skip all this once they find it
 	if known == nil {
 		t.guards = append(slices.DeleteFunc(t.guards, (*guard).isObsolete), g)
 	}
+	if t.hasOnePrimary() && !t.traits.NoConns && !t.traits.KeepsConns && !t.traits.HearsSentinels {
+		t.only.Store(g)
+	}
 	return nil
+}
+
+// suspicion returns for how long a primary that has just been found is checked on new connections: a replica may have been
+// promoted before the Locker came, so that no check will see it leave.
+func (t *Tracker) suspicion(p *primary, changed bool) time.Duration {
+	switch {
+	case changed, p.graceOverAt != 0, p.hadReplicas && len(p.replicas) == 0:
+		return demotionTime
+	case t.traits.MayHaveSentinels, t.traits.Inner == wire.Sentinel:
+		return min(t.grace, demotionTime)
+	}
+	return 0
 }
 
 // isObsolete reports whether a guard's server has left its Cluster or Ring, and no successor can need what it knows.

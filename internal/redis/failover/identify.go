@@ -29,6 +29,7 @@ var (
 	stampScript   = script.New(lua.Stamp)
 
 	errUnidentified = errors.New("the server does not identify itself")
+	errSpread       = fmt.Errorf("%w: its commands reach several servers", errUnidentified)
 	errInfoBreaks   = errors.New("the server closes the connection at INFO")
 )
 
@@ -184,6 +185,9 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	if !IsID(p.runID) {
 		return nil, errUnidentified
 	}
+	if id := wire.InfoField(info, "master_replid"); id != "" && id != r.id && t.poolMayStray() {
+		return nil, errSpread
+	}
 	if p.addr == "" {
 		client, _ := query(ctx, conn, "client", "info") // for those who may
 		p.addr = cmp.Or(wire.ClientField(client, "laddr"), "the server on port "+wire.InfoField(info, "tcp_port"))
@@ -191,11 +195,7 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	if r.former != "" {
 		p.promotion = r.id
 	}
-	seconds, err := strconv.Atoi(wire.InfoField(info, "uptime_in_seconds"))
-	p.uptime = time.Duration(seconds) * time.Second
-	if err != nil {
-		p.uptime = recordTTL
-	}
+	p.uptime = parseUptime(info)
 	policy := wire.InfoField(info, "maxmemory_policy")
 	p.evicts = policy != "" && policy != "noeviction" && IsID(wire.InfoField(info, "maxmemory"))
 	if !wire.InCluster(info) {
@@ -213,6 +213,15 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 		}
 	}
 	return p, nil
+}
+
+// parseUptime takes a server that does not tell for an old one.
+func parseUptime(info string) time.Duration {
+	seconds, err := strconv.Atoi(wire.InfoField(info, "uptime_in_seconds"))
+	if err != nil {
+		return recordTTL
+	}
+	return time.Duration(seconds) * time.Second
 }
 
 // recordRequest is what a Locker tells a primary's record.
@@ -248,7 +257,7 @@ func (p *primary) readRecord(ctx context.Context, conn wire.Conn, r recordReques
 	case err != nil:
 		return err
 	case len(fields) == 0: // a proxy that spreads commands over several servers
-		return errUnidentified
+		return errSpread
 	}
 	p.name, p.sequence, p.graceEnd = script.Field[string](reply, 0), script.Field[int64](reply, 1), script.Field[int64](reply, 2)
 	p.isDirectSuccessor, p.previousStamp = script.Field[int64](reply, 4) == 1, script.Field[int64](reply, 5)

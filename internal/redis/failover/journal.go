@@ -15,6 +15,9 @@ const (
 	journalSize = 8 << 20
 
 	chunkSize = 16 << 10
+
+	// MaxSnapshotAge is how old the snapshot of a Redis with the default settings can be.
+	MaxSnapshotAge = time.Hour
 )
 
 // WriteKind says what a write has done.
@@ -37,11 +40,23 @@ type Write struct {
 	Kind       WriteKind
 	Key, Owner string
 	Value      int64
-	Keep       time.Duration
+	Keep       time.Duration // except for a tick: the TTL of the lease that the write has ended
 
 	// Of Moved: Next has replaced the value Owner, or the value From with or without the suffix of a detached lock.
 	// An empty Next has deleted the lock.
 	From, Next string
+}
+
+// neededUntil returns until when a server that restarts from a snapshot may have the lease which a write has changed at a moment.
+func (w Write) neededUntil(at clock.Instant) clock.Instant {
+	keep := w.Keep
+	switch w.Kind {
+	case RecordedTick:
+		keep = 0
+	case Moved:
+		keep = max(keep, clock.Instant(w.Value).Sub(at))
+	}
+	return at.Add(min(keep, MaxSnapshotAge))
 }
 
 // journal remembers a Locker's recent writes. It stores them as bytes, so that it costs no allocation for each, and
@@ -51,11 +66,13 @@ type journal struct {
 	chunks []chunk // the oldest first
 	size   int     // the capacity of all chunks
 	from   clock.Instant
+	expiry *time.Timer // see startExpiry; may be nil
 }
 
 type chunk struct {
-	data   []byte
-	latest clock.Instant
+	data        []byte
+	latest      clock.Instant
+	neededUntil clock.Instant // the latest of its writes
 }
 
 // add remembers a write. If the journal is full it forgets the oldest.
@@ -75,6 +92,7 @@ func (j *journal) add(w Write) {
 		c.data = append(binary.AppendVarint(c.data, int64(len(text))), text...)
 	}
 	c.latest = now
+	c.neededUntil = max(c.neededUntil, w.neededUntil(now))
 }
 
 // grow appends an empty chunk; mu is held. Chunks are never reused, because recent reads them without mu.
@@ -91,26 +109,50 @@ func (j *journal) dropOldest() {
 	j.chunks = slices.Delete(j.chunks, 0, 1)
 }
 
-// forgetBefore forgets the writes before a moment.
+// forgetBefore forgets the writes before a moment, but for those that a snapshot may need.
 func (j *journal) forgetBefore(from clock.Instant) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.from = max(j.from, from)
-	for len(j.chunks) > 0 && j.chunks[0].latest < from {
-		j.dropOldest()
+	now := clock.Now()
+	j.chunks = slices.DeleteFunc(j.chunks, func(c chunk) bool { return c.latest < j.from && c.neededUntil <= now })
+	j.size = 0
+	for _, c := range j.chunks {
+		j.size += cap(c.data)
+	}
+}
+
+// startExpiry frees what forgetBefore has spared once that is not needed, for a Locker that has become idle.
+func (j *journal) startExpiry() {
+	j.stopExpiry()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	var end clock.Instant
+	for _, c := range j.chunks {
+		end = max(end, c.neededUntil)
+	}
+	j.expiry = time.AfterFunc(end.Sub(clock.Now()), func() { j.forgetBefore(0) })
+}
+
+func (j *journal) stopExpiry() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.expiry != nil {
+		j.expiry.Stop()
 	}
 }
 
 // recent returns the writes that are remembered now, the oldest first.
 func (j *journal) recent() iter.Seq[Write] {
 	j.mu.Lock()
-	chunks, from := slices.Clone(j.chunks), j.from
+	chunks, from, now := slices.Clone(j.chunks), j.from, clock.Now()
 	j.mu.Unlock()
 	return func(yield func(Write) bool) {
 		for _, c := range chunks {
 			for data := c.data; len(data) > 0; {
 				w, at, rest := decodeWrite(data)
-				if at >= from && !yield(w) {
+				remembered := at >= from || now < w.neededUntil(at)
+				if remembered && !yield(w) {
 					return
 				}
 				data = rest

@@ -33,6 +33,22 @@ func TestJournalForgetsByAge(t *testing.T) {
 	})
 }
 
+func TestJournalKeepsAReleaseForItsTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var j journal
+		long := Write{Kind: Released, Key: "long", Keep: time.Minute}
+		j.add(long)
+		j.add(Write{Kind: Released, Key: "short", Keep: time.Second})
+		time.Sleep(20 * time.Second)
+		j.forgetBefore(clock.Now())
+		j.startExpiry()
+		require.Equal(t, []Write{long}, slices.Collect(j.recent()))
+		time.Sleep(time.Minute)
+		require.Empty(t, slices.Collect(j.recent()))
+		require.Zero(t, j.size)
+	})
+}
+
 func TestJournalIsBounded(t *testing.T) {
 	var j journal
 	w := Write{Kind: Released, Key: "lock:order:1234567", Owner: "host-1234-abcd/01a2b228-1d2d-772a-a096-72df19582277"}

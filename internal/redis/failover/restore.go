@@ -47,6 +47,9 @@ type restoration struct {
 	previous record // of the Locker's former primary
 	link     wire.Link
 
+	ctx    context.Context // canceled when the restoration on a later primary takes over
+	cancel context.CancelFunc
+
 	mu      sync.Mutex
 	report  contract.PrimaryChange
 	locks   map[string]lockState // by owner
@@ -88,6 +91,7 @@ func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.L
 		t: t, primary: p, previous: previous, link: l, locks: make(map[string]lockState),
 		report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft},
 	}
+	r.ctx, r.cancel = context.WithCancel(t.ctx)
 	t.changes.Add(1)
 	t.store.Switched()
 	writes := t.journal.recent()
@@ -95,6 +99,7 @@ func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.L
 	for _, other := range t.recentRestorations() {
 		if other.primary.sameAs(former) {
 			earlier = other
+			earlier.cancel()
 		}
 	}
 	var all []Restoring
@@ -108,6 +113,7 @@ func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.L
 	t.setRestorations(append(slices.Clip(t.recentRestorations()), r))
 	t.group.Start(func() { t.replay(sortByUrgency(slices.Collect(writes), held), p.runID) }) // ends within journalTime
 	t.group.Start(func() {                                                                   // ends within the grace and restoreLimit
+		defer r.cancel()
 		eachServer(t, all, func(c Restoring) string { return c.Key }, r.run)
 		r.finish()
 	})
@@ -141,7 +147,7 @@ func (r *restoration) run(pending []Restoring) {
 // tryUntil returns the locks whose fate is not known at end.
 func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restoring {
 	t := r.t
-	ctx, cancel := context.WithTimeout(t.ctx, end.Sub(clock.Now()))
+	ctx, cancel := context.WithTimeout(r.ctx, end.Sub(clock.Now()))
 	defer cancel()
 	for first := true; len(pending) > 0 && ctx.Err() == nil; {
 		var again []Restoring
@@ -167,7 +173,7 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 
 // loseUnlessSaved tells the holders of the locks that the new primary may lack once it grants locks, and returns the others.
 func (r *restoration) loseUnlessSaved(pending []Restoring) []Restoring {
-	if r.t.ctx.Err() != nil {
+	if r.ctx.Err() != nil {
 		return pending
 	}
 	return slices.DeleteFunc(pending, func(c Restoring) bool {
@@ -252,6 +258,7 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 		}
 		all = append(all, c)
 	}
+	hasOtherShards := sync.OnceValue(func() bool { return r.hasOtherShards(ctx) })
 	for i, err := range r.t.store.Restore(ctx, p.runID, all, first) {
 		c := all[i]
 		lost, isLost := errors.AsType[*store.LostError](err)
@@ -269,7 +276,7 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 				lost.Err = errNoGrace
 			}
 			r.lose(c, lost)
-		case errors.Is(err, ErrOtherServer) && !r.t.hasOnePrimary():
+		case errors.Is(err, ErrOtherServer) && hasOtherShards():
 			r.settle(c.Owner, lockUnknown)
 		default:
 			if !isLost && refusal.MayHaveRun(err) {
@@ -279,6 +286,17 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 		}
 	}
 	return again, writes
+}
+
+// hasOtherShards reports whether a script that has run on another server was meant to: in a Cluster or Ring, or behind a proxy
+// that spreads keys. Otherwise the primary has changed again, or a pool has a connection to the former one.
+func (r *restoration) hasOtherShards(ctx context.Context) bool {
+	t := r.t
+	if !t.hasOnePrimary() {
+		return true
+	}
+	usesPool := t.traits.Kind == wire.Wrapper || t.traits.NoConns
+	return !usesPool && r.link.Check(ctx, false) == nil && r.ctx.Err() == nil
 }
 
 func (r *restoration) keep(c Restoring) {
@@ -308,7 +326,11 @@ func (r *restoration) isSaved(h contract.Holding, by clock.Instant) bool {
 
 // isReplicated reports whether a server that has all writes until a moment has a lock that was written then, and keeps it until by.
 func isReplicated(h contract.Holding, written, until, by clock.Instant) bool {
-	return written < until && by < until.Add(h.LeastLeft)
+	left := h.LeastLeft
+	if until <= h.Ebb.Until {
+		left = min(left, h.Ebb.Left)
+	}
+	return written < until && by < until.Add(left)
 }
 
 // outcome is what a restoration has found of a lock.

@@ -19,15 +19,16 @@ import (
 //
 // A check uses the open connection first, which shows a change behind a proxy. It then uses a new one, which leads to
 // whichever server is now called the primary:
-//   - when the open one fails;
+//   - when the open one fails, or the checks have had a gap, see trust.go;
 //   - for demotionTime after a replica has left, as each does that is promoted;
-//   - for demotionTime after a failover, when replicas may come and go between two checks;
+//   - for demotionTime after a failover or a restart, and on a primary that is found without its replicas;
+//   - for demotionTime after a connection has led elsewhere, see stray.go;
 //   - during the first grace period of a Sentinel client, which may have come just after a promotion;
 //   - every redialChecks checks, because an address can move at any time.
 
 const (
 	redialChecks = 12 // so a holder follows within five grace periods
-	stampChecks  = 5  // a holder stamps the record every so many checks, and at the first after a grant
+	stampChecks  = 5  // a holder stamps the record every so many checks, and at the first after a grant or renewal
 
 	troubleEvery = 500 * time.Millisecond // how often a server is checked that is suspect or fails
 	refusedEvery = 100 * time.Millisecond // and one that refuses connections, on average, while locks are held
@@ -51,23 +52,24 @@ const (
 // watch is the state of a guard's checks. Their timer is armed while running is true.
 type watch struct {
 	used    atomic.Bool            // a command has been sent since the timer last fired
-	granted atomic.Bool            // a lock may have been granted or put back since the latest stamp
+	granted atomic.Bool            // a lease may have been granted, prolonged or put back since the latest stamp
 	key     atomic.Pointer[string] // of a command
 	running atomic.Bool
 
-	mu           sync.Mutex
-	timer        *time.Timer
-	health       health
-	usedAt       clock.Instant
-	confirmedAt  clock.Instant // the primary has identified itself
-	checkedAt    clock.Instant // a check has begun
-	redialedAt   clock.Instant // one on a new connection has
-	suspectUntil clock.Instant
-	replicas     int
-	lacksReplica bool    // the primary has had more replicas than it has
-	stamps       []stamp // the latest last
-	replaced     bool    // another member of the Cluster has taken over
-	lostRecordAt clock.Instant
+	mu            sync.Mutex
+	timer         *time.Timer
+	health        health
+	usedAt        clock.Instant
+	confirmedAt   clock.Instant // the primary has identified itself
+	checkedAt     clock.Instant // a check has begun
+	redialedAt    clock.Instant // one on a new connection has
+	suspectUntil  clock.Instant
+	strayingSince clock.Instant // all new connections since then have led to another primary; 0: the latest has not
+	replicas      int
+	lacksReplica  bool    // the primary has had more replicas than it has
+	stamps        []stamp // the latest last
+	replaced      bool    // another member of the Cluster has taken over
+	lostRecordAt  clock.Instant
 }
 
 // stamp is a number that this Locker has written into the record of its primary, see stamp.lua.
@@ -81,23 +83,47 @@ func (w *watch) begin(r replication, suspectFor time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := clock.Now()
-	w.health, w.confirmedAt, w.redialedAt, w.suspectUntil, w.stamps = healthy, now, now, now.Add(suspectFor), nil
+	w.health, w.confirmedAt, w.redialedAt, w.stamps = healthy, now, now, nil
+	w.suspectUntil, w.strayingSince = max(w.suspectUntil, now.Add(suspectFor)), 0
 	w.replicas, w.lacksReplica = len(r.replicas), r.hadReplicas && len(r.replicas) == 0 && r.former == ""
 	w.granted.Store(true)
 }
 
 // confirm notes that the known primary has replied.
 func (g *guard) confirm(r replication) {
-	w, now := &g.watch, clock.Now()
+	suspect := g.watch.noteReply(r)
+	if !suspect && !g.t.Overdue(clock.Now()) { // replicas may have come and gone in a gap
+		g.trust(r.askedAt)
+	}
+	g.noteReplicas(r, suspect)
+}
+
+func (w *watch) noteReply(r replication) (suspect bool) {
 	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := clock.Now()
 	if len(r.replicas) < w.replicas {
 		w.suspectUntil, w.lacksReplica = now.Add(demotionTime), true
 	}
 	w.lacksReplica = w.lacksReplica && r.hadReplicas && len(r.replicas) <= w.replicas
 	w.replicas, w.confirmedAt, w.health = len(r.replicas), now, healthy
-	suspect := now < w.suspectUntil
-	w.mu.Unlock()
-	g.noteReplicas(r, suspect)
+	if now >= w.suspectUntil {
+		w.strayingSince = 0
+	}
+	return now < w.suspectUntil
+}
+
+// suspect makes the checks use new connections for demotionTime.
+func (w *watch) suspect() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.suspectUntil = clock.Now().Add(demotionTime)
+}
+
+func (w *watch) isSuspect() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return clock.Now() < w.suspectUntil
 }
 
 // confirmedSince reports whether the known primary has identified itself after t.
@@ -136,7 +162,7 @@ func (g *guard) noteUse(cmd wire.Command) {
 		}
 		w.used.Store(true)
 	}
-	if !w.granted.Load() && g.t.store.MayGrant(cmd) {
+	if !w.granted.Load() && (g.t.store.MayGrant(cmd) || g.t.store.Prolongs(cmd)) {
 		w.granted.Store(true)
 	}
 	g.startChecks()
@@ -221,9 +247,11 @@ func (g *guard) nextStep() step {
 	switch suspect := now < w.suspectUntil; {
 	case w.health == refusing:
 		next = stepRedial
-	case g.deposed.open.Load():
+	case g.deposed.open.Load(), w.strayingSince != 0:
 		pause, next = min(pause, refusedEvery), stepCheckAndRedial
-	case w.health == failing, suspect:
+	case suspect && w.lacksReplica && t.traits.Inner == wire.Single: // only some new connections may lead to the successor
+		pause, next = min(pause, refusedEvery+rand.N(2*refusedEvery)), stepCheckAndRedial
+	case w.health == failing, suspect, t.Overdue(now):
 		next = stepCheckAndRedial
 	case now.Sub(max(w.checkedAt, w.confirmedAt)) < t.checkEvery()-pause/2:
 		next = stepSkip
@@ -250,6 +278,9 @@ func (g *guard) stopChecks() {
 	}
 	if g.t.watching.Add(-1) == 0 {
 		g.t.journal.forgetBefore(clock.Now().Add(-g.t.checkEvery()))
+		if g.t.ctx.Err() == nil {
+			g.t.journal.startExpiry()
+		}
 	}
 	g.deposed.open.Store(false)
 	g.watch.running.Store(false)
@@ -319,13 +350,15 @@ func (g *guard) checkNewConn(ctx context.Context) {
 	}
 	if t.traits.Kind == wire.Wrapper {
 		g.compareWithNewConn(ctx)
+		g.loseUnreplicated()
 	}
 	err := g.link.Check(ctx, true)
 	switch {
 	case err == nil:
+		g.trust(began)
 	case errors.Is(t.router.Explain(err), refusal.ErrClosed):
 		w.retire()
-	case !refusal.IsReply(err) && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errFormerPrimary) && clock.Now().Sub(began) < refusedEvery:
+	case !refusal.IsReply(err) && !errors.Is(err, wire.ErrReplica) && !errors.Is(err, errStray) && clock.Now().Sub(began) < refusedEvery:
 		g.noteRefusal()
 	}
 }

@@ -1,6 +1,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -151,18 +152,19 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 			runs, groups = append(runs, &invocation{keys: len(keys), args: append(keys, owners...)}), append(groups, sent)
 		}
 	}
-	changes, sent := s.failover.Changes(), clock.Early()
+	sent := s.departure()
 	s.runEach(ctx, s.ordinary, freeAllScript, once, runs)
+	replaced := s.unlessReplaced(ctx, sent, nil)
 	for g, run := range runs {
 		for j, i := range groups[g] {
 			switch {
 			case run.Err != nil || script.Field[int64](run.Value, j) == 1:
-				results[i] = run.Err
-			case mayBeOwnDoing(run.Reply, sent):
+				results[i] = s.failover.ConfirmRelease(ctx, leases[i], cmp.Or(run.Err, replaced))
+			case mayBeOwnDoing(run.Reply, sent.at):
 				results[i] = errMayBeReleased
 			}
 			if results[i] == nil {
-				s.failover.Remember(releaseWrite(leases[i]), changes)
+				s.failover.Remember(releaseWrite(leases[i]), sent.changes)
 			}
 		}
 	}

@@ -37,8 +37,8 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 		Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner),
 		Next: l.Owner + identity.DetachedSuffix, Value: endOf(l),
 	}
-	changes := s.failover.Changes()
-	err := detach()
+	sent := s.departure()
+	err := s.failover.ConfirmRelease(ctx, l, s.unlessReplaced(ctx, sent, detach()))
 	if w.From != "" && errors.Is(err, store.ErrLost) { // a new primary may have missed the Attach
 		err = s.move(ctx, failover.Write{Key: l.Key, From: w.From, Next: l.Owner})
 		if err == nil {
@@ -47,7 +47,7 @@ func (s *Store) Detach(ctx context.Context, l store.Lease, claimant string) erro
 	}
 	if err == nil {
 		s.attached.Delete(l.Owner)
-		s.failover.Remember(w, changes)
+		s.failover.Remember(w, sent.changes)
 	}
 	return err
 }
@@ -90,7 +90,7 @@ func (s *Store) attachedFrom(owner string) string {
 // releaseFormerValues completes the release of a lock that was recently attached, which has returned err. A new primary may
 // still have the value from before the Attach.
 func (s *Store) releaseFormerValues(ctx context.Context, l store.Lease, changes uint32, err error) error {
-	w := failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner)}
+	w := failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner), Keep: l.TTL}
 	switch {
 	case w.From == "":
 	case err == nil:
@@ -132,7 +132,7 @@ func (s *Store) ReleaseDetached(ctx context.Context, l store.Lease) error {
 		return lost.Err // it may or may not have been this call
 	}
 	if err == nil {
-		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner}, changes)
+		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner, Keep: failover.MaxSnapshotAge}, changes)
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package redisstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -35,6 +36,9 @@ func (s *Store) SetOptions(grace time.Duration, prefix string, ttl time.Duration
 // HasGap reports whether the Locker has found that gap in the protection of its locks.
 func (s *Store) HasGap(gap failover.Gap) bool { return s.failover.HasGap(gap) }
 
+// Vouch implements [contract.Keeper].
+func (s *Store) Vouch(ctx context.Context, l store.Lease) error { return s.failover.Vouch(ctx, l) }
+
 // restorer is a Store as a [failover.Store].
 type restorer struct{ s *Store }
 
@@ -51,6 +55,10 @@ func (restorer) MayGrant(cmd wire.Command) bool {
 		return len(args) == 4 // it only reads
 	}
 	return acquireScript.RunBy(args) || waitScript.RunBy(args) || enterScript.RunBy(args) || allScript.RunBy(args) || attachScript.RunBy(args)
+}
+
+func (restorer) Prolongs(cmd wire.Command) bool {
+	return renewScript.RunBy(cmd.Args) || prolongScript.RunBy(cmd.Args) || extendScript.RunBy(cmd.Args)
 }
 
 func (r restorer) Distrust(before clock.Instant) []contract.HeldLock {
@@ -78,13 +86,13 @@ func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Re
 	s.runBatch(ctx, batch{
 		to:   s.renewals,
 		args: func(items []int) (*script.Script, int, []any) { return s.restoreArgs(runID, locks, items) },
-		answer: func(i int, reply any, err error, _ bool) bool {
+		answer: func(i int, reply any, err error, shared bool) bool {
 			if reply == otherServer {
 				errs[i] = failover.ErrOtherServer
 			} else {
 				errs[i] = s.ownership(reply, err)
 			}
-			return false
+			return shared && (reply == otherServer || errors.Is(errs[i], store.ErrLost)) // as for a renewal
 		},
 	}, s.renewalGroups(leases), first)
 	return errs

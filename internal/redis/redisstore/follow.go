@@ -247,7 +247,11 @@ func (s *Store) publishHeartbeat(ctx context.Context, l store.Lease) error {
 			s.followers.setReceivers(leadChannel(l.Key), script.Field[int64](reply, 1))
 			reply = script.Field[any](reply, 0)
 		}
-		return s.failover.UnlessRestoring(l.Owner, sent, s.ownership(reply, err))
+		err = s.ownership(reply, err)
+		if err != nil {
+			err = s.failover.ConfirmLease(ctx, store.Lease{Key: l.Key, Owner: l.Owner, TTL: time.Millisecond}, err) // which only asks
+		}
+		return s.failover.UnlessRestoring(l.Owner, sent, err)
 	})
 }
 

@@ -18,7 +18,7 @@ import (
 // Release gives the lock to the first waiter, or deletes it, if it is the owner's. If it is not, it
 // gives up the owner's place in the queue.
 func (s *Store) Release(ctx context.Context, l store.Lease) error {
-	changes, sent := s.failover.Changes(), clock.Early()
+	sent := s.departure()
 	var err error
 	switch {
 	case !l.Exclusive():
@@ -34,22 +34,44 @@ func (s *Store) Release(ctx context.Context, l store.Lease) error {
 	if errors.Is(err, store.ErrLost) { // as for a waiter that gives up
 		s.formerWaiters.add(l)
 	}
-	return s.afterRelease(ctx, l, changes, sent, err)
+	return s.afterRelease(ctx, l, sent, err)
+}
+
+// departure is what was known of the primary when a release was sent.
+type departure struct {
+	at      clock.Instant
+	changes uint32
+	overdue bool
+}
+
+func (s *Store) departure() departure {
+	now := clock.Early()
+	return departure{now, s.failover.Changes(), s.failover.Overdue(now)}
+}
+
+// unlessReplaced returns err, the result of a release. But a success is none if the server turns out to have a successor,
+// which may have granted the lock: the Locker then retries there.
+func (s *Store) unlessReplaced(ctx context.Context, sent departure, err error) error {
+	if err != nil || !sent.overdue {
+		return err
+	}
+	return s.failover.CatchUp(ctx)
 }
 
 // afterRelease remembers a release that the server has replied to, and returns its result.
-func (s *Store) afterRelease(ctx context.Context, l store.Lease, changes uint32, sent clock.Instant, err error) error {
-	err = s.releaseFormerValues(ctx, l, changes, err)
+func (s *Store) afterRelease(ctx context.Context, l store.Lease, sent departure, err error) error {
+	err = s.releaseFormerValues(ctx, l, sent.changes, err)
+	err = s.failover.ConfirmRelease(ctx, l, s.unlessReplaced(ctx, sent, err))
 	if err != nil {
 		lost, ok := errors.AsType[*store.LostError](err)
 		if !ok {
 			return err
 		}
-		if s.failover.MayBeUnrestored(ctx, l, sent) {
+		if s.failover.MayBeUnrestored(ctx, l, sent.at) {
 			lost.Err = contract.ErrNotRestored
 		}
 	}
-	s.failover.Remember(releaseWrite(l), changes)
+	s.failover.Remember(releaseWrite(l), sent.changes)
 	return err
 }
 
@@ -127,12 +149,12 @@ func (s *Store) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	if !ok || l.Keep > 0 || !l.Exclusive() || s.Queue.Contended(l.Key) {
 		return s.Release(ctx, l)
 	}
-	changes, sent := s.failover.Changes(), clock.Early()
+	sent := s.departure()
 	reply := s.runAs(ctx, l.Owner, s.ordinary, releaseScript, once, 2, l.Key, c.Queue, ownerArg)
 	if reply.Value == int64(2) || isSplit(reply.Err) {
 		return s.Release(ctx, l)
 	}
-	return s.afterRelease(ctx, l, changes, sent, s.released(reply, sent))
+	return s.afterRelease(ctx, l, sent, s.released(reply, sent.at))
 }
 
 // handOver runs the release script with all keys.

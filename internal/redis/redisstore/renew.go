@@ -44,13 +44,17 @@ func (s *Store) renew(ctx context.Context, to wire.Sender, leases []store.Lease)
 		args: func(items []int) (*script.Script, int, []any) { return s.renewArgs(leases, items) },
 		answer: func(item int, reply any, err error, shared bool) bool {
 			long, err := s.renewed(reply, err)
-			results[item] = s.failover.UnlessRestoring(leases[item].Owner, sent, err)
+			results[item] = err
 			if long {
 				overlong = append(overlong, item)
 			}
 			return shared && errors.Is(err, store.ErrLost)
 		},
 	}, s.renewalGroups(leases), false)
+	s.failover.ConfirmLeases(ctx, leases, results)
+	for i, l := range leases {
+		results[i] = s.failover.UnlessRestoring(l.Owner, sent, results[i])
+	}
 	return renewal{results, overlong}
 }
 
@@ -96,7 +100,8 @@ func (s *Store) Extend(ctx context.Context, l store.Lease) error {
 		return s.extendAcknowledged(ctx, l, ack)
 	}
 	sent := clock.Early()
-	return s.failover.UnlessRestoring(l.Owner, sent, s.extend(ctx, s.renewals, l))
+	err := s.failover.ConfirmLease(ctx, l, s.extend(ctx, s.renewals, l))
+	return s.failover.UnlessRestoring(l.Owner, sent, err)
 }
 
 func (s *Store) extend(ctx context.Context, to wire.Sender, l store.Lease) error {

@@ -29,7 +29,7 @@ func (s *Store) RememberToken(key string, token fencing.Token, counterExpires bo
 }
 
 func releaseWrite(l store.Lease) failover.Write {
-	w := failover.Write{Kind: failover.Released, Key: l.Key, Owner: l.Owner}
+	w := failover.Write{Kind: failover.Released, Key: l.Key, Owner: l.Owner, Keep: l.TTL}
 	if !l.Exclusive() {
 		w.Kind = failover.Left
 	}

@@ -45,6 +45,8 @@ type Conn interface {
 	Send(ctx context.Context, cmd Command) Reply
 	// Query sends a command that has no keys, and that hooks need not see.
 	Query(ctx context.Context, cmd Command) Reply
+	// QuerySibling is Query on another open connection, on which the Guard has accepted a primary. It fails if there is none.
+	QuerySibling(ctx context.Context, cmd Command) Reply
 	// Addr returns the server's address for people, or "" if the client does not tell.
 	Addr() string
 	// Dialed returns when the connection was asked for.

@@ -1,0 +1,94 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// An address can lead to two primaries by turns: a balancer that asks for the role also sends connections to a former
+// primary that has returned, until Sentinel demotes it. So a guard leaves a primary that replies only for a server that was
+// promoted in its place, or once all new connections have led elsewhere for a time.
+
+// errStray refuses a connection to another primary than the one that the Locker stays with.
+var errStray = errors.New("the connection leads to a former primary, or to a second one")
+
+// supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
+// it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the
+// failover was called off. p may be nil.
+func (p *primary) supersedes(other *primary, conn wire.Conn) bool {
+	if p == nil {
+		return false
+	}
+	older := conn.Dialed() < p.foundAt && !conn.WasIdentified()
+	return older || (other.sameAs(p.predecessor) && clock.Now().Sub(p.foundAt) < demotionTime)
+}
+
+// isStray reports whether the guard stays with the known primary, although conn leads to another.
+func (g *guard) isStray(ctx context.Context, conn wire.Conn, known, other *primary) bool {
+	if known.supersedes(other, conn) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, troubleEvery)
+	defer cancel()
+	info := wire.New("info", "replication")
+	var second wire.Reply
+	switch {
+	case other.former == known.id:
+		return false
+	case g.t.poolMayStray(): // conn may be of any age
+		_ = g.link.WithNewConn(ctx, func(fresh wire.Sender, _ bool) error { // without a reply, conn is believed
+			second = fresh.Send(ctx, info)
+			return nil
+		})
+	case !conn.WasIdentified() && !g.hasMoved(known, other):
+		second = conn.QuerySibling(ctx, info)
+	}
+	r, err := parseReplication(second.Text(), clock.Now())
+	return err == nil && r.id == known.id
+}
+
+// hasMoved notes that a new connection has led to another primary. It reports whether that is reason enough to leave the
+// known one, even if this is healthy.
+func (g *guard) hasMoved(known, other *primary) bool {
+	w, now := &g.watch, clock.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.strayingSince == 0 {
+		w.strayingSince = now
+	}
+	return now.Sub(w.strayingSince) >= g.t.patience(known, other)
+}
+
+// patience returns for how long all new connections must lead to another primary before the known one is left.
+func (t *Tracker) patience(known, other *primary) time.Duration {
+	promoted := known.former != ""
+	mayBeFormer := other.id == known.former || (promoted && other.hasJustStarted() && other.startedAt() > known.startedAt())
+	switch {
+	case other.former == known.id:
+		return 0
+	case mayBeFormer:
+		return demotionTime
+	case other.former != "" && known.hasJustStarted(): // it was promoted while the known one was down
+		return 0
+	case other.former == "" && known.predecessor != nil && clock.Now().Sub(known.foundAt) < demotionTime: // it may be still older
+		return demotionTime
+	}
+	return t.checkEvery()
+}
+
+// hasJustStarted reports whether Sentinels may not have noticed the server yet.
+func (p *primary) hasJustStarted() bool { return clock.Now().Sub(p.startedAt()) < 3*demotionTime }
+
+// startedAt is exact to a second.
+func (p *primary) startedAt() clock.Instant { return p.askedAt.Add(-p.uptime) }
+
+// endStraying notes that a new connection has led to the known primary.
+func (w *watch) endStraying() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.strayingSince = 0
+}

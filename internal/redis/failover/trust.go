@@ -1,0 +1,150 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// A former primary may go on replying, and its successes prove nothing. They can reach a caller in two ways that the
+// regular checks do not close:
+//   - The Locker was paused or cut off, and has had no check for a whole grace period. It then checks before it believes a
+//     grant or a release.
+//   - The pool behind a wrapper has connections to both primaries, and does not show which one a command has taken. While
+//     the primary is suspect, each grant, renewal and release is confirmed by a script that checks the run_id.
+//
+// Both concern clients of one primary. A former member of a Cluster refuses commands by itself.
+
+// errFormerPrimary says that a command has succeeded, but perhaps on a primary that has been replaced.
+var errFormerPrimary = errors.New("the reply may be from a former primary")
+
+// catchUpLimit is how long a caller waits for a check that is overdue.
+const catchUpLimit = time.Second
+
+// trust notes that a check which began at a moment has found no successor, so none grants a lock for about a grace period.
+func (g *guard) trust(at clock.Instant) {
+	for old := g.trustedAt.Load(); int64(at) > old && !g.trustedAt.CompareAndSwap(old, int64(at)); {
+		old = g.trustedAt.Load()
+	}
+}
+
+// Overdue reports whether, for all that the checks have shown, another primary may grant locks by now.
+func (t *Tracker) Overdue(now clock.Instant) bool {
+	g := t.only.Load()
+	return g != nil && now.Sub(clock.Instant(g.trustedAt.Load())) >= t.checkEvery()*8/3 && !g.isUnidentified(now)
+}
+
+// CatchUp follows a reply to a command for which the checks were [Tracker.Overdue]. It returns an error if the
+// primary turns out to be replaced. A check that fails is no such sign: no command depends on a new connection.
+func (t *Tracker) CatchUp(ctx context.Context) error {
+	g, changes := t.only.Load(), t.changes.Load()
+	select {
+	case t.catchingUp <- struct{}{}:
+		g.checkIfOverdue(ctx)
+		<-t.catchingUp
+	case <-ctx.Done():
+	}
+	if t.changes.Load() != changes || g.deposed.open.Load() {
+		return errFormerPrimary
+	}
+	return nil
+}
+
+func (g *guard) checkIfOverdue(caller context.Context) {
+	began := clock.Now()
+	ctx, cancel := context.WithTimeout(caller, catchUpLimit)
+	defer cancel()
+	if !g.t.Overdue(began) {
+		return
+	}
+	_ = g.link.Check(ctx, false) // which shows a change behind a proxy; a new connection follows either way
+	g.checkNewConn(ctx)
+	if caller.Err() == nil {
+		g.trust(began)
+	}
+}
+
+// Vouch returns nil if a grant of l that has just arrived can be believed.
+func (t *Tracker) Vouch(ctx context.Context, l store.Lease) error {
+	if t.Overdue(clock.Early()) && t.CatchUp(ctx) != nil {
+		return contract.ErrPrimaryChanged
+	}
+	if t.ConfirmLease(ctx, l, nil) != nil {
+		bound.Sleep(ctx, 2*retryPause) // the Locker retries at once
+		return contract.ErrPrimaryChanged
+	}
+	return nil
+}
+
+// poolMayStray reports whether a primary is known, and commands go through a pool that keeps its connections when that
+// changes. A Sentinel client closes them.
+func (t *Tracker) poolMayStray() bool {
+	return t.traits.Kind == wire.Wrapper && t.traits.Inner == wire.Single && t.only.Load() != nil
+}
+
+// poolMayBeMixed reports whether there is a sign that such a pool has connections to two primaries.
+func (t *Tracker) poolMayBeMixed() bool {
+	if !t.poolMayStray() {
+		return false
+	}
+	g := t.only.Load()
+	return g.watch.isSuspect() && !g.isUnidentified(clock.Now())
+}
+
+// ConfirmRelease returns result, that of releasing l, unless the known primary may still have the lock.
+func (t *Tracker) ConfirmRelease(ctx context.Context, l store.Lease, result error) error {
+	if !t.poolMayBeMixed() {
+		return result
+	}
+	l.TTL = time.Millisecond // which only asks
+	err := t.ConfirmLease(ctx, l, result)
+	if errors.Is(err, store.ErrLost) {
+		return result
+	}
+	return cmp.Or(err, errFormerPrimary)
+}
+
+// ConfirmLease is ConfirmLeases for one.
+func (t *Tracker) ConfirmLease(ctx context.Context, l store.Lease, result error) error {
+	if !t.poolMayBeMixed() {
+		return result
+	}
+	results := []error{result}
+	t.ConfirmLeases(ctx, []store.Lease{l}, results)
+	return results[0]
+}
+
+// ConfirmLeases corrects the results of renewing some leases, if they may be from another server than the known primary.
+func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, results []error) {
+	if !t.poolMayBeMixed() {
+		return
+	}
+	var asked []int
+	var locks []Restoring
+	for i, err := range results {
+		if err == nil || errors.Is(err, store.ErrLost) {
+			asked, locks = append(asked, i), append(locks, Restoring{Holding: contract.Holding{Lease: leases[i]}})
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, callLimit)
+	defer cancel()
+	g := t.only.Load()
+	for j, err := range t.store.Restore(ctx, g.primary.Load().runID, locks, false) {
+		if errors.Is(err, ErrOtherServer) {
+			g.watch.suspect()
+			g.setGap(GapClientLags, true)
+		}
+		if err != nil && !errors.Is(err, store.ErrLost) {
+			err = fmt.Errorf("%w: %v", errFormerPrimary, err) //nolint:errorlint // not the command's own
+		}
+		results[asked[j]] = err
+	}
+}

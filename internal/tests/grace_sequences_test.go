@@ -1,0 +1,229 @@
+package tests
+
+import (
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+)
+
+// Sequences of events around a change of the primary, on virtual time. internal/lab/proof/simulation plays many more.
+
+func wrapClient(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} }
+
+// startPrimary returns an empty primary that is not related to any other.
+func (e *endpoint) startPrimary() *memredis.Server {
+	s := e.start()
+	s.SetReplicas(0)
+	return s
+}
+
+// The first try of the release gets no reply. The second finds no key on the new primary, or that of a rival.
+func TestLateHolderRepeatsItsRelease(t *testing.T) {
+	for _, rivalStays := range []bool{true, false} {
+		ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+			holder, old, replica := e.process(), e.server(), e.lag()
+			others := &endpoint{t: t, network: e.network, adapt: e.adapt, primary: replica}
+			k := hold(t, holder.Locker, "k")
+			second := hold(t, others.newcomer().Locker, "k")
+			if !rivalStays {
+				releaseHeld(t, second)
+			}
+			old.Intercept(func(_ string, args []string, run func() any) any {
+				if slices.Contains(args, k.Owner()) {
+					e.moveTo(replica)
+					holder.cutOff()()
+				}
+				return run()
+			})
+			require.ErrorIs(t, k.Release(), ErrLost)
+		})
+	}
+}
+
+// The crashed primary starts again, without its replica, just before the address moves to that.
+func TestCrashedPrimaryIsBackBeforeTheAddressMoves(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		time.Sleep(time.Minute)
+		holder, replica := e.process(), e.lag()
+		k := hold(t, holder.Locker, "k")
+		time.Sleep(afterGrace)
+		e.server().Restart()
+		time.Sleep(2 * checkEvery)
+		e.moveTo(replica)
+		acquire(t.Context(), e.newcomer().Locker, "k", WithWait(2*afterGrace)).fails(t, ErrNotAcquired)
+		releaseHeld(t, k)
+	})
+}
+
+// A balancer sends new connections to the crashed primary, which has returned, until that is demoted.
+func TestHealthyPrimaryIsNotLeft(t *testing.T) {
+	for name, client := range map[string]func(*redis.Client) redis.UniversalClient{
+		"go-redis": adapters["go-redis"], "connector": adapters["connector"], "wrapped": wrapClient,
+	} {
+		for _, after := range []time.Duration{5 * time.Second, 20 * time.Second, 26 * time.Second} {
+			t.Run(name+" "+after.String(), func(t *testing.T) {
+				endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+					e.adapt = client
+					holder, old, replica := e.process(), e.server(), e.lag()
+					k := hold(t, holder.Locker, "k")
+					e.crashTo(replica)
+					time.Sleep(after)
+					old.Restart()
+					e.moveTo(old)
+					time.Sleep(10 * time.Second)
+					e.moveTo(replica)
+					require.Empty(t, old.Data())
+					staysHeld(t, defaultTTL, k)
+				})
+			})
+		}
+	}
+}
+
+func TestAddressIsFollowedToAnUnrelatedServer(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		k, next := hold(t, e.process().Locker, "k"), e.startPrimary()
+		e.moveTo(next)
+		time.Sleep(5 * defaultGrace)
+		require.Equal(t, k.Owner(), next.Data()["k"])
+	})
+}
+
+// The Locker has found the new primary, but its pool still sends some commands to the former one.
+func TestMixedPoolGrantsNothingOnTheFormerPrimary(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		var lent *redis.Conn
+		e.adapt = func(c *redis.Client) redis.UniversalClient {
+			lent = c.Conn()
+			return wrapClient(c)
+		}
+		p, replica := e.process(), e.lag()
+		require.NoError(t, lent.Ping(t.Context()).Err()) // it takes the only connection
+		e.moveTo(replica)
+		time.Sleep(2 * checkEvery)
+		e.adapt = adapters["go-redis"]
+		hold(t, e.newcomer().Locker, "k")
+		time.Sleep(checkEvery / 4)
+		require.Len(t, p.reported(), 1)
+		require.NoError(t, lent.Close())
+		require.Error(t, tryAcquire(t.Context(), p.Locker, "k").err)
+	})
+}
+
+// The new primary has only the short lease, and the wrapped client stays on the old one.
+func TestExtendReachesOnlyTheOldPrimary(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		e.adapt = wrapClient
+		k := hold(t, e.process().Locker, "k", WithTTL(5*time.Second))
+		time.Sleep(afterGrace)
+		replica := e.lag()
+		e.server().SetReplicas(0)
+		require.NoError(t, k.Extend(t.Context(), time.Minute))
+		e.moveTo(replica)
+		hold(t, e.newcomer().Locker, "k")
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// The holder renews on the old primary, while the copy on the replica expires.
+func TestCopyExpiresBeforeTheHolderComes(t *testing.T) {
+	for _, extendTo := range []time.Duration{0, time.Minute} {
+		endpointBubble(t, func(t *testing.T, e *endpoint) {
+			k := hold(t, e.process().Locker, "k", WithTTL(3*time.Second))
+			time.Sleep(1800 * time.Millisecond)
+			replica := e.lag()
+			if extendTo > 0 {
+				require.NoError(t, k.Extend(t.Context(), extendTo))
+			}
+			time.Sleep(3 * time.Second)
+			e.crashTo(replica)
+			staysHeld(t, afterGrace, k)
+		})
+	}
+}
+
+// The lock is put back on the second new primary, and must outlast the grace of the first.
+func TestRestorationIsSuperseded(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		k, first := hold(t, e.process().Locker, "k"), e.startPrimary()
+		refuseOwner(first, k, busyReply)
+		e.crashTo(first)
+		time.Sleep(checkEvery + checkEvery/4)
+		e.crashTo(e.startPrimary())
+		staysHeld(t, 2*afterGrace, k)
+	})
+}
+
+// The holder misses one of two restarts. Its lock is put back, and lost when a witness of both arrives.
+func TestDoubtedLockIsFreed(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, witness := e.process(), e.process()
+		k := hold(t, holder.Locker, "k")
+		healHolder := holder.cutOff()
+		e.server().Restart()
+		time.Sleep(2 * checkEvery)
+		healWitness := witness.cutOff()
+		e.server().Restart()
+		healHolder()
+		time.Sleep(checkEvery)
+		healWitness()
+		time.Sleep(afterGrace)
+		require.Equal(t, k.Owner(), e.server().Data()["k"])
+		require.ErrorIs(t, k.Release(), ErrLost)
+		hold(t, witness.Locker, "k", WithWait(time.Second))
+	})
+}
+
+// A snapshot has a lock that was released long ago, but within its TTL.
+func TestReleaseOutlastsAnOldSnapshot(t *testing.T) {
+	for ttl, age := range map[time.Duration]time.Duration{defaultTTL: 19 * time.Second, 3 * time.Minute: 2 * time.Minute} {
+		endpointBubble(t, func(t *testing.T, e *endpoint) {
+			earlier := e.process()
+			hold(t, earlier.Locker, "other")
+			released := hold(t, earlier.Locker, "k", WithTTL(ttl))
+			snapshot := e.lag()
+			releaseHeld(t, released)
+			k := hold(t, e.process().Locker, "k")
+			time.Sleep(age)
+			e.crashTo(snapshot)
+			staysHeld(t, afterGrace, k)
+		})
+	}
+}
+
+// A proxy runs each script on the shard of its first key, and asks the first shard for INFO. That one fails over.
+func TestOneShardBehindAProxyFailsOver(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		proxy, other := e.server(), e.startPrimary()
+		var first atomic.Pointer[memredis.Server]
+		first.Store(e.startPrimary())
+		proxy.Intercept(func(name string, args []string, run func() any) any {
+			key := 0
+			if strings.HasPrefix(name, "EVAL") {
+				key = 2
+			}
+			switch {
+			case name == "HELLO":
+				return run()
+			case len(args) > key && strings.Contains(args[key], "there"):
+				return other.Do(name, args...)
+			}
+			return first.Load().Do(name, args...)
+		})
+		holder := e.process()
+		here, there := hold(t, holder.Locker, "here"), hold(t, holder.Locker, "there")
+		time.Sleep(afterGrace)
+		next := e.start()
+		next.Succeed(first.Load())
+		first.Store(next)
+		staysHeld(t, 2*defaultTTL, here, there)
+	})
+}
