@@ -70,6 +70,10 @@ func TestJoinGivesEvictedEntriesAnExpiry(t *testing.T) {
 	s.Del(queueKeys[2])
 	require.Equal(t, 3, s.eval(lua.Wait, queueKeys, append(place("b", 1, 0, rest), 1)...).([]any)[0])
 	require.Equal(t, 5*time.Second, s.TTL(queueKeys[2]))
+
+	s.FastForward(3 * time.Second)
+	require.Equal(t, 3, s.eval(lua.Wait, queueKeys, append(place("c", 1, 0, rest), 1)...).([]any)[0])
+	require.Equal(t, 2*time.Second, s.TTL(queueKeys[2]), "the stall must still show")
 }
 
 // A release takes the first waiter off the queue, and puts it back if it has just rejoined. If it is the only one,

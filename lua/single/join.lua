@@ -7,7 +7,8 @@ if ARGV[7] == '1' then
   if last[1] then
     local now = time()
     if redis.call('HSET', KEYS[3], ARGV[1], entry(ARGV[2], now + ARGV[4], ARGV[6])) == 1 then
-      redis.call('PEXPIRE', KEYS[3], '5000') -- it is new if it was evicted
+      -- The key is new if it was evicted. An expiry that it has must stay: presence.lua finds a stall by it.
+      if redis.call('PTTL', KEYS[3]) < 0 then redis.call('PEXPIRE', KEYS[3], '5000') end
       return {3, append(KEYS[2], ARGV[1], last, now)}
     end
     return {3}
