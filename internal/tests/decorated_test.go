@@ -1,13 +1,17 @@
 package tests
 
 import (
+	"errors"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -37,4 +41,25 @@ func TestAcknowledgedRenewalsOnADecoratedStore(t *testing.T) {
 		time.Sleep(defaultTTL)
 		require.ErrorIs(t, k.Err(), ErrLost)
 	})
+}
+
+// A decorated store need not tell its Locker which keys share a server.
+func TestAcknowledgedRenewalOfSeveralShards(t *testing.T) {
+	addrs := make(map[string]string)
+	for _, shard := range []string{"a", "b"} {
+		proxy := faultproxy.New(t, miniredis.RunT(t).Addr())
+		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(1))})
+		addrs[shard] = proxy.Addr()
+	}
+	ring := redis.NewRing(&redis.RingOptions{Addrs: addrs, HeartbeatFrequency: time.Hour})
+	t.Cleanup(func() { _ = ring.Close() })
+	l := newTestLocker(t, ring)
+	leases := []Lease{{Key: "free", Owner: "nobody", TTL: defaultTTL}}
+	for i := range 10 {
+		k := hold(t, l, fmt.Sprint("k", i))
+		leases = append(leases, Lease{Key: k.Key(), Owner: k.Owner(), TTL: defaultTTL})
+	}
+	results := l.Store().Renew(contract.Acknowledgement{Replicas: 1, Limit: time.Second}.In(t.Context()), leases)
+	require.ErrorIs(t, results[0], ErrLost)
+	require.NoError(t, errors.Join(results[1:]...))
 }

@@ -24,7 +24,7 @@ func (s *Store) Renew(ctx context.Context, leases []store.Lease) []error {
 // asked for again, each alone.
 func (s *Store) RenewAndMeasure(ctx context.Context, leases []store.Lease) (results []error, overlong []int) {
 	if ack, ok := contract.AcknowledgementFrom(ctx); ok {
-		return s.renewAcknowledged(ctx, leases, ack)
+		return s.renewEachServer(ctx, leases, ack)
 	}
 	r := s.renew(ctx, s.renewals, leases)
 	return r.results, r.overlong

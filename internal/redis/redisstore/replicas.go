@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
@@ -14,6 +15,34 @@ import (
 )
 
 // This file has the renewals that count only when replicas have acknowledged them.
+
+// renewEachServer is renewAcknowledged for any leases. A Locker does not split them by server if its store only wraps this one.
+func (s *Store) renewEachServer(ctx context.Context, leases []store.Lease, ack contract.Acknowledgement) (results []error, overlong []int) {
+	shards := s.Shards(ctx, leases)
+	if len(shards) <= 1 {
+		return s.renewAcknowledged(ctx, leases, ack)
+	}
+	renewals := make([]renewal, len(shards))
+	var wg sync.WaitGroup
+	for n, shard := range shards {
+		part := make([]store.Lease, len(shard))
+		for i, at := range shard {
+			part[i] = leases[at]
+		}
+		wg.Go(func() { renewals[n].results, renewals[n].overlong = s.renewAcknowledged(ctx, part, ack) }) // ends with ctx
+	}
+	wg.Wait()
+	results = make([]error, len(leases))
+	for n, shard := range shards {
+		for i, at := range shard {
+			results[at] = renewals[n].results[i]
+		}
+		for _, i := range renewals[n].overlong {
+			overlong = append(overlong, shard[i])
+		}
+	}
+	return results, overlong
+}
 
 // renewAcknowledged is RenewAndMeasure for leases of one server. It sends one WAIT for all.
 func (s *Store) renewAcknowledged(ctx context.Context, leases []store.Lease, ack contract.Acknowledgement) (results []error, overlong []int) {
