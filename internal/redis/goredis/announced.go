@@ -40,7 +40,7 @@ func (a *adapter) findHost(addr string) *host {
 		dialed := dialAddr(addr, cluster.Options().Addrs, known)
 		h = provisionalHost(cluster.Options(), addr, dialed, known[0])
 	}
-	if h.client == nil {
+	if h.client == nil && !h.behindGateway {
 		h = cmp.Or(hostDialing(known, h.options.Addr), h)
 	}
 	a.mu.Lock()
@@ -68,12 +68,20 @@ func hostDialing(hosts []*host, addr string) *host {
 // provisionalHost returns a host with the options of a client that is made as the Cluster would make it, and with the
 // hooks of a known member.
 func provisionalHost(cluster *redis.ClusterOptions, announced, dialed string, like *host) *host {
-	o := inherit(like.options)
-	o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = dialed, announced, cluster.Dialer, cluster.TLSConfig
-	o.PoolSize, o.OTelRecorder = cluster.PoolSize, cluster.OTelRecorder
-	client := cluster.NewClient(o)
-	defer client.Close()
-	return &host{name: announced, options: client.Options(), hooks: like.hooks, metrics: newMetrics(client.Options()), closed: like.closed}
+	optionsFor := func(nodeAddress, addr string) *redis.Options {
+		o := inherit(like.options)
+		o.Addr, o.NodeAddress, o.Dialer, o.TLSConfig = addr, nodeAddress, cluster.Dialer, cluster.TLSConfig
+		o.PoolSize, o.OTelRecorder = cluster.PoolSize, cluster.OTelRecorder
+		client := cluster.NewClient(o)
+		defer client.Close()
+		return client.Options()
+	}
+	o := optionsFor(announced, dialed)
+	h := &host{name: announced, options: o, hooks: like.hooks, metrics: newMetrics(o), closed: like.closed}
+	if seeds := cluster.Addrs; o.Addr != dialed && len(seeds) > 0 && !slices.Contains(seeds, dialed) {
+		h.behindGateway = optionsFor("", seeds[0]).Addr == o.Addr
+	}
+	return h
 }
 
 // dialAddr returns the address that the client would dial for an announced one. That may depend on which of the seeds, the

@@ -49,6 +49,15 @@ func TestAnnouncedAddresses(t *testing.T) {
 	}
 }
 
+func TestNewMemberBehindAGatewayIsNotTheOldOne(t *testing.T) {
+	only := redistest.StartCluster(t, 1).Nodes[0].Addr()
+	adapter := goredis.Adapt(closing(t, redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{only}, NewClient: behindGateway})))
+	located, err := adapter.Locate(t.Context(), "k")
+	require.NoError(t, err)
+	require.Equal(t, located, adapter.Resolve(only))
+	require.NotEqual(t, located, adapter.Resolve("127.0.0.1:1")) // never dialed
+}
+
 // If the Router cannot reach a member under its announced address, the client decides again.
 func TestAnnouncedAddressIsUnreachable(t *testing.T) {
 	set, ctx := redistest.StartCluster(t, 2), t.Context()

@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/redisstore"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -227,6 +228,9 @@ func compareWithClient(t *testing.T, client redis.UniversalClient, prefix string
 		}
 		require.NoError(t, lock.Release())
 		require.NoError(t, <-handedOver)
+		if s, ok := first.Store().(*redisstore.Store); ok {
+			s.Router().Reload() // as after a slow reply: from now on it reads the layout of a Cluster itself
+		}
 	}
 }
 

@@ -218,3 +218,19 @@ func TestDistantServerIsNotRedialed(t *testing.T) {
 		require.Zero(t, r.Count("hello"))
 	})
 }
+
+// While renewals work, so does a release, even if the server accepts no new connection.
+func TestReleaseAfterRenewalsNeedsNoNewConnection(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, _ := r.connect()
+		require.NoError(t, incr(t.Context(), l.ordinary))
+		concurrently(6, 10*time.Second, func(int) { assert.NoError(t, incr(t.Context(), l.renewals)) })()
+		require.EqualValues(t, 2, r.open.Load())
+
+		r.Inject(faultproxy.Rule{Match: faultproxy.Command("hello"), Do: faultproxy.Refuse("ERR max number of clients reached")})
+		r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Times: 1, Do: faultproxy.Cut()})
+		require.NoError(t, incr(t.Context(), l.ordinary))
+		time.Sleep(time.Minute)
+		require.Zero(t, r.open.Load())
+	})
+}

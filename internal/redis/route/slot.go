@@ -16,7 +16,8 @@ import (
 //   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
 //   - for renewals, the connection of the other commands of locks. If that is idle, they take it without waiting;
 //   - the client's pool, if that replies;
-//   - another server, if the Cluster now has the key elsewhere.
+//   - another server, if the Cluster now has the key elsewhere;
+//   - the connection of renewals, if the server has refused the login or is full.
 //
 // The new connection is finished all the same.
 
@@ -155,6 +156,9 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 			poolTest = n.pool.startTest(now)
 		}
 		if failure != nil && (poolTest == nil || now.Sub(s.failedAt) >= stallTime) {
+			if s == &n.locks && refusesConn(failure) && n.renewals.current(now) != nil {
+				return n.renewals.conn.use(now, u), nil
+			}
 			return nil, failure
 		}
 		if failure == nil && s.dialing == nil {
