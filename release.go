@@ -18,7 +18,7 @@ const (
 	releaseLimit = contract.ReleaseLimit
 	releaseLeast = 250 * time.Millisecond // for the one try that it always makes
 
-	briefHold = 50 * time.Millisecond // see redisstore.Store.ReleaseBrief
+	briefHold = 50 * time.Millisecond // see contract.Queue.ReleaseBrief
 )
 
 // Release ends the lock: renewal stops, the context ends with ErrReleased, and the

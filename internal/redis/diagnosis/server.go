@@ -107,7 +107,7 @@ func (s *server) failure() []Finding {
 		return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
 			"It does not answer (%s). Locks whose keys live here can be neither taken nor released.", s.why(s.err))}}
 	}
-	return []Finding{{Check: checkReachable, Level: Bad, Text: fmt.Sprintf(
+	return []Finding{{Check: checkReachable, Level: Bad, Unknown: true, Text: fmt.Sprintf(
 		"It stopped answering (%s). The rest is not known.", s.why(s.err))}}
 }
 
