@@ -54,11 +54,10 @@ func (r *Runner) isUnused(c claim) bool {
 	return r.unused.retries[c] != nil
 }
 
-// giveBack makes one try to give a claim back, for which the caller waits, and leaves further ones to the background.
+// giveBack makes one try to give back the claim of a Begin that has failed, for which the caller waits. Further ones
+// follow in the background even after a success, because that Begin may still run.
 func (r *Runner) giveBack(ctx context.Context, id, run string) {
-	if err := r.abandon(ctx, claim{id, run}); err != nil {
-		r.giveBackLater(claim{id, run}, err)
-	}
+	r.giveBackLater(claim{id, run}, r.abandon(ctx, claim{id, run}))
 }
 
 func (r *Runner) abandon(ctx context.Context, c claim) error {
@@ -67,7 +66,7 @@ func (r *Runner) abandon(ctx context.Context, c claim) error {
 	return callBounded(ctx, func() error { return r.store.Abandon(ctx, c.id, c.run) })
 }
 
-// giveBackLater schedules retries for a claim whose Abandon has failed with err.
+// giveBackLater schedules retries for a claim whose Abandon has returned err.
 func (r *Runner) giveBackLater(c claim, err error) {
 	if refusal.Has(err, "WRONGTYPE") { // the key is data, so there is no claim
 		return
@@ -79,7 +78,7 @@ func (r *Runner) giveBackLater(c claim, err error) {
 		time.AfterFunc(retryEvery, r.retryRound)
 	}
 	if len(r.unused.retries) < maxUnused {
-		r.unused.retries[c] = &retry{until: time.Now().Add(retryFor)}
+		r.unused.retries[c] = &retry{until: time.Now().Add(retryFor), confirmed: err == nil}
 	}
 }
 

@@ -30,7 +30,7 @@ const (
 )
 
 // Runner runs operations. Make one with New. It is safe for concurrent use, and holds
-// nothing that must be freed.
+// nothing that must be freed. After an outage it gives unused claims back in the background, for up to an hour.
 type Runner struct {
 	store  Store
 	grace  time.Duration
