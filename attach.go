@@ -21,7 +21,7 @@ import (
 //
 // Detach takes at most as long as [Lock.Release]. After it has succeeded, the Lock's methods return ErrNotHeld.
 // Its errors are:
-//   - ErrLost: the lock had been lost.
+//   - ErrLost: the lock had been lost; or a reply was lost, and somebody has attached and released before the retry.
 //   - ErrUnavailable: the store did not reply, so the lock may or may not be detached. Call Detach again, or
 //     Release. Release does not delete a lock that was detached after all; that one expires.
 //   - ErrInvalid: the lock is not exclusive, it is shared with [Reentrant] calls, or the store is neither one Redis
@@ -49,7 +49,8 @@ func (k *Lock) Detach() error {
 // [Locker.Inspect] reports. If several callers attach, one gets the lock. Attach makes one attempt, like
 // [Locker.TryAcquire], and takes the same options, except for a fencing.Source and WithReplicas.
 //
-// The new Lock has a new owner value, and the TTL and labels of its own options.
+// The new Lock has a new owner value, and the TTL and labels of its own options. If the lock had more time left, Attach
+// shortens it with [Lock.Extend], which may take another 5 seconds.
 // If both calls have WithFencing, it has the Token and Claim of the old one.
 //
 // Attach returns ErrNotAcquired if the lock is not detached, has expired, or was attached by somebody else. With
@@ -57,7 +58,8 @@ func (k *Lock) Detach() error {
 // those of TryAcquire.
 //
 // An Attach that fails never frees or shortens the lock. If its request was executed all the same, the Locker undoes it
-// as soon as the store replies. Until then a retry gets ErrNotAcquired.
+// as soon as the store replies, and tries that for at least ten minutes. Until then a retry gets ErrNotAcquired. On a store of
+// your own nothing is undone, and the lock expires.
 func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) (*Lock, error) {
 	cfg, err := l.settings(ctx, opts)
 	switch {
@@ -79,7 +81,7 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	if err == nil && from.overlong {
 		limited, cancel := context.WithTimeout(ctx, attemptLimit)
 		defer cancel()
-		_ = k.Extend(limited, cfg.ttl) // if this fails, the key only outlasts a dead holder for longer
+		_ = k.Extend(limited, cfg.ttl) // the lock is held either way, and its context reports a loss
 	}
 	return k, err
 }
@@ -108,6 +110,7 @@ func (l *Locker) undoAttach(k *Lock, from string) {
 		return
 	}
 	lease := k.lease()
+	lease.TTL = max(lease.TTL, settle.MaxFreeze) // the lock has kept its former lease, whose length is not known
 	c := call{op: opOther, caller: context.Background(), stop: l.closed, limit: settleLimit}
 	c.other = func(ctx context.Context) error { return s.UndoAttach(ctx, lease, from) }
 	l.settler.Add(settle.Entry{Lease: lease, MayAcquire: true, Answered: k.cleaned, Undo: func() error {
@@ -175,12 +178,12 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder string,
 	defer l.group.Done()
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
 		for {
-			found, err := s.HolderOf(ctx, full)
+			found, err := s.HolderOf(ctx, full, holder)
 			if err != nil {
 				return err
 			}
-			owner, detached := strings.CutSuffix(found.Owner, identity.DetachedSuffix)
-			if !detached || !identity.IsOwner(owner) || identity.Holder(owner) != holder {
+			owner, ok := identity.DetachedBy(found.Owner, holder)
+			if !ok {
 				return notDetached(key, holder, found)
 			}
 			err = change(ctx, s, Lease{Key: full, Owner: owner})

@@ -30,7 +30,9 @@ func serveSeat(w http.ResponseWriter, r *http.Request, locker *holdfast.Locker, 
 	case http.MethodDelete:
 		err = locker.ReleaseDetached(ctx, key, user)
 	}
-	if errors.Is(err, holdfast.ErrNotHeld) {
+	held, taken := errors.AsType[*holdfast.HeldError](err)
+	overlaps := taken && held.Holder == user // another request of the user has not detached it yet
+	if errors.Is(err, holdfast.ErrNotHeld) && !overlaps {
 		http.Error(w, "not your seat", http.StatusConflict)
 	} else if err != nil {
 		http.Error(w, "try again", http.StatusServiceUnavailable)

@@ -170,7 +170,7 @@ func (k *Lock) beginBatchRelease() (Lease, bool) {
 
 // finishBatchRelease goes on, by end, with a lock that a batch has failed to release with err.
 func (k *Lock) finishBatchRelease(lease Lease, err error, end clock.Instant) error {
-	_ = k.interpret(err) // it notes whether the batch may have run
+	_ = k.interpret(opRelease, err) // it notes whether the batch may have run
 	c := call{op: opRelease, request: Request{Lease: lease}, lock: k, caller: k.ctx}
 	return k.finishRelease(opRelease, k.sendRelease(&c, end, releaseLeast))
 }
@@ -224,7 +224,7 @@ func (k *Lock) sendRelease(c *call, end clock.Instant, least time.Duration) erro
 		c.brief = now.Sub(k.since) < briefHold
 		_, err := k.l.run(c)
 		if err != nil {
-			err = k.interpret(err)
+			err = k.interpret(c.op, err)
 		}
 		if err == nil && k.config.leads { // here, where Close waits for it
 			k.publishEnd(min(c.limit, end.Sub(clock.Now())))
@@ -264,7 +264,7 @@ func (k *Lock) keepUntil() clock.Instant {
 }
 
 // interpret reads the answer to a try that failed.
-func (k *Lock) interpret(err error) error {
+func (k *Lock) interpret(op operation, err error) error {
 	k.l.mu.Lock()
 	defer k.l.mu.Unlock()
 	var lost *LostError
@@ -273,6 +273,9 @@ func (k *Lock) interpret(err error) error {
 		return err
 	}
 	k.release.unsure = k.release.unsure || errors.Is(lost.Err, contract.ErrResent)
+	if op == opDetach && lost.Reason == LostGone { // an earlier try would have left the key
+		return k.notOurs(lost)
+	}
 	if k.releasedByEarlierTry(lost) || k.releasedBeforeRestored(lost) {
 		return nil
 	}

@@ -56,7 +56,7 @@ func (r *runner) checkNesting(ctx context.Context) error {
 		r.i.warnf("%s; waiting for at most %v", text, r.i.wait)
 		return nil
 	}
-	text += ", so it would wait forever: take the lock only once, or if this runs in the background, unset " + heldVariable
+	text += ", so it would wait forever: take the lock only once, or if this runs in the background, give it --wait or unset " + heldVariable
 	return &exitError{code: exitUsage, err: errors.New(text)}
 }
 

@@ -16,8 +16,9 @@ type Detacher interface {
 	// UndoAttach makes the lock of l.Owner the detached lock of from again, with the time that it has left.
 	UndoAttach(ctx context.Context, l store.Lease, from string) error
 
-	// HolderOf returns the value of key as Owner, and its TTL. Owner is empty if the lock is free.
-	HolderOf(ctx context.Context, key string) (store.Holder, error)
+	// HolderOf returns the value of key as Owner, and its TTL. Owner is empty if the lock is free. Unless that is a
+	// detached lock of the expected holder, it waits until a new primary has caught up.
+	HolderOf(ctx context.Context, key, expected string) (store.Holder, error)
 
 	// ExtendDetached raises the lease of the lock that l.Owner has detached to l.TTL.
 	ExtendDetached(ctx context.Context, l store.Lease) error

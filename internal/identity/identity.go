@@ -138,3 +138,9 @@ func GivenUp(value string) bool {
 
 // IsGroup reports whether a value is that of a lock with several holders.
 func IsGroup(value string) bool { return strings.HasSuffix(value, ".group") }
+
+// DetachedBy reports whether value is that of a lock which holder has detached, and returns its owner value before that.
+func DetachedBy(value, holder string) (owner string, ok bool) {
+	owner, detached := strings.CutSuffix(value, DetachedSuffix)
+	return owner, detached && IsOwner(owner) && Holder(owner) == holder
+}

@@ -58,7 +58,7 @@ func (s *Store) UndoAttach(ctx context.Context, lease store.Lease, from string) 
 }
 
 // HolderOf implements [contract.Detacher].
-func (s *Store) HolderOf(ctx context.Context, key string) (found store.Holder, err error) {
+func (s *Store) HolderOf(ctx context.Context, key, _ string) (found store.Holder, err error) {
 	err = s.table.request(ctx, key, func(l *lock) error {
 		if h := l.first(); h != nil {
 			found = store.Holder{Owner: h.Owner, TTL: h.left()}

@@ -3,6 +3,8 @@ package tests
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -196,6 +198,41 @@ func TestNewPrimaryRightAfterAttach(t *testing.T) {
 	}
 }
 
+// The new primary has missed a Detach, and another process gets there before the one that can repeat it.
+func TestExtendDetachedWaitsUntilANewPrimaryHasCaughtUp(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		a, b := e.process(), e.newcomer()
+		reserveForAnn(t, b.Locker, "replicated")
+		k, replica := hold(t, a.Locker, "k", WithHolder("ann")), e.lag()
+		require.NoError(t, k.Detach())
+		time.AfterFunc(time.Second, a.cutOff())
+		e.crashTo(replica)
+		start := time.Now()
+		require.NoError(t, b.ExtendDetached(t.Context(), "replicated", "ann", time.Hour))
+		require.Less(t, time.Since(start), time.Second)
+		require.NoError(t, b.ExtendDetached(t.Context(), "k", "ann", time.Hour))
+	})
+}
+
+func TestAttachedLockThatIsNeverPutBackOutlastsAFailover(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		l := e.process().Locker
+		k, replica := reserveForAnn(t, l, "k"), e.lag()
+		k = attach(t.Context(), l, "k", k.Owner(), WithoutQueue()).lock(t)
+		e.crashTo(replica)
+		staysHeld(t, defaultTTL, k)
+	})
+}
+
+func TestRetriedDetachReportsALockThatIsGone(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, newTestLocker(t, n.client(t)), "k")
+		m.Del("k")
+		n.Inject(faultproxy.Rule{Match: isScript, Times: 1, Do: faultproxy.DropReplyAndClose()})
+		require.ErrorIs(t, k.Detach(), ErrLost)
+	})
+}
+
 // Two processes keep extending 100 locks, half of them by Attach and Detach, while Sentinel replaces the primary.
 func TestDetachedLocksInAPlannedFailover(t *testing.T) {
 	t.Parallel()
@@ -207,10 +244,13 @@ func TestDetachedLocksInAPlannedFailover(t *testing.T) {
 	}
 	onReplica := func() int { return int(set.Replica.Admin().Exists(ctx, keys...).Val()) }
 	require.Eventually(t, func() bool { return onReplica() == len(keys) }, time.Minute, 10*time.Millisecond)
+	isPromoted := func() bool {
+		return strings.Contains(set.Replica.Admin().Info(ctx, "replication").Val(), "role:master")
+	}
+	var passedOn atomic.Int32
 	set.BeginFailover()
-	end := time.Now().Add(2 * defaultGrace)
 	together(len(keys), func(i int) {
-		for n := 0; time.Now().Before(end); n++ {
+		for n := 0; n < 120 && !(n > 10 && isPromoted()); n++ {
 			time.Sleep(rand.N(time.Second))
 			l := lockers[n%2]
 			if i%2 == 0 {
@@ -219,9 +259,12 @@ func TestDetachedLocksInAPlannedFailover(t *testing.T) {
 			}
 			info, _ := l.Inspect(ctx, keys[i])
 			k, _ := l.Attach(ctx, keys[i], info.Owner, WithTTL(time.Hour))
-			_ = k.Detach() // any of these may fail, but must not free the lock
+			if k.Detach() == nil { // any of these may fail, but must not free the lock
+				passedOn.Add(1)
+			}
 		}
 	})
 	set.WaitFailover(time.Minute)
 	require.Equal(t, len(keys), onReplica())
+	require.Greater(t, int(passedOn.Load()), len(keys)/2)
 }

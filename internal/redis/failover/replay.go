@@ -40,9 +40,9 @@ func (t *Tracker) Remember(w Write, changes uint32) {
 }
 
 // sortByUrgency sorts writes, which come the oldest first, by what their loss would do: the grace may end before all are repeated.
-// Ticks come first, and moves in their order, because a release may name the value that one has set or replaced.
-// Then come the releases that may be in the way of a lock that is held or kept, and the writes that keep
-// one. Within the releases and tokens the latest go first, because the new primary has most of the older ones.
+// Ticks come first. Then come the writes that may be in the way of a lock that is held or kept, and those that keep one.
+// The moves of a key stay in their order, and before its releases, which may name a value that they have set.
+// Within the releases and tokens the latest go first, because the new primary has most of the older ones.
 //
 // Of each key's tokens it keeps the greatest, and of its ticks the latest, unless that was forgotten.
 func sortByUrgency(writes []Write, held map[string]bool) []Write {
@@ -77,7 +77,30 @@ func sortByUrgency(writes []Write, held map[string]bool) []Write {
 			rest = append(rest, w)
 		}
 	}
-	return slices.Concat(slices.Collect(maps.Values(ticks)), moves, inTheWay, keeps, rest)
+	var urgentMoves, otherMoves []Write
+	for _, w := range mergeMoves(moves) {
+		if held[w.Key] || kept[w.Key] {
+			urgentMoves = append(urgentMoves, w)
+		} else {
+			otherMoves = append(otherMoves, w)
+		}
+	}
+	return slices.Concat(slices.Collect(maps.Values(ticks)), urgentMoves, inTheWay, keeps, otherMoves, rest)
+}
+
+// mergeMoves makes one of the successive moves of a key that differ only in their end, as those of ExtendDetached do.
+func mergeMoves(moves []Write) (merged []Write) {
+	latest := make(map[string]int) // the index in merged, by key
+	for _, w := range moves {
+		i, ok := latest[w.Key]
+		if ok && merged[i].Owner == w.Owner && merged[i].From == w.From && merged[i].Next == w.Next {
+			merged[i].Value = max(merged[i].Value, w.Value)
+			continue
+		}
+		latest[w.Key] = len(merged)
+		merged = append(merged, w)
+	}
+	return merged
 }
 
 func (w Write) isToken() bool { return w.Kind == DrewToken || w.Kind == DrewExpiring }

@@ -107,16 +107,50 @@ func (s *Store) releaseFormerValues(ctx context.Context, l store.Lease, changes 
 	return err
 }
 
+// repeatAttaches gives locks that were recently attached their values on a new primary. If it fails, so does their restoration.
+func (s *Store) repeatAttaches(ctx context.Context, leases []store.Lease) {
+	var moves []failover.Write
+	for _, l := range leases {
+		if from := s.attachedFrom(l.Owner); from != "" {
+			moves = append(moves, failover.Write{Key: l.Key, From: from, Next: l.Owner})
+		}
+	}
+	if len(moves) > 0 {
+		s.moveAll(ctx, moves)
+	}
+}
+
 // UndoAttach implements [contract.Detacher].
 func (s *Store) UndoAttach(ctx context.Context, l store.Lease, from string) error {
 	return s.moveAndRemember(ctx, failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, Next: from + identity.DetachedSuffix})
 }
 
+// A move without values only reads, and ignores its TTL. That argument says whether the read is refused in a grace period.
+const (
+	readNow        = 0
+	readAfterGrace = 1
+)
+
 // HolderOf implements [contract.Detacher].
-func (s *Store) HolderOf(ctx context.Context, key string) (store.Holder, error) {
+func (s *Store) HolderOf(ctx context.Context, key, expected string) (store.Holder, error) {
 	s.failover.Activate() // the write that follows must be remembered
-	reply, err := s.run(ctx, s.ordinary, moveScript, repeatable, 1, key, "", 0)
-	return store.Holder{Owner: script.Field[string](reply, 1), TTL: script.Left(script.Field[int64](reply, 2))}, err
+	read := func(when int) (store.Holder, error) {
+		reply, err := s.run(ctx, s.ordinary, moveScript, repeatable, 1, key, "", when)
+		return store.Holder{Owner: script.Field[string](reply, 1), TTL: script.Left(script.Field[int64](reply, 2))}, err
+	}
+	for {
+		found, err := read(readAfterGrace)
+		if !inGrace(err) {
+			return found, err
+		}
+		found, _ = read(readNow) // after an error it is not the expected one
+		if _, ok := identity.DetachedBy(found.Owner, expected); ok {
+			return found, nil
+		}
+		if !awaitGrace(ctx, err) { // in which others repeat their moves
+			return store.Holder{}, err
+		}
+	}
 }
 
 // ExtendDetached implements [contract.Detacher].

@@ -53,6 +53,8 @@ func (restorer) MayGrant(cmd wire.Command) bool {
 		return keys > holderKeys // with the queue's keys it hands the lock over
 	case tickScript.RunBy(args):
 		return len(args) == 4 // it only reads
+	case moveScript.RunBy(args):
+		return args[len(args)-1] == readAfterGrace
 	}
 	return acquireScript.RunBy(args) || waitScript.RunBy(args) || enterScript.RunBy(args) || allScript.RunBy(args) || attachScript.RunBy(args)
 }
@@ -83,6 +85,7 @@ func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Re
 	for i, lock := range locks {
 		leases[i] = lock.Lease
 	}
+	s.repeatAttaches(ctx, leases)
 	s.runBatch(ctx, batch{
 		to:   s.renewals,
 		args: func(items []int) (*script.Script, int, []any) { return s.restoreArgs(runID, locks, items) },

@@ -1,0 +1,17 @@
+package failover
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMovesDelayNoHeldLock(t *testing.T) {
+	extension := func(end int64) Write {
+		return Write{Kind: Moved, Key: "seat", From: "a", Next: "a.detached", Value: end}
+	}
+	deletion := Write{Kind: Moved, Key: "seat", From: "a"}
+	attach, release := Write{Kind: Moved, Key: "held", From: "b", Next: "c"}, Write{Kind: Released, Key: "held", Owner: "c"}
+	got := sortByUrgency([]Write{extension(1), attach, extension(3), release, extension(2), deletion}, map[string]bool{"held": true})
+	require.Equal(t, []Write{attach, release, extension(3), deletion}, got)
+}
