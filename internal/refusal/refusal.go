@@ -170,15 +170,15 @@ type outcome struct {
 func (e *outcome) Unwrap() error    { return e.error }
 func (e *outcome) MayHaveRun() bool { return e.mayHaveRun }
 
-// Unmark returns the error that [Final], [Unsent] or [Uncertain] was given, if err is the result of one of them.
-func Unmark(err error) (inner error, ok bool) {
+// Unmark returns the error that [Final], [Unsent] or [Uncertain] was given, if err is the result of one of them; else nil.
+func Unmark(err error) error {
 	switch e := err.(type) { //nolint:errorlint // only the outermost can be removed
 	case *final:
-		return e.error, true
+		return e.error
 	case *outcome:
-		return e.error, true
+		return e.error
 	}
-	return err, false
+	return nil
 }
 
 // MayHaveRun reports whether a command that failed with err may have run, or may yet. An error can say

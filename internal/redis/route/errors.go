@@ -32,7 +32,7 @@ func Cause(err error) error {
 	case *brokenError:
 		return Cause(e.error)
 	}
-	if inner, ok := refusal.Unmark(err); ok {
+	if inner := refusal.Unmark(err); inner != nil {
 		return Cause(inner)
 	}
 	return err
