@@ -142,11 +142,12 @@ func (g *guard) hearSentinel(text string) {
 
 // compareWithNewConn is for a wrapper, whose commands go through a pool. For a Sentinel client, the dial alone moves that.
 func (g *guard) compareWithNewConn(ctx context.Context) {
-	askedAt := clock.Now()                                                 // the dial may wait at a former primary that is frozen
+	dialedAt := clock.Now()
 	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error { // the next check tries again
 		if !isNew {
 			return nil
 		}
+		askedAt := clock.Now()
 		replies := conn.SendAll(ctx, []wire.Command{wire.New("info"), wire.New("info", "replication")})
 		info := replies[0].Text()
 		fresh, err := parseReplication(replies[1].Text(), askedAt)
@@ -158,18 +159,17 @@ func (g *guard) compareWithNewConn(ctx context.Context) {
 		if refusal.Passing(err) || (err != nil && wire.InfoField(info, "loading") == "1") {
 			return err
 		}
-		g.noteNewConn(&primary{replication: fresh, runID: wire.InfoField(info, "run_id"), uptime: parseUptime(info)}, err == nil)
+		if known := g.primary.Load(); known != nil && known.foundAt < dialedAt { // else the dial may have waited at the former one
+			g.noteNewConn(known, &primary{replication: fresh, runID: wire.InfoField(info, "run_id"), uptime: parseUptime(info)}, err == nil)
+		}
 		return nil
 	})
 }
 
 // noteNewConn takes in where a new connection has led. poolReplies says that the known primary has replied since.
-func (g *guard) noteNewConn(fresh *primary, poolReplies bool) {
-	d, known := &g.deposed, g.primary.Load()
-	switch {
-	case known == nil || known.foundAt >= fresh.askedAt:
-		return
-	case fresh.id == known.id, fresh.former == "" && fresh.runID == known.runID: // no restart, no promotion
+func (g *guard) noteNewConn(known, fresh *primary, poolReplies bool) {
+	d := &g.deposed
+	if fresh.id == known.id || (fresh.former == "" && fresh.runID == known.runID) { // no restart, no promotion
 		g.watch.endStraying()
 		d.callOffAfter(g.t.checkEvery())
 		return
@@ -183,6 +183,14 @@ func (g *guard) noteNewConn(fresh *primary, poolReplies bool) {
 	since := fresh.askedAt.Add(-g.t.checkEvery()) // there may have been a new primary
 	if earlier := since.Add(-g.t.checkEvery()); g.watch.confirmedSince(earlier) {
 		since = min(earlier, clock.Instant(g.trustedAt.Load()))
+	}
+	if !poolReplies { // it may be the same server, whose grace cannot have begun before its restart
+		since = max(since, fresh.startedAt().Add(-time.Second))
+	}
+	g.t.mu.Lock() // so that no adoption is half done
+	defer g.t.mu.Unlock()
+	if !known.sameAs(g.primary.Load()) {
+		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -270,8 +270,10 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 // suspicion returns for how long a primary that has just been found is checked on new connections: a replica may have been
 // promoted before the Locker came, so that no check will see it leave.
 func (t *Tracker) suspicion(p *primary, changed bool) time.Duration {
+	hadGrace := p.graceEnd > p.sequence
+	restarted := p.hasJustStarted() && (hadGrace || t.sawOutage.Load())
 	switch {
-	case changed, p.graceOverAt != 0, p.hadReplicas && len(p.replicas) == 0:
+	case changed, restarted, p.graceOverAt != 0, p.hadReplicas && len(p.replicas) == 0:
 		return demotionTime
 	case t.traits.MayHaveSentinels, t.traits.Inner == wire.Sentinel:
 		return min(t.grace, demotionTime)

@@ -34,21 +34,33 @@ func (g *guard) isStray(ctx context.Context, conn wire.Conn, known, other *prima
 	}
 	ctx, cancel := context.WithTimeout(ctx, troubleEvery)
 	defer cancel()
-	info := wire.New("info", "replication")
-	var second wire.Reply
 	switch {
 	case other.former == known.id:
 		return false
 	case g.t.poolMayStray(): // conn may be of any age
-		_ = g.link.WithNewConn(ctx, func(fresh wire.Sender, _ bool) error { // without a reply, conn is believed
-			second = fresh.Send(ctx, info)
-			return nil
-		})
-	case !conn.WasIdentified() && !g.hasMoved(known, other):
-		second = conn.QuerySibling(ctx, info)
+		if id := g.idOnNewConn(ctx); id != "" {
+			return id != other.id
+		}
+		return other.sameAs(known.predecessor)
+	case conn.WasIdentified(), g.hasMoved(known, other):
+		return false
 	}
-	r, err := parseReplication(second.Text(), clock.Now())
-	return err == nil && r.id == known.id
+	return primaryID(conn.QuerySibling(ctx, wire.New("info", "replication"))) == known.id
+}
+
+// idOnNewConn returns the replication ID of the primary that a new connection leads to, or "".
+func (g *guard) idOnNewConn(ctx context.Context) (id string) {
+	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, _ bool) error { // an error leaves id empty
+		id = primaryID(conn.Send(ctx, wire.New("info", "replication")))
+		return nil
+	})
+	return id
+}
+
+// primaryID returns the replication ID in a primary's reply to INFO, or "".
+func primaryID(info wire.Reply) string {
+	r, _ := parseReplication(info.Text(), 0) // that of a replica has none
+	return r.id
 }
 
 // hasMoved notes that a new connection has led to another primary. It reports whether that is reason enough to leave the
@@ -73,6 +85,8 @@ func (t *Tracker) patience(known, other *primary) time.Duration {
 	case mayBeFormer:
 		return demotionTime
 	case other.former != "" && known.hasJustStarted(): // it was promoted while the known one was down
+		return 0
+	case t.Overdue(clock.Now()): // the Locker may have missed any number of changes
 		return 0
 	case other.former == "" && known.predecessor != nil && clock.Now().Sub(known.foundAt) < demotionTime: // it may be still older
 		return demotionTime

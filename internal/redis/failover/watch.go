@@ -51,10 +51,11 @@ const (
 
 // watch is the state of a guard's checks. Their timer is armed while running is true.
 type watch struct {
-	used    atomic.Bool            // a command has been sent since the timer last fired
-	granted atomic.Bool            // a lease may have been granted, prolonged or put back since the latest stamp
-	key     atomic.Pointer[string] // of a command
-	running atomic.Bool
+	used     atomic.Bool            // a command has been sent since the timer last fired
+	granted  atomic.Bool            // a lease may have been granted, prolonged or put back since the latest stamp
+	key      atomic.Pointer[string] // of a command
+	running  atomic.Bool
+	inFlight atomic.Int32 // checks
 
 	mu            sync.Mutex
 	timer         *time.Timer
@@ -65,6 +66,7 @@ type watch struct {
 	redialedAt    clock.Instant // one on a new connection has
 	suspectUntil  clock.Instant
 	strayingSince clock.Instant // all new connections since then have led to another primary; 0: the latest has not
+	replicaLeftAt clock.Instant
 	replicas      int
 	lacksReplica  bool    // the primary has had more replicas than it has
 	stamps        []stamp // the latest last
@@ -103,7 +105,7 @@ func (w *watch) noteReply(r replication) (suspect bool) {
 	defer w.mu.Unlock()
 	now := clock.Now()
 	if len(r.replicas) < w.replicas {
-		w.suspectUntil, w.lacksReplica = now.Add(demotionTime), true
+		w.suspectUntil, w.replicaLeftAt, w.lacksReplica = now.Add(demotionTime), now, true
 	}
 	w.lacksReplica = w.lacksReplica && r.hadReplicas && len(r.replicas) <= w.replicas
 	w.replicas, w.confirmedAt, w.health = len(r.replicas), now, healthy
@@ -244,13 +246,18 @@ func (g *guard) nextStep() step {
 		return stepStop
 	}
 	pause, next := t.timerEvery(), stepCheck
+	keepsUp := w.health == healthy && w.inFlight.Load() == 0 // more checks would only slow down a busy server or process
 	switch suspect := now < w.suspectUntil; {
 	case w.health == refusing:
 		next = stepRedial
-	case g.deposed.open.Load(), w.strayingSince != 0:
+	case g.deposed.open.Load() && !keepsUp && now.Sub(w.checkedAt) < pause:
+		pause, next = min(pause, refusedEvery), stepSkip
+	case g.deposed.open.Load(), w.strayingSince != 0 && keepsUp:
 		pause, next = min(pause, refusedEvery), stepCheckAndRedial
-	case suspect && w.lacksReplica && t.traits.Inner == wire.Single: // only some new connections may lead to the successor
+	case suspect && w.replicaLeftAt != 0 && now.Sub(w.replicaLeftAt) < 2*t.grace && keepsUp && t.traits.Inner == wire.Single: // only some new connections may lead to the successor
 		pause, next = min(pause, refusedEvery+rand.N(2*refusedEvery)), stepCheckAndRedial
+	case w.health == healthy && !keepsUp && now.Sub(w.checkedAt) < t.checkEvery()-pause/2:
+		next = stepSkip
 	case w.health == failing, suspect, t.Overdue(now):
 		next = stepCheckAndRedial
 	case now.Sub(max(w.checkedAt, w.confirmedAt)) < t.checkEvery()-pause/2:
@@ -292,6 +299,8 @@ func (g *guard) stopChecks() {
 // check identifies the server again.
 func (g *guard) check(s step) {
 	t := g.t
+	g.watch.inFlight.Add(1)
+	defer g.watch.inFlight.Add(-1)
 	ctx, cancel := context.WithTimeout(t.ctx, checkLimit)
 	defer cancel()
 	if s == stepCheck {
