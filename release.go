@@ -161,7 +161,7 @@ func (k *Lock) beginBatchRelease() (Lease, bool) {
 	}
 	l.drop(k, over)
 	k.beginRelease(opRelease)
-	lease := k.lease()
+	lease := k.longestLease()
 	l.group.Add() // Close waits for it
 	l.mu.Unlock()
 	k.cancel(ErrReleased)

@@ -175,7 +175,8 @@ func (g *guard) noteNewConn(known, fresh *primary, poolReplies bool) {
 		return
 	}
 	g.watch.suspect()
-	if poolReplies && !g.hasMoved(known, fresh) {
+	moved := !poolReplies || g.noteStray(known, fresh)
+	if !moved {
 		return
 	}
 	// While the old primary is up, one check finds a replica missing, and only the next one dials. If it has

@@ -20,6 +20,9 @@ const (
 	// refreshEvery is how often a primary's record is rewritten, and a server that did not identify itself is asked again.
 	refreshEvery = 10 * time.Minute
 
+	// maxSpreads tells a pool with connections to two primaries, which passes, from a proxy that spreads commands.
+	maxSpreads = 50
+
 	// hiddenOutage is how long the first command through a wrapper must take to count as an outage: its retries do not show.
 	hiddenOutage = 500 * time.Millisecond
 )
@@ -34,6 +37,7 @@ type guard struct {
 	graceErr     atomic.Pointer[contract.GraceError] // nil: no grace period is running
 	unidentified atomic.Pointer[unidentified]        // nil: the server identifies itself, as far as is known
 	infoFailures atomic.Int32                        // connections in a row that have broken at INFO
+	spreads      atomic.Int32                        // identifications in a row whose commands have reached several servers
 	gaps         sync.Map                            // the Gaps that the server has
 	trustedAt    atomic.Int64                        // a clock.Instant, see [guard.trust]
 	watch        watch
@@ -81,7 +85,11 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 		}
 		err = g.identify(ctx, conn) // the outage may have just ended
 	}
-	if errors.Is(err, errSpread) && g.t.poolMayStray() { // that passes, unlike a proxy
+	if err == nil {
+		g.spreads.Store(0)
+	}
+	if errors.Is(err, errSpread) && g.t.poolMayStray() && g.spreads.Load() < maxSpreads {
+		g.spreads.Add(1)
 		g.watch.suspect()
 		return errStray
 	}
@@ -137,7 +145,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		return err
 	}
 	known := g.primary.Load()
-	if known != nil && r.id == known.id && !conn.WasIdentified() && t.traits.Kind != wire.Wrapper {
+	if known != nil && r.id == known.id && !conn.WasIdentified() && !conn.IsPool() {
 		g.watch.endStraying()
 		g.trust(conn.Dialed())
 	}
@@ -154,7 +162,8 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		g.refresh(ctx, conn, known, p)
 		return nil
 	}
-	if known != nil && !p.sameAs(known) && g.isStray(ctx, conn, known, p) {
+	stray := known != nil && !p.sameAs(known) && g.isStray(ctx, conn, known, p)
+	if stray {
 		g.watch.suspect()
 		return errStray
 	}
@@ -166,11 +175,22 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		request.previous = previous.record
 	}
 	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.
-	request.doubtful = known != nil && conn.WasIdentified() && !p.sameAs(known)
+	request.doubtful = known != nil && !p.sameAs(known) && (conn.WasIdentified() || g.siblingLeadsTo(ctx, conn, p))
 	if err := p.readRecord(ctx, conn, request); err != nil {
 		return err
 	}
 	return g.adopt(conn, p, previous, request.previous)
+}
+
+// siblingLeadsTo reports whether the primary has changed to p under another open connection, without an outage before.
+func (g *guard) siblingLeadsTo(ctx context.Context, conn wire.Conn, p *primary) bool {
+	if !g.watch.confirmedSince(clock.Now().Add(-g.t.checkEvery())) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, retryPause) // it may lead to a server that is frozen
+	defer cancel()
+	id := primaryID(conn.QuerySibling(ctx, wire.New("info", "replication")))
+	return id == p.id && !p.sameAs(g.primary.Load()) // else that connection may be a new one, too
 }
 
 // startedInOutage reports whether a server has just started, after the Locker has tried to reach it.
@@ -221,7 +241,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	known := g.primary.Load()
-	seenElsewhere := slices.ContainsFunc(t.guards, func(other *guard) bool { return p.sameAs(other.primary.Load()) })
+	seenElsewhere := t.traits.Inner == wire.Cluster && slices.ContainsFunc(t.guards, func(other *guard) bool { return p.sameAs(other.primary.Load()) })
 	switch {
 	case p.sameAs(known) && (known.recorded || !p.recorded):
 		return nil
@@ -252,7 +272,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.watch.noteReply(p.replication) // a replica may have left since the Locker only read
 	}
 	g.watch.begin(p.replication, t.suspicion(p, previous != nil))
-	if t.traits.Kind != wire.Wrapper || previous != nil || !g.watch.isSuspect() { // a pool may have waited long at a frozen server
+	if !conn.IsPool() || previous != nil || !g.watch.isSuspect() { // a pool may have waited long at a frozen server
 		g.trust(conn.Dialed())
 	}
 	g.deposed.end()

@@ -16,8 +16,12 @@ const (
 
 	chunkSize = 16 << 10
 
-	// MaxSnapshotAge is how old the snapshot of a Redis with the default settings can be.
-	MaxSnapshotAge = time.Hour
+	// moveTime is how long all moves are remembered, so that none is forgotten before the one that it reverses. They are
+	// repeated first, and more would delay the releases.
+	moveTime = time.Minute
+
+	// maxSnapshotAge is how old the snapshot of a Redis with the default settings can be.
+	maxSnapshotAge = time.Hour
 )
 
 // WriteKind says what a write has done.
@@ -54,9 +58,9 @@ func (w Write) neededUntil(at clock.Instant) clock.Instant {
 	case RecordedTick:
 		keep = 0
 	case Moved:
-		keep = max(keep, clock.Instant(w.Value).Sub(at))
+		keep = moveTime
 	}
-	return at.Add(min(keep, MaxSnapshotAge))
+	return at.Add(min(keep, maxSnapshotAge))
 }
 
 // journal remembers a Locker's recent writes. It stores them as bytes, so that it costs no allocation for each, and

@@ -49,6 +49,12 @@ func TestJournalKeepsAReleaseForItsTTL(t *testing.T) {
 	})
 }
 
+func TestMoveIsNotForgottenBeforeTheOneThatItReverses(t *testing.T) {
+	now := clock.Now()
+	attach, undo := Write{Kind: Moved, Value: int64(now.Add(time.Hour))}, Write{Kind: Moved}
+	require.GreaterOrEqual(t, undo.neededUntil(now), attach.neededUntil(now))
+}
+
 func TestJournalIsBounded(t *testing.T) {
 	var j journal
 	w := Write{Kind: Released, Key: "lock:order:1234567", Owner: "host-1234-abcd/01a2b228-1d2d-772a-a096-72df19582277"}

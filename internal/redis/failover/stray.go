@@ -34,18 +34,30 @@ func (g *guard) isStray(ctx context.Context, conn wire.Conn, known, other *prima
 	}
 	ctx, cancel := context.WithTimeout(ctx, troubleEvery)
 	defer cancel()
-	switch {
-	case other.former == known.id:
-		return false
-	case g.t.poolMayStray(): // conn may be of any age
-		if id := g.idOnNewConn(ctx); id != "" {
-			return id != other.id
-		}
-		return other.sameAs(known.predecessor)
-	case conn.WasIdentified(), g.hasMoved(known, other):
+	if other.former == known.id {
 		return false
 	}
-	return primaryID(conn.QuerySibling(ctx, wire.New("info", "replication"))) == known.id
+	if g.t.poolMayStray() { // conn may be of any age
+		id := g.idOnNewConn(ctx)
+		if id == "" {
+			return other.sameAs(known.predecessor)
+		}
+		return id != other.id || (known.mayHaveReplaced(other) && g.stillLeadsTo(ctx, known))
+	}
+	moved := conn.WasIdentified() || g.noteStray(known, other)
+	if moved {
+		return false
+	}
+	id := primaryID(conn.QuerySibling(ctx, wire.New("info", "replication")))
+	return id == known.id || (id == "" && known.mayHaveReplaced(other) && g.stillLeadsTo(ctx, known))
+}
+
+// stillLeadsTo reports whether one of a few new connections leads to p.
+func (g *guard) stillLeadsTo(ctx context.Context, p *primary) (found bool) {
+	for tries := 4; tries > 0 && !found; tries-- {
+		found = g.idOnNewConn(ctx) == p.id
+	}
+	return found
 }
 
 // idOnNewConn returns the replication ID of the primary that a new connection leads to, or "".
@@ -63,26 +75,24 @@ func primaryID(info wire.Reply) string {
 	return r.id
 }
 
-// hasMoved notes that a new connection has led to another primary. It reports whether that is reason enough to leave the
+// noteStray notes that a new connection has led to another primary. It reports whether that is reason enough to leave the
 // known one, even if this is healthy.
-func (g *guard) hasMoved(known, other *primary) bool {
+func (g *guard) noteStray(known, other *primary) bool {
 	w, now := &g.watch, clock.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.strayingSince == 0 {
 		w.strayingSince = now
 	}
-	return now.Sub(w.strayingSince) >= g.t.patience(known, other)
+	return now.Sub(w.strayingSince) >= g.t.switchDelay(known, other)
 }
 
-// patience returns for how long all new connections must lead to another primary before the known one is left.
-func (t *Tracker) patience(known, other *primary) time.Duration {
-	promoted := known.former != ""
-	mayBeFormer := other.id == known.former || (promoted && other.hasJustStarted() && other.startedAt() > known.startedAt())
+// switchDelay returns for how long all new connections must lead to another primary before the known one is left.
+func (t *Tracker) switchDelay(known, other *primary) time.Duration {
 	switch {
 	case other.former == known.id:
 		return 0
-	case mayBeFormer:
+	case known.mayHaveReplaced(other):
 		return demotionTime
 	case other.former != "" && known.hasJustStarted(): // it was promoted while the known one was down
 		return 0
@@ -92,6 +102,11 @@ func (t *Tracker) patience(known, other *primary) time.Duration {
 		return demotionTime
 	}
 	return t.checkEvery()
+}
+
+// mayHaveReplaced reports whether p was promoted in place of another server, which may have restarted since.
+func (p *primary) mayHaveReplaced(other *primary) bool {
+	return other.id == p.former || (p.former != "" && other.hasJustStarted() && other.startedAt() > p.startedAt())
 }
 
 // hasJustStarted reports whether Sentinels may not have noticed the server yet.

@@ -42,17 +42,20 @@ func (t *Tracker) Overdue(now clock.Instant) bool {
 	return g != nil && now.Sub(clock.Instant(g.trustedAt.Load())) >= t.checkEvery()*8/3 && !g.isUnidentified(now)
 }
 
-// CatchUp follows a reply to a command for which the checks were [Tracker.Overdue]. It returns an error if the
-// primary turns out to be replaced. A check that fails is no such sign: no command depends on a new connection.
-func (t *Tracker) CatchUp(ctx context.Context) error {
-	g, changes := t.only.Load(), t.changes.Load()
+// CatchUp follows a reply to a command for which the checks were [Tracker.Overdue]. changes is [Tracker.Changes] from before
+// that was sent. It returns an error if the reply may be from a primary whose successor grants locks by now. A check that fails
+// is such a sign only if a replica has just left: otherwise no command depends on a new connection.
+func (t *Tracker) CatchUp(ctx context.Context, changes uint32) error {
+	g := t.only.Load()
 	select {
 	case t.catchingUp <- struct{}{}:
 		g.checkIfOverdue(ctx)
 		<-t.catchingUp
 	case <-ctx.Done():
 	}
-	if t.changes.Load() != changes || g.deposed.open.Load() {
+	now := clock.Now()
+	replaced := t.changes.Load() != changes && now >= g.primary.Load().graceLastsUntil
+	if replaced || g.deposed.open.Load() || t.Overdue(now) {
 		return errFormerPrimary
 	}
 	return nil
@@ -60,34 +63,37 @@ func (t *Tracker) CatchUp(ctx context.Context) error {
 
 func (g *guard) checkIfOverdue(caller context.Context) {
 	began := clock.Now()
-	ctx, cancel := context.WithTimeout(caller, catchUpLimit)
-	defer cancel()
 	if !g.t.Overdue(began) {
 		return
 	}
-	_ = g.link.Check(ctx, false) // which shows a change behind a proxy; a new connection follows either way
+	ctx, cancel := context.WithTimeout(caller, catchUpLimit)
+	defer cancel()
+	_ = g.checkOpenConnBriefly() // which shows a change behind a proxy; a new connection follows either way
 	g.checkNewConn(ctx)
-	if caller.Err() == nil {
-		g.trust(began)
+	if caller.Err() == nil && !g.watch.replicaHasLeft() {
+		g.trust(min(clock.Now(), began.Add(catchUpLimit))) // not later, if the process was paused again
 	}
 }
 
 // Vouch returns nil if a grant of l that has just arrived can be believed.
-func (t *Tracker) Vouch(ctx context.Context, l store.Lease) error {
-	if t.Overdue(clock.Early()) && t.CatchUp(ctx) != nil {
-		return contract.ErrPrimaryChanged
+func (t *Tracker) Vouch(ctx context.Context, l store.Lease) (err error) {
+	if t.Overdue(clock.Early()) {
+		err = t.CatchUp(ctx, t.Changes()) // the Locker itself refuses a grant that straddles a change
 	}
-	if t.ConfirmLease(ctx, l, nil) != nil {
-		bound.Sleep(ctx, 2*retryPause) // the Locker retries at once
-		return contract.ErrPrimaryChanged
+	if err == nil {
+		err = t.ConfirmLease(ctx, l, nil)
 	}
-	return nil
+	if err == nil {
+		return nil
+	}
+	bound.Sleep(ctx, 2*retryPause)                               // the Locker retries at once
+	return fmt.Errorf("%w: %v", contract.ErrPrimaryChanged, err) //nolint:errorlint // for the caller nothing is lost
 }
 
-// poolMayStray reports whether a primary is known, and commands go through a pool that keeps its connections when that
-// changes. A Sentinel client closes them.
+// poolMayStray reports whether a primary is known, and commands go through a pool that may have connections to another. A
+// Sentinel client closes its connections when it moves, but misses those that it is still dialing.
 func (t *Tracker) poolMayStray() bool {
-	return t.traits.Kind == wire.Wrapper && t.traits.Inner == wire.Single && t.only.Load() != nil
+	return t.traits.Kind == wire.Wrapper && t.only.Load() != nil && (t.traits.Inner == wire.Single || t.changes.Load() > 0)
 }
 
 // poolMayBeMixed reports whether there is a sign that such a pool has connections to two primaries.
@@ -139,7 +145,6 @@ func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, resul
 	g := t.only.Load()
 	for j, err := range t.store.Restore(ctx, g.primary.Load().runID, locks, false) {
 		if errors.Is(err, ErrOtherServer) {
-			g.watch.suspect()
 			g.setGap(GapClientLags, true)
 		}
 		if err != nil && !errors.Is(err, store.ErrLost) {

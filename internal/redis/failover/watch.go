@@ -122,6 +122,12 @@ func (w *watch) suspect() {
 	w.suspectUntil = clock.Now().Add(demotionTime)
 }
 
+func (w *watch) replicaHasLeft() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.replicaLeftAt != 0 && clock.Now().Sub(w.replicaLeftAt) < demotionTime
+}
+
 func (w *watch) isSuspect() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

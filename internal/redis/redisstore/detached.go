@@ -90,7 +90,7 @@ func (s *Store) attachedFrom(owner string) string {
 // releaseFormerValues completes the release of a lock that was recently attached, which has returned err. A new primary may
 // still have the value from before the Attach.
 func (s *Store) releaseFormerValues(ctx context.Context, l store.Lease, changes uint32, err error) error {
-	w := failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner), Keep: l.TTL}
+	w := failover.Write{Kind: failover.Moved, Key: l.Key, Owner: l.Owner, From: s.attachedFrom(l.Owner)}
 	switch {
 	case w.From == "":
 	case err == nil:
@@ -166,7 +166,7 @@ func (s *Store) ReleaseDetached(ctx context.Context, l store.Lease) error {
 		return lost.Err // it may or may not have been this call
 	}
 	if err == nil {
-		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner, Keep: failover.MaxSnapshotAge}, changes)
+		s.failover.Remember(failover.Write{Kind: failover.Moved, Key: l.Key, From: l.Owner}, changes)
 	}
 	return err
 }

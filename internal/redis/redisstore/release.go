@@ -55,7 +55,7 @@ func (s *Store) unlessReplaced(ctx context.Context, sent departure, err error) e
 	if err != nil || !sent.overdue {
 		return err
 	}
-	return s.failover.CatchUp(ctx)
+	return s.failover.CatchUp(ctx, sent.changes)
 }
 
 // afterRelease remembers a release that the server has replied to, and returns its result.

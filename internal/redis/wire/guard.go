@@ -51,6 +51,8 @@ type Conn interface {
 	Addr() string
 	// Dialed returns when the connection was asked for.
 	Dialed() clock.Instant
+	// IsPool reports whether it stands for the client's pool, whose connections may be of any age.
+	IsPool() bool
 	// WasIdentified reports whether the Guard has accepted a primary on this very connection before.
 	WasIdentified() bool
 	// DiscardOthers makes the Link replace all its other connections, which lead to a former primary.
