@@ -4,16 +4,20 @@
 SHELL = /bin/sh
 
 FUZZTIME = 10s
+FROM = 1
+SEEDS = 1000
+TRACE = 0
 
-.PHONY: help example test test-all test-server cover fuzz lint fmt bench bench-quick dist check-install pin redis tools
+.PHONY: help example test test-all test-server cover fuzz simulate lint fmt bench bench-quick dist check-install pin redis tools
 
 help:
 	@echo "make example              run examples/quickstart"
-	@echo "make test                 the tests of the library, on a real redis-server; under three minutes"
+	@echo "make test                 the tests of the library, on a real redis-server; under three minutes with warm caches"
 	@echo "make test-all             what CI runs: also the long tests, the race detector, databases, etcd, ZooKeeper, a browser"
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
 	@echo "make cover                how much of the library the tests of make test run"
 	@echo "make fuzz                 each fuzz target for FUZZTIME=$(FUZZTIME); FUZZ= selects targets by name"
+	@echo "make simulate             SEEDS=$(SEEDS) random histories of failovers, from seed FROM=$(FROM); TRACE=1 or 2 prints them"
 	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules; actionlint"
 	@echo "make fmt                  format all Go files"
 	@echo "make bench                the benchmark beside other libraries, 40 minutes; bench-quick: one short round"
@@ -41,6 +45,9 @@ cover: redis
 
 fuzz:
 	@.ci/fuzz "$(FUZZTIME)" "$(FUZZ)"
+
+simulate:
+	@internal/lab/proof/simulation/run -test.run 'TestHistories$$' -from $(FROM) -seeds $(SEEDS) -trace $(TRACE)
 
 lint:
 	@.ci/lint

@@ -29,13 +29,16 @@ jobs:
               govulncheck ./... ./cmd/holdfast/... ./contrib/gocronlock/... ./contrib/otelholdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/redigo/... ./store/rueidis/... ./store/valkey/... ./store/zookeeper/...
           - name: fuzz
             run: make redis fuzz FUZZTIME=1m
+          - name: simulation with fresh seeds
+            go: "1.26" # it changes the runtime
+            run: make simulate FROM="$(date +%s)" SEEDS=10000
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
       - uses: actions/setup-go@4a3601121dd01d1626a1e23e37211e3254c1c06c # v6.4.0
         with:
-          go-version: stable
+          go-version: ${{ matrix.go || 'stable' }}
           check-latest: true
           cache-dependency-path: "**/go.sum"
       - run: ${{ matrix.run }}

@@ -5,6 +5,7 @@
 //   - explore tries all schedules of the queue and of the majority, in small.
 //   - kinds tries limits, shared locks, leaders, ticks and AcquireAll: their scripts, and then whole Lockers.
 //   - schedule plays random schedules of plain locks against a model.
+//   - simulation plays random failovers and restarts with whole Lockers, on virtual time.
 //   - load has loads that no service should see.
 //   - history judges afterwards what processes did, such as those of internal/lab/drill.
 package proof

@@ -1,0 +1,288 @@
+package simulation
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+)
+
+// excuse is an exception that docs/failover.md makes. As far as possible it goes by what was done to a process, and not by how
+// that has reacted.
+type excuse struct {
+	entry   string // the words in bold with which it begins there
+	kinds   []judge.Kind
+	applies func(incident) bool
+}
+
+var (
+	// told is what follows if a primary grants locks without knowing of a holder, who learns of that later.
+	told     = []judge.Kind{judge.TwoHolders, judge.Lost, judge.StaleToken, judge.TickRepeats}
+	untold   = append([]judge.Kind{judge.HiddenLoss}, told...)
+	anything = append([]judge.Kind{judge.Stuck}, untold...)
+	lost     = []judge.Kind{judge.Lost}
+)
+
+var excuses = []excuse{
+	{"Protection is off", anything, func(i incident) bool { return i.site.DenyInfo && len(i.reigns) > len(i.shards) }},
+	{"Its lease ends during the outage", lost, incident.leaseEndsInOutage},
+	{"A holder is late", told, incident.holderIsLate},
+	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
+	{"Connections outlast the change", told, incident.connectionsStay},
+	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
+	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
+	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
+	{"A client stays on the old primary", untold, incident.poolLeadsBack},
+	{"A lease is shorter than the grace", untold, incident.leaseIsShort},
+	{"Its copy has expired", lost, incident.copyHasExpired},
+	{"A wrapped client stays", lost, incident.poolStaysBehind},
+	{"Its release is in doubt", lost, incident.releaseIsInDoubt},
+	{"It is detached", lost, incident.isDetached},
+	{"Its holder has missed a primary", lost, incident.primaryIsMissed},
+	{"An earlier holder's key is in the way", lost, incident.keyIsInTheWay},
+	{"A wrapped client stays", []judge.Kind{judge.Stuck}, incident.releaseWentAstray},
+	{"A process that is idle", []judge.Kind{judge.Stuck}, incident.writerIsIdle},
+	{"A process that has ended", []judge.Kind{judge.Stuck, judge.StaleToken, judge.TickRepeats}, incident.writerHasEnded},
+}
+
+// incident is a finding in its history.
+type incident struct {
+	*history
+	judge.Finding
+
+	successors []successor
+}
+
+// successor is a primary that came after the one which granted a hold, and before the finding.
+type successor struct {
+	*reign
+	hold *judge.Hold
+}
+
+func (h *history) incident(f judge.Finding) incident {
+	i := incident{history: h, Finding: f}
+	for _, hold := range f.Holds {
+		granting := h.grantOf(hold).reign
+		for _, r := range h.reigns[slices.Index(h.reigns, granting)+1:] {
+			hasKey := r.shard == granting.shard || r.shard == h.shardOf(f.Key) || !hold.Tick.IsZero() // a job has several keys
+			if hasKey && r.first != nil && r.origin != atStart && r.began.Before(f.At) {
+				i.successors = append(i.successors, successor{r, hold})
+			}
+		}
+	}
+	return i
+}
+
+// excuse returns the entry of the manual that covers a finding, or "".
+func (h *history) excuse(f judge.Finding) string {
+	i := h.incident(f)
+	for _, e := range excuses {
+		if slices.Contains(e.kinds, f.Kind) && e.applies(i) {
+			return e.entry
+		}
+	}
+	return ""
+}
+
+func (i incident) anySuccessor(is func(successor) bool) bool {
+	return slices.ContainsFunc(i.successors, is)
+}
+
+// obstacles returns the times in which a host could not reach a primary.
+func (h *history) obstacles(host *world.Host) []world.Span {
+	return slices.Concat(h.outages, host.Away, h.silences[host])
+}
+
+// isLate reports whether a host has not had half of a primary's grace to get there.
+func (h *history) isLate(host *world.Host, r *reign) bool {
+	return r.grace.To.After(r.grace.From) && r.grace.LongestGap(h.obstacles(host)...) < grace/2
+}
+
+// process returns the process of an owner value.
+func (h *history) process(owner string) *fleet.Process {
+	return h.fleet.Processes[slices.IndexFunc(h.fleet.Processes, func(p *fleet.Process) bool { return strings.HasPrefix(owner, p.Name+"/") })]
+}
+
+// leaseEndsInOutage holds if the holder has had no chance in the last half of its validity: finding a server takes up to a second.
+func (i incident) leaseEndsInOutage() bool {
+	hold := i.Holds[0]
+	end, obstacles := hold.Lock.ValidUntil(), i.obstacles(hold.Host)
+	return !i.At.Before(end) && world.Before(end, hold.TTL).Meets(obstacles...) && world.Before(end, hold.TTL/2).LongestGap(obstacles...) < 1500*ms
+}
+
+func (i incident) holderIsLate() bool {
+	return i.anySuccessor(func(s successor) bool {
+		// One that has found the primary, and runs, is told before the grace ends.
+		arrival := s.arrivals[s.hold.Host]
+		knew := s.isInTime() && !(world.Span{From: arrival, To: arrival.Add(i.replyTime(s.reign, arrival))}).Meets(slices.Concat(s.hold.Host.Away, i.silences[s.hold.Host])...)
+		if i.Kind == judge.TwoHolders && knew && !world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...) {
+			return false
+		}
+		return i.isLate(s.hold.Host, s.reign)
+	})
+}
+
+func (i incident) newcomerIsFirst() bool {
+	return i.anySuccessor(func(s successor) bool { return i.lookedNew(s.reign) })
+}
+
+// lookedNew reports whether the first process on a primary had no sign that there has been another.
+func (h *history) lookedNew(r *reign) bool {
+	sawOutage := !h.wrapped && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, r.grace.From.After)
+	return r.grace.From.Equal(r.grace.To) && !h.knewAnother(r.first, r) && !sawOutage && !strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
+}
+
+// connectionsStay holds for a server that is promoted for the second time, unless Sentinel has closed its connections.
+func (i incident) connectionsStay() bool {
+	return (i.topology == cluster || i.topology == address) && i.anySuccessor(func(s successor) bool {
+		before := i.reigns[:slices.Index(i.reigns, s.reign)]
+		return s.origin == byPromotion && slices.ContainsFunc(before, func(r *reign) bool { return r.runID == s.runID && r.first != nil })
+	})
+}
+
+func (i incident) sentinelIsFrozen() bool {
+	return i.anySuccessor(func(s successor) bool { return s.grace.Meets(i.frozenSentinels...) })
+}
+
+func (i incident) primaryIsMissed() bool {
+	return len(i.successors) > 1 && i.anySuccessor(func(s successor) bool {
+		return s != i.successors[len(i.successors)-1] && s.arrivals[s.hold.Host].IsZero()
+	})
+}
+
+func (i incident) keyIsInTheWay() bool {
+	return i.anySuccessor(func(s successor) bool {
+		return slices.ContainsFunc(ownersIn(s.inherited, i.Key, s.began), func(owner string) bool {
+			p := i.process(owner)
+			return owner != s.hold.Lock.Owner() && (p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
+		})
+	})
+}
+
+// isIdle reports whether a process had run no script for 15 s when a primary began.
+func (h *history) isIdle(p *fleet.Process, r *reign) bool {
+	const watched = 14 * sec // its last check may be a second before the end
+	return !slices.ContainsFunc(h.uses[use{p.Host, r.shard}], func(at time.Time) bool { return at.Before(r.began) && r.began.Sub(at) < watched })
+}
+
+func (i incident) writerIsIdle() bool {
+	return slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool {
+		return slices.ContainsFunc(i.reigns, func(r *reign) bool {
+			return slices.Contains(ownersIn(r.inherited, i.Key, r.began), owner) && i.isIdle(i.process(owner), r)
+		})
+	})
+}
+
+// couldNotRelease holds for an owner whose process was killed, has stopped during trouble, or before a primary got its key back.
+func (i incident) couldNotRelease(owner string) bool {
+	p := i.process(owner)
+	closing := world.Span{From: p.StoppedAt.Add(-grace), To: p.DownAt}
+	inherited := slices.ContainsFunc(i.reigns, func(r *reign) bool { return strings.Contains(r.inherited.Keys.String(), owner) })
+	troubled := closing.Meets(i.obstacles(p.Host)...)
+	return p.StoppedAt.Before(i.At) && (p.Killed || troubled || inherited)
+}
+
+func (i incident) writerHasEnded() bool {
+	if i.Kind == judge.Stuck {
+		return slices.ContainsFunc(strings.Fields(i.Detail), i.couldNotRelease)
+	}
+	return i.anySuccessor(func(s successor) bool { return i.process(s.hold.Lock.Owner()).StoppedAt.Before(s.grace.To) })
+}
+
+// addressLeadsToTwo holds if the balancer has led a process to a former primary, or has left it to chance who finds a new one
+// within its grace. That a Locker with its own connections leaves a healthy primary is a finding of its own, which nothing excuses.
+func (i incident) addressLeadsToTwo() bool {
+	concerned := world.Before(i.At, fleet.LongestTTL)
+	if len(i.Holds) > 0 {
+		concerned.From = i.Holds[0].From
+	}
+	if i.wrapped { // its pool may dial at any time, and keeps the connection
+		return world.Span{From: concerned.From.Add(-refusalTime), To: i.At}.Meets(i.byTurns...)
+	}
+	strayed := slices.ContainsFunc(i.strayed, func(s world.Span) bool { return concerned.Meets(s) && world.Before(s.From, 5*sec).Meets(i.byTurns...) })
+	return strayed || i.anySuccessor(func(s successor) bool { return s.grace.Meets(i.byTurns...) && !s.isInTime() })
+}
+
+func (s successor) isInTime() bool {
+	arrival := s.arrivals[s.hold.Host]
+	return !arrival.IsZero() && arrival.Before(s.grace.To)
+}
+
+// poolStaysBehind holds for as long after a change as a former primary can accept writes here.
+func (i incident) poolStaysBehind() bool {
+	hold := i.Holds[0]
+	changed := slices.ContainsFunc(i.reigns, func(r *reign) bool {
+		return r.origin != atStart && world.Before(i.At, 40*sec).Meets(world.Before(r.began, 0))
+	})
+	saysSo := strings.Contains(i.Detail, "has not moved there") || strings.Contains(i.Detail, "former primary")
+	return i.wrapped && changed && saysSo && i.warned[hold.Host]
+}
+
+func (i incident) poolLeadsBack() bool {
+	return i.wrapped && slices.ContainsFunc(i.strayed, func(s world.Span) bool {
+		restarted := slices.ContainsFunc(i.reigns, func(r *reign) bool { return r.origin == byRestart && r.began.Sub(s.From).Abs() < 6*sec })
+		return restarted && s.Meets(world.Span{From: i.Holds[0].From, To: i.At})
+	})
+}
+
+func (i incident) releaseWentAstray() bool {
+	return i.wrapped && slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool { return i.warned[i.process(owner).Host] })
+}
+
+func (i incident) isDetached() bool {
+	return i.Holds[0].Detached && i.Holds[0].Err == nil && len(i.successors) > 0
+}
+
+// leaseIsShort holds if a holder's key has expired on the old primary within the grace of the new one, where it had moved.
+func (i incident) leaseIsShort() bool {
+	overlaps := slices.DeleteFunc(i.judge.Findings(), func(f judge.Finding) bool {
+		return f.Kind != judge.TwoHolders || !slices.Contains(f.Holds, i.Holds[len(i.Holds)-1])
+	})
+	return slices.ContainsFunc(overlaps, func(f judge.Finding) bool {
+		return i.incident(f).anySuccessor(func(s successor) bool {
+			return s.hold.TTL < 5*sec && s.isInTime() && f.At.Before(s.grace.To) && f.At.Sub(s.arrivals[s.hold.Host]) > s.hold.TTL/2
+		})
+	})
+}
+
+// copyHasExpired holds if the new primary has got a lock, but not the renewals of the last second.
+func (i incident) copyHasExpired() bool {
+	return i.anySuccessor(func(s successor) bool {
+		has := func(at time.Time) bool { return slices.Contains(ownersIn(s.inherited, i.Key, at), s.hold.Lock.Owner()) }
+		var missed []time.Time
+		for _, r := range i.reigns[:slices.Index(i.reigns, s.reign)] {
+			missed = append(missed, slices.DeleteFunc(slices.Clone(r.renewals[s.hold.Host]), s.inherited.At.Add(1).After)...)
+		}
+		return has(s.inherited.At) && !has(i.At) && len(missed) > 0 && missed[len(missed)-1].Sub(missed[0]) < 1500*ms
+	})
+}
+
+// oldPrimaryShowsNoSign holds for a process whose first server had restarted without its replicas, and was replaced later.
+func (i incident) oldPrimaryShowsNoSign() bool {
+	return i.topology != sentinel && i.anySuccessor(func(s successor) bool {
+		old, host := i.grantOf(s.hold).reign, s.hold.Host
+		sawGrace := old.grace.To.After(old.grace.From) && old.arrivals[host].Before(s.began)
+		return old.origin == byRestart && s.origin == byPromotion && !s.isInTime() && !sawGrace && !i.knewAnother(host, old)
+	})
+}
+
+// releaseIsInDoubt holds if a release was held up while its process found a new primary for another shard.
+func (i incident) releaseIsInDoubt() bool {
+	hold := i.Holds[0]
+	changed := slices.ContainsFunc(i.reigns, func(r *reign) bool {
+		arrival := r.arrivals[hold.Host]
+		return r.origin != atStart && r.shard != i.shardOf(i.Key) && arrival.After(hold.From) && arrival.Before(i.At)
+	})
+	return hold.Err == nil && changed && world.Span{From: hold.To, To: i.At}.Meets(i.obstacles(hold.Host)...)
+}
+
+// knewAnother reports whether a host has been on another primary before r.
+func (h *history) knewAnother(host *world.Host, r *reign) bool {
+	return slices.ContainsFunc(h.reigns, func(other *reign) bool {
+		arrival := other.arrivals[host]
+		return other.shard == r.shard && !arrival.IsZero() && arrival.Before(r.arrivals[host])
+	})
+}
