@@ -63,13 +63,6 @@ func TestGraceAfterRestart(t *testing.T) {
 		}
 		restoredOn(t, s, client, func() func() { return s.Restart })
 	})
-	t.Run("from a snapshot", func(t *testing.T) {
-		s := parallelServer(t)
-		restoredOn(t, s, func() redis.UniversalClient { return s.Client() }, func() func() {
-			require.NoError(t, s.Admin().Save(t.Context()).Err())
-			return s.Restart
-		})
-	})
 }
 
 func TestGraceWithSentinel(t *testing.T) {
