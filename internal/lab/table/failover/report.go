@@ -57,36 +57,41 @@ func (r row) details() string {
 }
 
 const legend = `
-Each cell shows the worst lock. *Kept*: its holder noticed nothing. *Told first*: it was lost, and its holder was told before
-another got it. *Told later*: it had two holders until one was told. *Not told*: nobody was told within a TTL.
+The worst lock counts. *Told first*: it was lost, and its holder was told before another got it. *Told later*: it had two
+holders until one was told. *Not told*: nobody was told within a TTL.
 `
 
-// markdown returns the table. A cell is empty where the client does not support the topology.
+// markdown returns a table of the cells in which not all locks were kept.
 func markdown(rows []row, clients []table.Client) string {
 	var b strings.Builder
-	b.WriteString("| Topology | Event |")
-	for _, c := range clients {
-		fmt.Fprintf(&b, " %s |", c.Name)
-	}
-	b.WriteString("\n|" + strings.Repeat("---|", 2+len(clients)) + "\n")
+	b.WriteString("| Topology | Event | Result | Clients |\n|---|---|---|---|\n")
+	played, allKept := 0, 0
 	for _, r := range rows {
-		if len(r.cells) == 0 {
-			continue
-		}
-		fmt.Fprintf(&b, "| %s | %s |", r.scene.topology.name, r.scene.eventName())
+		names := make(map[string][]string) // by result
 		for _, client := range clients {
 			switch c, ok := r.cells[client.Name]; {
 			case !ok:
-				b.WriteString(" |")
-			case c.stuck:
-				fmt.Fprintf(&b, " **%v, stuck** |", c.verdict())
-			case c.verdict() >= toldLater:
-				fmt.Fprintf(&b, " **%v** |", c.verdict())
+			case c.verdict() == kept && !c.stuck:
+				allKept++
 			default:
-				fmt.Fprintf(&b, " %v |", c.verdict())
+				names[c.result()] = append(names[c.result()], client.Name)
 			}
 		}
-		b.WriteString("\n")
+		played += len(r.cells)
+		for _, result := range slices.Sorted(maps.Keys(names)) {
+			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.scene.topology.name, r.scene.eventName(), result, strings.Join(names[result], ", "))
+		}
 	}
+	fmt.Fprintf(&b, "\nIn the other %d of %d combinations all locks were kept.", allKept, played)
 	return b.String() + legend
+}
+
+func (c cell) result() string {
+	switch {
+	case c.stuck:
+		return fmt.Sprintf("**%v, stuck**", c.verdict())
+	case c.verdict() >= toldLater:
+		return fmt.Sprintf("**%v**", c.verdict())
+	}
+	return c.verdict().String()
 }
