@@ -137,10 +137,15 @@ func (h *history) lookedNew(r *reign) bool {
 
 // connectionsStay holds for a server that is promoted for the second time, unless Sentinel has closed its connections.
 func (i incident) connectionsStay() bool {
-	return (i.topology == cluster || i.topology == address) && i.anySuccessor(func(s successor) bool {
-		before := i.reigns[:slices.Index(i.reigns, s.reign)]
-		return s.origin == byPromotion && slices.ContainsFunc(before, func(r *reign) bool { return r.runID == s.runID && r.first != nil })
+	promotedAgain := func(r *reign) bool {
+		before := i.reigns[:slices.Index(i.reigns, r)]
+		return r.origin == byPromotion && slices.ContainsFunc(before, func(old *reign) bool { return old.runID == r.runID && old.first != nil })
+	}
+	grantedUnaware := slices.ContainsFunc(i.Holds, func(hold *judge.Hold) bool {
+		r := i.grantOf(hold).reign
+		return promotedAgain(r) && hold.From.Before(r.arrivals[hold.Host])
 	})
+	return (i.topology == cluster || i.topology == address) && (grantedUnaware || i.anySuccessor(func(s successor) bool { return promotedAgain(s.reign) }))
 }
 
 func (i incident) sentinelIsFrozen() bool {
