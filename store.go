@@ -179,7 +179,7 @@ func (l *Locker) checkGuarantees(cfg *config) error {
 		missing = append(missing, fmt.Sprintf("Failover: %v, where %v is required: %s", got.Failover, least, failoverFrom[least]))
 	}
 	if cfg.least.Fair && !got.Fair {
-		missing = append(missing, "Fair: no: one Redis, etcd or ZooKeeper have it, unless WithoutQueue is given")
+		missing = append(missing, "Fair: no: one Redis, a majority, etcd or ZooKeeper have it, unless WithoutQueue is given")
 	}
 	if missing == nil {
 		return nil

@@ -128,7 +128,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	}
 	switch kind {
 	case handOverQueue:
-		a.queued = true
+		a.queued = !supports[store.SelfCleaner](l)
 		return l.roles.Queue.Join(contract.Waiter{
 			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 		})

@@ -18,7 +18,10 @@
 //   - While a hash slot is moving, a script with several keys is refused and one with a single key is not.
 package lua
 
-import "embed"
+import (
+	"embed"
+	"strconv"
+)
 
 //go:embed include majority single
 var files embed.FS
@@ -114,6 +117,18 @@ func Announced(script string) string { return asStep(script) + join("read", "ann
 func Slotted(script string) string {
 	return asStep(script) + join("read", "others", "place", "slots", "vacant", "slot")
 }
+
+// Stand returns the script of a waiter's round on an instance of a majority. It must only be loaded on an instance that has
+// been up for vetted ms.
+func Stand(vetted int64) string { return vettedFor(vetted) + join("read", "line", "stand") }
+
+// Pass returns GiveUp for a lock that may have a queue, to whose first waiter it gives the instance's vote. It must be
+// loaded as Stand is, unless vetted is -1: then it gives no vote.
+func Pass(vetted int64) string {
+	return vettedFor(vetted) + asStep(GiveUp) + join("unqueued", "read", "line", "pass")
+}
+
+func vettedFor(ms int64) string { return "local VETTED = " + strconv.FormatInt(ms, 10) + "\n" }
 
 func asStep(script string) string { return "local function step(KEYS, ARGV)\n" + script + "end\n" }
 

@@ -78,6 +78,16 @@ func (b *ballot) add(i int, a answer) (won bool) {
 	return b.count.Won()
 }
 
+// review closes the ballot if something other than a vote has decided it.
+func (b *ballot) review() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.closed && b.decides(b) {
+		b.closed = true
+		close(b.decided)
+	}
+}
+
 // wait closes the ballot when it is decided, ctx has ended, or the node timeout is over.
 func (b *ballot) wait(ctx context.Context) (decided bool) {
 	timeout := b.s.longestTimeout()

@@ -20,11 +20,16 @@ import (
 type scripts struct {
 	take, accept, keep, renew, extend, giveUp *script.Script
 
+	stand, standFenced, pass *script.Script // of the queue; they grant, too
+
 	floor    *script.Script
 	variants [variants]func() *scripts // made on first use
 }
 
-var renewSlotsScript = script.New(lua.RenewSlots)
+var (
+	renewSlotsScript = script.New(lua.RenewSlots)
+	leaveScript      = script.New(lua.Pass(-1))
+)
 
 // variant says in which script those of a lock are wrapped.
 type variant uint8
@@ -36,9 +41,10 @@ const (
 )
 
 func newScripts(maturity time.Duration, durable bool, database int) *scripts {
-	mark := fmt.Sprintf("\n-- only after %d ms, in database %d\n", maturity.Milliseconds(), database)
+	vetted := maturity.Milliseconds()
+	mark := fmt.Sprintf("\n-- only after %d ms, in database %d, and with pass.lua\n", vetted, database)
 	if durable {
-		mark = "\n-- at once\n"
+		mark, vetted = "\n-- at once\n", 0
 	}
 	wrapped := func(wrap func(string) string) *scripts {
 		return &scripts{
@@ -47,6 +53,8 @@ func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 		}
 	}
 	s := wrapped(func(text string) string { return text })
+	s.stand, s.standFenced = script.New(lua.Stand(vetted)+mark), script.New(lua.Stand(vetted)+mark+"-- with a floor\n")
+	s.pass = script.New(lua.Pass(vetted) + mark)
 	s.floor = script.New(lua.Floor)
 	s.variants[announced] = sync.OnceValue(func() *scripts { return wrapped(lua.Announced) })
 	s.variants[slotted] = sync.OnceValue(func() *scripts { return wrapped(lua.Slotted) })
@@ -61,6 +69,23 @@ func (s *scripts) forLock(c *lockArgs) *scripts {
 	return s.variants[c.wrapping.variant]()
 }
 
+// granting returns the scripts that are loaded for a lock when an instance has been vetted.
+func (s *scripts) granting(c *lockArgs) (all []*script.Script) {
+	if c.wrapping == nil {
+		all = append(all, s.pass) // first, so that an instance which grants a lock can pass it on
+	}
+	own, stand := s.forLock(c), s.stand
+	if c.token == 0 {
+		all = append(all, own.take)
+	} else {
+		all, stand = append(all, own.accept, own.keep), s.standFenced // one floor for all
+	}
+	if c.queued() {
+		all = append(all, stand)
+	}
+	return all
+}
+
 func (s *scripts) of(r *request) *script.Script {
 	if r.op == opQuery {
 		return r.query.script
@@ -72,8 +97,16 @@ func (s *scripts) of(r *request) *script.Script {
 		return s.renew
 	case r.op == opExtend:
 		return s.extend
+	case r.servesQueue() && r.noVote:
+		return leaveScript
+	case r.servesQueue():
+		return s.pass
 	case r.op == opRelease:
 		return s.giveUp
+	case r.op == opStand && r.token == 0:
+		return s.stand
+	case r.op == opStand:
+		return s.standFenced
 	case r.token == 0:
 		return s.take
 	case r.op == opRestore:
@@ -116,6 +149,20 @@ func (t *redisTransport) command(r *request) wire.Command {
 		for _, l := range r.leases[1:] {
 			args = append(args, l.value, clock.Millis(l.ttl))
 		}
+	case r.op == opStand:
+		args = []any{"evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, ttl, r.token, maxLead}
+		var floor []any
+		if r.token != 0 {
+			floor = []any{floorKey}
+		}
+		args = appendTo(args, floor, r.more)
+	case r.servesQueue():
+		args = append(make([]any, 0, 13), "evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, channel, ttl)
+		if r.raise {
+			args = append(args, r.token+1, maxLead, clock.Millis(r.pause))
+		} else if r.pause > 0 {
+			args = append(args, 0, 0, clock.Millis(r.pause))
+		}
 	case r.op == opRelease && r.raise:
 		args = []any{"evalsha", digest, 2, r.keyArg, r.fenceArg, value, channel, ttl, r.token + 1, maxLead}
 	case r.op == opRelease:
@@ -131,6 +178,8 @@ func (t *redisTransport) command(r *request) wire.Command {
 			for _, l := range r.leases[1:] {
 				args = append(args, l.wrapping.args...)
 			}
+		} else if r.yields {
+			args = appendTo(args, r.queueArgs[:1], []any{"yield"})
 		} else if r.wrapping.variant == slotted {
 			args = append(args, slotVerbs[r.op])
 		}
@@ -159,6 +208,17 @@ func (t *redisTransport) read(r *request, reply wire.Reply) {
 		r.code = codeYes
 	case r.op == opQuery && len(list) >= 2:
 		r.list = list
+	case r.op == opStand && len(list) >= 2:
+		r.list, r.code = list, codeTaken
+		if list[0] == standVote {
+			r.code = codeYes
+		} else if list[0] == standRepeated {
+			r.code = codeHad
+		}
+	case r.op == opStand:
+		r.err = errMalformed
+	case r.servesQueue() && code == 2:
+		r.code, r.awaited = codeYes, true
 	case r.op == opRenew && len(list) == len(r.leases):
 		r.list = list
 		for i, code := range list {

@@ -30,6 +30,7 @@ type hold struct {
 	longest   time.Duration // of the leases that were asked for since the latest Extend
 	restores  int           // how many requests to restore it were made
 	repair    repair
+	pause     quorum.Pause // that its release owes to those outside the queue
 }
 
 // instanceState is a lock on one instance.
@@ -66,6 +67,9 @@ func (h *hold) request(op operation, ttl time.Duration, to receiver) *request {
 
 // answered takes in the answer to a request that takes the lock on instance i, or releases it.
 func (h *hold) answered(i int, r *request) {
+	if r.awaited {
+		h.s.lines.noteContention(h.key)
+	}
 	h.mu.Lock()
 	defer h.unlock()
 	if r.op == opRelease {
@@ -74,7 +78,7 @@ func (h *hold) answered(i int, r *request) {
 	}
 	p := &h.instances[i]
 	p.Answered(r.sent, r.err == nil && r.code < codeGone, r.err != nil && r.mayHaveRun())
-	p.twin = p.twin || r.err == nil && r.op == opAcquire && r.code == codeHad
+	p.twin = p.twin || r.err == nil && r.op != opRestore && r.code == codeHad
 	if p.Leaving == quorum.Waits {
 		h.leave(i)
 	}
@@ -124,12 +128,17 @@ func (s *quorumStore) sweep() {
 	s.sweepAt = max(firstSweep, 2*len(s.holds))
 }
 
+// lookUp returns a hold that is remembered, or nil.
+func (s *quorumStore) lookUp(key, value string) *hold {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.holds[holdKey{key, value}]
+}
+
 // find returns the hold of a lease. One that was forgotten may be on any instance, and an earlier
 // release may have deleted it without an answer.
 func (s *quorumStore) find(l holdfast.Lease) *hold {
-	s.mu.Lock()
-	h := s.holds[holdKey{l.Key, l.Owner}]
-	s.mu.Unlock()
+	h := s.lookUp(l.Key, l.Owner)
 	if h == nil {
 		h = s.newHold(l.Key, l.Owner, tokenOf(l.Owner))
 		if l.Limit > 0 {

@@ -1,6 +1,7 @@
 package redlock
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -92,12 +93,14 @@ func taking(key string) matcher {
 		if strings.EqualFold(cmd[0], "set") {
 			return cmd[1] == key
 		}
-		return len(cmd) > 4 && cmd[3] == key && (cmd[1] == s.take.Digest() || cmd[1] == s.accept.Digest())
+		return len(cmd) > 4 && cmd[3] == key && slices.Contains([]any{s.take.Digest(), s.accept.Digest(), s.stand.Digest(), s.standFenced.Digest()}, any(cmd[1]))
 	}
 }
 
 // releasing matches the requests that give the lock of key up.
 func releasing(key string) matcher {
 	s := newScripts(0, true, 0)
-	return func(cmd []string) bool { return len(cmd) > 4 && cmd[3] == key && cmd[1] == s.giveUp.Digest() }
+	return func(cmd []string) bool {
+		return len(cmd) > 4 && cmd[3] == key && (cmd[1] == s.giveUp.Digest() || cmd[1] == s.pass.Digest())
+	}
 }

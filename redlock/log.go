@@ -40,6 +40,9 @@ type health struct {
 func (n *node) logHealth(batch []*request) {
 	x, why, grants := &n.health, n.failure, false
 	for _, r := range batch {
+		if r.op == opStand && refusesKey(r.err) { // see lines.refuse
+			continue
+		}
 		grants = grants || r.op.grants()
 		if r.op.grants() && r.err != nil && (refusal.IsReply(r.err) || isFinal(r.err)) && !refusal.Has(r.err, "WRONGTYPE") { // which is for one key
 			why = r.err

@@ -83,6 +83,12 @@ func (h *hold) sendRelease(i int) {
 	// What a failed try gives back was never a lock. Waiters who heard of it would ask, fail, and
 	// wake each other without end.
 	r.publish = h.won.Load()
+	switch h.pause {
+	case quorum.ShortPause:
+		r.pause = min(schedule.FirstPause+h.s.roundTrips(4, 4), schedule.MaxPause)
+	case quorum.LongPause:
+		r.pause = schedule.MaxPause // redsync polls as seldom, at worst
+	}
 	if h.keepUntil > 0 {
 		r.ttl = max(h.keepUntil.Sub(clock.Now()), time.Millisecond)
 	}

@@ -62,9 +62,9 @@ func TestSubscriptionToHangingInstance(t *testing.T) {
 	l := lockerOn(t, x.clients(withTimeouts(3*patience)), lasting()...)
 	x.proxies[0].Hang()
 	link := storeOf(l).nodes[0].transport
-	stop := link.watch("k", func() {})
+	stop := link.subscribe(channelOf("k"), func(string) {})
 	redistest.Eventually(t, patience, "it connects", func() bool { return x.proxies[0].Count("HELLO") > 0 })
-	within(t, patience, "a second subscription", func() { link.watch("other", func() {})() })
+	within(t, patience, "a second subscription", func() { link.subscribe(channelOf("other"), func(string) {})() })
 	within(t, patience, "unsubscribing", stop)
 	within(t, patience, "Close", func() { _ = l.Close() })
 	x.proxies[0].CutAll() // else the client would wait for its own limit

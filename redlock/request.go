@@ -20,9 +20,11 @@ type transport interface {
 	young() error
 	// send sends a batch of requests and puts the answers into them.
 	send(ctx context.Context, batch []*request)
-	// watch calls wake, from any goroutine, when key may have been released there, until stop is
+	// subscribe calls receive, from another goroutine, for each message of a channel, until stop is
 	// called. Neither waits for the instance.
-	watch(key string, wake func()) (stop func())
+	subscribe(channel string, receive func(text string)) (stop func())
+	// hears reports whether the messages of a channel are known to arrive.
+	hears(channel string) bool
 	// close closes the connections for requests.
 	close()
 }
@@ -37,10 +39,11 @@ const (
 	opExtend
 	opRelease
 	opQuery
+	opStand // a round of a waiter
 )
 
 // grants reports whether op may create a lock, for which the instance must be vetted.
-func (op operation) grants() bool { return op <= opRestore }
+func (op operation) grants() bool { return op <= opRestore || op == opStand }
 
 // Answers to requests.
 const (
@@ -63,6 +66,7 @@ type lockArgs struct {
 
 	// Arguments of commands, made once for all instances.
 	keyArg, fenceArg, channelArg any
+	queueArgs                    []any // see queueKeys
 
 	wrapping *wrapping // nil: a plain lock
 }
@@ -78,7 +82,13 @@ func newLockArgs(key, value string, token int64) lockArgs {
 	if token != 0 {
 		fence = keyspace.Fence(key)
 	}
-	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key)}
+	return lockArgs{holdKey: holdKey{key, value}, token: token, keyArg: key, fenceArg: fence, channelArg: channelOf(key), queueArgs: queueKeys(key)}
+}
+
+// queued reports whether the value is that of a waiter's round.
+func (c *lockArgs) queued() bool {
+	_, ok := quorum.WaiterOf(c.value)
+	return ok
 }
 
 // lease is a lock for some time. In a release that is how long the key stays.
@@ -100,19 +110,29 @@ type request struct {
 	query   *query  // of opQuery, which has no lease
 	to      receiver
 	op      operation
-	bare    bool // an acquisition tries SET NX before its script
-	raise   bool // a release raises the fence counter above the token
-	publish bool // a release wakes waiters
+	bare    bool          // an acquisition tries SET NX before its script
+	raise   bool          // a release raises the fence counter above the token
+	publish bool          // a release wakes waiters
+	yields  bool          // a request for a place is refused while somebody waits
+	noVote  bool          // a release gives no vote to a waiter, because the instance has not run the script that does
+	pause   time.Duration // for which a release leaves the lock free
+	more    []any         // the last arguments of opStand
 
 	sent     bool  // it was written to a connection
 	err      error // no answer, or a refusal
 	code     int64
+	awaited  bool          // a release has found waiters
 	list     []any         // the reply to a query; to a renewal a code or an error for each lease
 	holder   string        // the value that stands in the way
 	left     time.Duration // what is left of its lease; negative: no expiry
 	vacant   string        // of a place: see lua/include/vacant.lua
 	smallest int           // likewise
 	counter  int64         // or the instance's clock, with codeAhead
+}
+
+// servesQueue reports whether the request is a release by lua/majority/pass.lua.
+func (r *request) servesQueue() bool {
+	return r.op == opRelease && r.wrapping == nil && r.queueArgs != nil && (!r.noVote || r.queued())
 }
 
 // renewsSlots reports whether the request renews several places of one limit.

@@ -12,6 +12,9 @@ import (
 const (
 	minRepairPause = 5 * time.Millisecond
 	repairTries    = 8
+
+	// skippedTries are left out for a lock from the queue, whose missing votes are mostly on their way.
+	skippedTries = 4
 )
 
 // repair restores a new lock on the instances that have refused it. Mostly a rival of the same moment was first there, and
@@ -29,6 +32,9 @@ func (h *hold) granted(start clock.Instant, ttl time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.repair = repair{start: start, ttl: ttl}
+	if h.queued() {
+		h.repair.tries = skippedTries
+	}
 	h.planRepair()
 }
 

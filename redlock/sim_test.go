@@ -19,7 +19,6 @@ import (
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redis/goredis"
 	"github.com/holdfast-go/holdfast/internal/redis/route"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 )
@@ -116,16 +115,29 @@ func (l *simTransport) identify(context.Context) error { return nil }
 func (l *simTransport) young() error                   { return nil }
 func (l *simTransport) close()                         {}
 
-func (l *simTransport) watch(key string, wake func()) (stop func()) {
-	return l.server.Listen(channelOf(key), wake)
+func (l *simTransport) hears(string) bool { return true }
+
+// subscribe delays, loses and repeats messages as the network does requests.
+func (l *simTransport) subscribe(channel string, receive func(string)) (stop func()) {
+	return l.server.Listen(channel, func(text string) {
+		delay, _, again, lost, _, refused := l.net.draw(l.server)
+		if lost || refused {
+			return
+		}
+		time.AfterFunc(delay, func() { receive(text) })
+		if again > 0 {
+			time.AfterFunc(again, func() { receive(text) })
+		}
+	})
 }
 
 // do lets the server answer a request.
 func (l *simTransport) do(r *request) {
 	r.bare = false // the script begins with the same SET
+	r.noVote = !l.redis.s.durable && !l.server.Knows(l.redis.scripts.Load().pass.Digest().(string))
 	cmd, sc := l.redis.command(r), l.redis.scripts.Load().of(r)
 	if r.op.grants() && !l.server.Knows(cmd.Args[1].(string)) {
-		if r.err = l.vet(sc, l.redis.scripts.Load().forLock(r.lockArgs)); r.err != nil {
+		if r.err = l.vet(r.lockArgs); r.err != nil {
 			return
 		}
 	}
@@ -143,20 +155,20 @@ func (l *simTransport) do(r *request) {
 }
 
 // vet does what redisTransport.vet does.
-func (l *simTransport) vet(sc *script.Script, scripts *scripts) error {
+func (l *simTransport) vet(c *lockArgs) error {
 	s := l.redis.s
 	id, start := l.server.Started()
 	if left := s.maturity - l.server.Now().Sub(start); left > 0 && !s.durable {
 		return &YoungError{Left: left}
 	}
-	if sc == scripts.take {
-		l.server.Load(id, sc.Text())
-		return nil
-	}
-	if !s.durable {
+	if !s.durable && c.token != 0 {
 		l.server.Eval(l.redis.scripts.Load().floor.Text(), []string{floorKey}, []string{fmt.Sprint(start.Add(s.maturity).UnixMicro())})
 	}
-	if !l.server.Load(id, scripts.accept.Text(), scripts.keep.Text()) {
+	var texts []string
+	for _, sc := range l.redis.scripts.Load().granting(c) {
+		texts = append(texts, sc.Text())
+	}
+	if !l.server.Load(id, texts...) {
 		return errDown // it was restarted meanwhile
 	}
 	return nil
@@ -173,7 +185,7 @@ func (l *simTransport) send(ctx context.Context, requests []*request) {
 	time.Sleep(delay) // virtual time
 	var rest []*request
 	for _, r := range requests {
-		if r.op == opAcquire && err != nil {
+		if (r.op == opAcquire || r.op == opStand) && err != nil {
 			r.err = err
 		} else {
 			rest = append(rest, r)

@@ -28,12 +28,13 @@ const (
 // A call (acquire.go, renew.go, restore.go, release.go) queues a request for each instance (node.go) and counts the
 // votes (ballot.go). What it has left on which instance is kept in a hold (hold.go). A transport (redis.go,
 // command.go) sends the requests, once it knows that its server is no other's (identify.go) and has
-// been up for long enough (vet.go).
+// been up for long enough (vet.go). Waiters queue on all instances (line.go).
 type quorumStore struct {
 	connect   func(*quorumStore) []transport // called by Configure
 	instances []adaptFunc
 	servers   []*redisTransport // for SCAN
 
+	lines      *lines
 	nodes      []*node
 	timeout    time.Duration // of one request to one instance
 	maxTimeout time.Duration // to which that grows for an instance that is far away, see node.timeout
@@ -105,6 +106,7 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 		return invalid("WithLongestTTL(%v) is not between WithTTL(%v) and %v", s.longest, set.TTL, maxLongestTTL)
 	}
 	s.maturity = s.longest + set.Drift(s.longest)
+	s.lines = newLines(s)
 	s.holds, s.sweepAt = make(map[holdKey]*hold), firstSweep
 	for i, t := range s.connect(s) {
 		s.nodes = append(s.nodes, &node{transport: t, s: s, index: i, wake: make(chan *queue)})
@@ -132,14 +134,14 @@ func (s *quorumStore) CheckCall(c holdfast.CallSettings) error {
 	return c.Allow("a majority", "WithFencing", "fencing.ClockFloor", "WithMinHold", "WithMaxWaiters", "WithLimit")
 }
 
-// Guarantees tells what a majority promises. Those who wait compete for it.
+// Guarantees tells what a majority promises. It is fair until the servers have refused the user a queue.
 func (s *quorumStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
-	return holdfast.Guarantees{Tokens: holdfast.TokensQuorum, Failover: holdfast.KeptInFailover}
+	return holdfast.Guarantees{Tokens: holdfast.TokensQuorum, Failover: holdfast.KeptInFailover, Fair: !s.lines.refused.Load()}
 }
 
-// Roles says that counters and groups of holders have keys beside their locks.
+// Roles implements [contract.RolePlayer].
 func (s *quorumStore) Roles() contract.Roles {
-	return contract.Roles{HasCompanions: keyspace.HasCompanions}
+	return contract.Roles{Queue: s.lines, HasCompanions: keyspace.HasCompanions}
 }
 
 // SettlesAcquires says that what a failed attempt has taken is given back here.

@@ -39,6 +39,11 @@ func (e *tokenError) Error() string {
 	return fmt.Sprintf("the token is too far ahead of its clock (%d, %d)", e.token, e.seen)
 }
 
+// errToken matches each tokenError.
+var errToken = errors.New("it refuses the token")
+
+func (e *tokenError) Is(target error) bool { return target == errToken }
+
 // adjustLead moves the next tokens to where instances accept them, and reports whether any has refused one.
 func (s *quorumStore) adjustLead(q *QuorumError) bool {
 	var refusals quorum.Refusals

@@ -2,6 +2,8 @@ package redlock
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/holdfast-go/holdfast/internal/redis/listen"
@@ -16,7 +18,7 @@ func channelOf(key string) string { return "holdfast:free:" + key }
 // get that release, and rivals should not all ask at once.
 func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
 	var due, stopped atomic.Bool
-	released := func() {
+	released := func(int, string) {
 		if !due.Swap(true) {
 			s.after(s.roundTrips(0.5, 2), func() {
 				if due.Store(false); !stopped.Load() {
@@ -25,29 +27,65 @@ func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
 			})
 		}
 	}
-	stops := make([]func(), len(s.nodes))
-	for i, n := range s.nodes {
-		stops[i] = n.watch(key, released)
-	}
+	unsubscribe := s.subscribe(channelOf(key), released)
 	return func() {
 		stopped.Store(true)
+		unsubscribe()
+	}
+}
+
+// subscribed is what a receiver gets when messages begin to arrive. Earlier ones were missed.
+const subscribed = ""
+
+// subscribe calls receive for the messages of a channel on all instances, until stop is called.
+func (s *quorumStore) subscribe(channel string, receive func(instance int, text string)) (stop func()) {
+	stops := make([]func(), len(s.nodes))
+	for i, n := range s.nodes {
+		stops[i] = n.subscribe(channel, func(text string) { receive(i, text) })
+	}
+	return func() {
 		for _, stop := range stops {
 			stop()
 		}
 	}
 }
 
-// listen prepares for subscriptions, which end with Close.
-func (t *redisTransport) listen(client wire.Traits) {
-	wake := func(channel string) {
-		if wake, ok := t.wakes.Load(channel); ok {
-			(*wake.(*func()))()
+// receivers are the functions that get the messages of one instance.
+type receivers struct {
+	mu        sync.Mutex
+	byChannel map[string][]*func(text string)
+}
+
+func (r *receivers) deliver(channel, text string) {
+	r.mu.Lock()
+	all := slices.Clone(r.byChannel[channel])
+	r.mu.Unlock()
+	for _, receive := range all {
+		(*receive)(text)
+	}
+}
+
+func (r *receivers) add(channel string, receive func(text string)) (remove func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byChannel[channel] = append(r.byChannel[channel], &receive)
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.byChannel[channel] = slices.DeleteFunc(r.byChannel[channel], func(other *func(string)) bool { return other == &receive })
+		if len(r.byChannel[channel]) == 0 {
+			delete(r.byChannel, channel)
 		}
 	}
+}
+
+// listen prepares for subscriptions, which end with Close.
+func (t *redisTransport) listen(client wire.Traits) {
+	t.receivers.byChannel = make(map[string][]*func(string))
 	t.listener = listen.New(listen.Config{
 		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return t.server, false, nil },
-		Message:    func(channel, _ string) { wake(channel) },
-		Subscribed: wake, // a release may have been missed
+		Message:    t.receivers.deliver,
+		Subscribed: func(channel string) { t.receivers.deliver(channel, subscribed) },
 		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(t.grade(err)) },
 		KeepUnused: client.KeepsConns,
 		Disabled:   client.NoPubSub,
@@ -56,12 +94,13 @@ func (t *redisTransport) listen(client wire.Traits) {
 	context.AfterFunc(t.s.open, t.listener.Close)
 }
 
-func (t *redisTransport) watch(key string, wake func()) (stop func()) {
-	channel := channelOf(key)
-	t.wakes.Store(channel, &wake)
+func (t *redisTransport) subscribe(channel string, receive func(text string)) (stop func()) {
+	remove := t.receivers.add(channel, receive)
 	t.listener.Use(channel)
 	return func() {
-		t.wakes.CompareAndDelete(channel, &wake)
+		remove()
 		t.listener.Leave(channel)
 	}
 }
+
+func (t *redisTransport) hears(channel string) bool { return t.listener.Subscribed(channel) }

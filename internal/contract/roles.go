@@ -60,7 +60,7 @@ type Queue interface {
 	AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error)
 
 	// Join begins a wait for a key that has a queue. Nothing is sent until Call. Leave must follow, and unless the lock was
-	// granted, a Release for the owner.
+	// granted, a Release for the owner. A [store.SelfCleaner] needs no such Release.
 	Join(w Waiter) QueuePlace
 
 	// Recheck makes the waiters for key ask now, because the message of a hand-over may have been lost.

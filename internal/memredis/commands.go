@@ -191,10 +191,10 @@ func (s *Server) subscribe(c *server.Peer, verb string, channels []string) {
 }
 
 // Listen calls hear for each message of a channel, until stop is called.
-func (s *Server) Listen(channel string, hear func()) (stop func()) {
+func (s *Server) Listen(channel string, hear func(text string)) (stop func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l := &listener{map[string]bool{channel: true}, func(string, string) { go hear() }} // ends with hear
+	l := &listener{map[string]bool{channel: true}, func(_, text string) { go hear(text) }} // ends with hear
 	s.listeners[l] = l
 	return func() { s.leave(l) }
 }

@@ -1,0 +1,312 @@
+package redlock
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+)
+
+// The tests in this file run on virtual time, except that of permissions.
+
+func working(d time.Duration) func(context.Context) error {
+	return func(context.Context) error {
+		time.Sleep(d)
+		return nil
+	}
+}
+
+// queueUp starts a waiter for "k" in each Locker, one after the other. served waits for them, and returns their order.
+func queueUp(t *testing.T, lockers []*holdfast.Locker, opts ...holdfast.Option) (served func() []int) {
+	var order []int
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for n, l := range lockers {
+		all.Go(func() {
+			assert.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error {
+				mu.Lock()
+				order = append(order, n)
+				mu.Unlock()
+				return working(10 * time.Millisecond)(ctx)
+			}, append([]holdfast.Option{holdfast.WithWait(time.Minute)}, opts...)...))
+		})
+		time.Sleep(100 * time.Millisecond)
+	}
+	return func() []int {
+		all.Wait()
+		return order
+	}
+}
+
+func TestWaitersAreServedInOrder(t *testing.T) {
+	faults := map[string]func(*fleet){
+		"healthy":       func(*fleet) {},
+		"two down":      func(x *fleet) { x.servers[:2].kill() },
+		"two frozen":    func(x *fleet) { x.proxies[:2].hang() },
+		"two restarted": func(x *fleet) { x.servers[:2].restart() },
+		"two far away":  func(x *fleet) { x.proxies[:2].slow(30 * time.Millisecond) },
+		"a clock is ahead": func(x *fleet) {
+			x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: 5 * time.Minute})
+		},
+		"all stall": func(x *fleet) {
+			x.proxies.hang()
+			time.Sleep(4 * time.Second)
+			x.proxies.heal()
+			x.proxies.cutAll()
+			time.Sleep(2 * time.Second)
+		},
+		"no messages": func(x *fleet) {
+			x.proxies.always(faultproxy.Command("SUBSCRIBE"), faultproxy.Hang())
+			x.proxies.cutAll()
+		},
+	}
+	kinds := map[string][]holdfast.Option{"plain": nil, "fenced": {holdfast.WithFencing()}, "place": {holdfast.WithLimit(1)}}
+	for name, fault := range faults {
+		for kind, opts := range kinds {
+			virtualCase(t, name+", "+kind, 5, func(t *testing.T, x *fleet) {
+				a, b, c := x.warm(x.locker()), x.warm(x.locker()), x.warm(x.locker())
+				storeOf(b).tokenOffset.Store((5 * time.Minute).Microseconds()) // all that a client's clock is used for
+				storeOf(c).tokenOffset.Store((-5 * time.Minute).Microseconds())
+				k := x.hold(x.locker(), "k")
+				served := queueUp(t, []*holdfast.Locker{a, b, a, c, c, b}, opts...)
+				fault(x)
+				time.Sleep(time.Second)
+				start := time.Now()
+				require.NoError(t, k.Release())
+				require.Equal(t, []int{0, 1, 2, 3, 4, 5}, served())
+				require.Less(t, time.Since(start), 3*time.Second)
+			})
+		}
+	}
+}
+
+// A hand-over is the release and nothing else, however many wait.
+func TestHandOverCostsOneCommand(t *testing.T) {
+	for _, n := range []int{6, 60} {
+		for _, opts := range plainAndFenced {
+			virtualCase(t, fmt.Sprint(n, len(opts)), 3, func(t *testing.T, x *fleet) {
+				opts := append([]holdfast.Option{holdfast.WithTTL(2 * time.Minute)}, opts...)
+				k := x.hold(x.locker(opts...), "k")
+				served := queueUp(t, slices.Repeat([]*holdfast.Locker{x.locker(opts...), x.locker(opts...)}, n/2))
+				x.proxies.resetLog()
+				require.NoError(t, k.Release())
+				require.True(t, slices.IsSorted(served()))
+				commands := x.proxies.maxCount(faultproxy.Script())
+				t.Logf("%d scripts for %d waiters", commands, n)
+				require.LessOrEqual(t, commands, n+n/5+3)
+				x.clean(time.Second)
+			})
+		}
+	}
+}
+
+func TestDeadWaitersDelayOthersOnce(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.direct(), "k")
+		for range 4 {
+			l := x.locker()
+			inBackground(func() error { return acquireErr(t, l, "k") })
+		}
+		time.Sleep(time.Second)
+		got := startWaiter(t, x.direct(), "k")
+		time.Sleep(time.Second)
+		x.proxies.down()
+		synctest.Wait()
+		start := time.Now()
+		handOver(t, k, got)
+		require.Less(t, time.Since(start), 2100*time.Millisecond)
+	})
+}
+
+// keepBusy lets three processes take "k" again and again, until stop is called.
+func keepBusy(t *testing.T, x *fleet, opts ...holdfast.Option) (stop func()) {
+	var stopped atomic.Bool
+	var all sync.WaitGroup
+	for n := range time.Duration(3) {
+		l := x.locker()
+		all.Go(func() {
+			for !stopped.Load() {
+				assert.NoError(t, l.Do(t.Context(), "k", working((50+7*n)*time.Millisecond), opts...))
+			}
+		})
+	}
+	time.Sleep(300 * time.Millisecond)
+	return func() {
+		stopped.Store(true)
+		all.Wait()
+	}
+}
+
+func TestNobodyStarvesOnABusyKey(t *testing.T) {
+	waiting := func(opts ...holdfast.Option) func(*testing.T, *holdfast.Locker) {
+		return func(t *testing.T, l *holdfast.Locker) {
+			require.NoError(t, l.Do(t.Context(), "k", succeed, append(opts, holdfast.WithWait(time.Second))...))
+		}
+	}
+	for name, c := range map[string]struct {
+		others []holdfast.Option
+		take   func(*testing.T, *holdfast.Locker)
+	}{
+		"exclusive beside places":  {[]holdfast.Option{holdfast.WithLimit(3)}, waiting()},
+		"a place beside exclusive": {nil, waiting(holdfast.WithLimit(3))},
+		"WithoutQueue":             {nil, waiting(holdfast.WithoutQueue())},
+		"listens for releases, as earlier versions do": {nil, func(t *testing.T, l *holdfast.Locker) {
+			storeOf(l).lines.refused.Store(true)
+			waiting()(t, l)
+		}},
+		"polls, as redsync does": {nil, func(t *testing.T, l *holdfast.Locker) {
+			for range 16 {
+				time.Sleep(240 * time.Millisecond)
+				if l.Do(t.Context(), "k", succeed, holdfast.WithWait(0)) == nil {
+					return
+				}
+			}
+			t.Error("the lock was never free")
+		}},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			defer keepBusy(t, x, c.others...)()
+			c.take(t, x.locker())
+		})
+	}
+}
+
+func TestMaxWaitersCountsAllProcesses(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		served := queueUp(t, []*holdfast.Locker{x.locker(), x.locker()}, holdfast.WithMaxWaiters(2))
+		require.True(t, as[*holdfast.HeldError](t, acquireErr(t, x.locker(), "k", holdfast.WithMaxWaiters(2), holdfast.WithWait(patience))).Full)
+		require.NoError(t, k.Release())
+		served()
+		x.clean(time.Second)
+	})
+}
+
+// Waiters leave an instance that has lost the lock to its holder, which so outlasts a restart of each in turn.
+func TestHolderIsRestoredBesideWaiters(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		ttl := holdfast.WithTTL(3 * time.Second)
+		k := x.hold(x.locker(ttl), "k")
+		served := queueUp(t, []*holdfast.Locker{x.locker(ttl), x.locker(ttl)})
+		for _, s := range x.servers {
+			s.Restart()
+			time.Sleep(7500 * time.Millisecond)
+			require.Len(t, x.having("k", k.Owner()), 3)
+		}
+		require.NoError(t, k.Release())
+		require.Equal(t, []int{0, 1}, served())
+	})
+}
+
+// An instance that comes back with an old snapshot has entries, but does not serve them.
+func TestNoHandOverBeforeVetting(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		first := startWaiter(t, x.locker(), "k")
+		time.Sleep(time.Second)
+		second := startWaiter(t, x.locker(), "k")
+		time.Sleep(time.Second)
+		x.proxies[:1].always(faultproxy.Command("INFO"), faultproxy.Refuse("LOADING"))
+		x.servers[:1].do(t, "script", "flush")
+		for _, got := range []chan *holdfast.Lock{first, second} {
+			require.NoError(t, k.Release())
+			k = <-got
+			synctest.Wait()
+			require.Equal(t, []int{1, 2}, x.having("k", k.Owner()))
+			require.Nil(t, x.servers[0].(*memredis.Server).Do("GET", "k"))
+		}
+		require.NoError(t, k.Release())
+	})
+}
+
+func TestUserWithoutPermissionsForAQueue(t *testing.T) {
+	t.Parallel()
+	x := startFleet(t, 3, 0)
+	for _, missing := range []string{queuePermissions, "~{lock:*}:*"} {
+		clients := x.asUser(slices.DeleteFunc(documentedRights(t), func(r string) bool { return slices.Contains(strings.Fields(missing), r) }))
+		var text strings.Builder
+		log, read := holdfast.WithLogger(slog.New(slog.NewTextHandler(&text, nil))), text.String
+		holder, waiter := userLocker(t, clients, WithDurableInstances()), userLocker(t, clients, WithDurableInstances(), log)
+		for range 2 {
+			k := acquire(t, holder, "k")
+			got := startWaiter(t, waiter, "k")
+			require.Eventually(t, func() bool { return !waiter.Guarantees().Fair }, patience, time.Millisecond)
+			handOver(t, k, got)
+		}
+		require.NoError(t, waiter.Close())
+		require.Equal(t, 1, strings.Count(read(), "WARN"), read())
+		require.Contains(t, read(), queuePermissions)
+		x.clean(patience)
+	}
+}
+
+var serviceTime = flag.Duration("service", 0, "how long TestBusyService plays each of all its loads; 0: one load, briefly")
+
+// waitAtP99 plays the service of docs/benchmarks.md.
+func waitAtP99(t *testing.T, rate int, length time.Duration, open func() *holdfast.Locker) time.Duration {
+	var lockers []*holdfast.Locker
+	for range 4 {
+		l := open()
+		require.NoError(t, l.Do(t.Context(), "warm", succeed))
+		lockers = append(lockers, l)
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	keys := rand.NewZipf(random, 1.1, 1, 99)
+	waits := make([]time.Duration, rate*int(length.Seconds()))
+	var all sync.WaitGroup
+	for n := range waits {
+		time.Sleep(time.Duration(random.ExpFloat64() * float64(time.Second) / float64(rate)))
+		l, key, start := lockers[random.IntN(len(lockers))], fmt.Sprint(keys.Uint64()), time.Now()
+		all.Go(func() {
+			assert.NoError(t, l.Do(t.Context(), key, func(ctx context.Context) error {
+				waits[n] = time.Since(start)
+				return working(10 * time.Millisecond)(ctx)
+			}))
+		})
+	}
+	all.Wait()
+	slices.Sort(waits)
+	return waits[len(waits)*99/100]
+}
+
+func TestBusyService(t *testing.T) {
+	rates, distances, length := []int{100, 200, 260}, []time.Duration{2, 30}, *serviceTime
+	if length == 0 {
+		rates, distances, length = rates[2:], distances[1:], 3*time.Second
+	}
+	for _, rate := range rates {
+		for _, far := range distances {
+			virtualCase(t, fmt.Sprint(rate, "/", far*time.Millisecond), 6, func(t *testing.T, x *fleet) {
+				x.proxies.slow(2 * time.Millisecond)
+				x.proxies[:2].slow(far * time.Millisecond)
+				one := waitAtP99(t, rate, length, func() *holdfast.Locker {
+					l, err := holdfast.New(x.only(5).clients()[0], quiet)
+					require.NoError(t, err)
+					t.Cleanup(func() { _ = l.Close() })
+					return l
+				})
+				five := x.only(0, 1, 2, 3, 4)
+				plain := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker() })
+				fenced := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker(holdfast.WithFencing()) })
+				t.Logf("%s: one Redis %v, a majority %v, with tokens %v", t.Name(), one, plain, fenced)
+				require.LessOrEqual(t, plain, one*3/2)
+				require.LessOrEqual(t, fenced, one*5/2)
+			})
+		}
+	}
+}

@@ -1,0 +1,306 @@
+package redlock
+
+import (
+	"errors"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/notify"
+	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// The replies of lua/majority/stand.lua.
+const (
+	standAhead int64 = iota - 2
+	standLow
+	standQueued
+	standVote
+	standRepeated
+	standFull
+	standSpared
+	standRefused
+)
+
+const (
+	// maxHolds is how many bytes of an entry may name the locks that the waiter's flow holds.
+	maxHolds = 4096
+
+	// tokenStep is the distance between the tokens of a waiter's rounds. A token plus 1 stands for its release; see keep.lua.
+	tokenStep = 2
+)
+
+var (
+	errNoQueue = errors.New("the user may not use the queue")
+	errSpared  = errors.New("it was left to the holder")
+)
+
+// round is one request of a waiter to all instances, with a value of its own; see [quorum.RoundValue]. An instance
+// that cannot vote at once keeps the request, and votes by a message when it is the waiter's turn.
+type round struct {
+	w      *waiter
+	h      *hold
+	number int
+	ticket int64 // that was sent
+	sent   clock.Instant
+	hasty  bool    // see hastyRounds
+	ballot *ballot // of the replies
+	won    atomic.Bool
+	taken  bool // it is a lock now, or was given up; only for the waiter's goroutine
+
+	// What follows is guarded by lines.mu.
+	instances  []standing
+	finished   bool  // the waiter has read the ballot
+	drawn      int64 // the greatest ticket in the replies
+	full       int   // instances whose queue has no room
+	refusals   quorum.Refusals
+	pause      quorum.Pause
+	giveBackAt clock.Instant // when the next round gives back what is no majority; 0: there is nothing
+}
+
+// standing is what a round has got from one instance.
+type standing struct {
+	turn   bool   // the waiter is the first there
+	vote   bool   // and has its vote
+	holder string // the value that was in the way
+}
+
+// startRound ends the waiter's latest round, and sends the next.
+func (w *waiter) startRound() *round {
+	q, s := w.q, w.q.s
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	last := w.round
+	r := &round{w: w, number: 1, ticket: w.ticket, sent: clock.Early(), instances: make([]standing, len(s.nodes))}
+	holder := ""
+	if last != nil {
+		r.number, holder = last.number+1, last.holder()
+		w.splits++
+		if last.giveBackAt == 0 && last.ballot.count.Refused() {
+			w.splits = 0
+		}
+	}
+	value, token, ttl := quorum.RoundValue(w.Owner, r.number), int64(0), w.TTL
+	if w.asksItself() {
+		ttl = 0
+	} else if w.Fencing {
+		token = w.nextToken()
+		value = fencedValue(value, token)
+	}
+	r.h, r.hasty = s.newHold(w.Key, value, token), w.splits < hastyRounds
+	r.ballot = s.newBallot(func(b *ballot) bool { return r.won.Load() || byKnownReason(b) || (r.hasty && byFirstReplies(b)) })
+	r.inherit(last)
+	w.round, w.urgent = r, false
+	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
+	for i, n := range s.nodes {
+		// A vote beside a holder's majority is of no use, and would keep the holder from restoring its lock there.
+		spare := 0
+		if holder != "" && last.instances[i].holder != holder && !w.asksItself() {
+			spare = 1
+		}
+		stand := r.h.request(opStand, ttl, r)
+		stand.more = []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare}
+		n.enqueue(stand)
+	}
+	return r
+}
+
+// inherit makes the release of this round clean up after the earlier ones too.
+func (r *round) inherit(last *round) {
+	if last != nil {
+		last.h.obsolete.Store(true)
+		last.h.mu.Lock()
+		defer last.h.mu.Unlock()
+	}
+	for i := range r.h.instances {
+		p := &r.h.instances[i]
+		p.Busy = true
+		if last != nil {
+			p.Touched, p.Unsure = last.h.instances[i].Touched, last.h.instances[i].Unsure
+		}
+	}
+}
+
+// nextToken returns the token for the next round. It stays as low as it can, and so below those of later waiters.
+func (w *waiter) nextToken() int64 {
+	s, now, last := w.q.s, time.Now().UnixMicro(), w.round
+	if last == nil {
+		return quorum.Propose(now, s.tokenOffset.Load())
+	}
+	lead, refused := last.refusals.Lead(now)
+	if !refused || last.holder() != "" {
+		return last.h.token + tokenStep
+	}
+	token := quorum.Propose(now, lead)
+	if lead > s.tokenOffset.Load() || token < last.h.token { // our clock is behind, or ahead
+		s.tokenOffset.Store(lead)
+	}
+	return token
+}
+
+// holder returns the value that was in the way on a quorum, or "".
+func (r *round) holder() string {
+	votes := make(map[string]int)
+	for _, state := range r.instances {
+		votes[state.holder]++
+		if votes[state.holder] >= quorum.Needed(len(r.instances)) {
+			return state.holder
+		}
+	}
+	return ""
+}
+
+func (r *round) onQuorum(has func(standing) bool) bool {
+	count := quorum.Count{Of: len(r.instances)}
+	for _, state := range r.instances {
+		if has(state) {
+			count.Yes++
+		}
+	}
+	return count.Won()
+}
+
+// hasTurn reports whether the waiter is the first on a quorum, with or without votes.
+func (r *round) hasTurn() bool { return r.onQuorum(func(s standing) bool { return s.turn }) }
+
+// count takes in that it is the waiter's turn on instance i; lines.mu is held.
+func (r *round) count(i int, n quorum.Notice) {
+	w := r.w
+	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote}
+	r.pause = max(r.pause, n.Pause)
+	r.refusals.Low(n.Counter)
+	if r.giveBackAt == 0 && !w.asksItself() {
+		patience := 2 * max(minSplitPause, w.q.s.roundTrips(1, 1))
+		r.giveBackAt = clock.Now().Add(schedule.Backoff(w.splits+1, patience, max(patience, heartbeat)))
+		notify.Wake(w.wake)
+	}
+	wins := r.onQuorum(func(s standing) bool { return s.vote }) && !r.won.Swap(true)
+	if r.finished && (wins || (r.hasty && !r.won.Load() && r.hasTurn())) {
+		w.hurry()
+	}
+}
+
+func (r *round) answered(i int, reply *request) {
+	q := r.w.q
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	r.h.answered(i, reply)
+	switch latest := r.w.round; {
+	case latest != r:
+		latest.h.answeredEarlier(i, reply)
+	case refusesKey(reply.err):
+		r.ballot.add(i, answer{vote: quorum.Fault, err: errNoQueue})
+	case reply.err != nil:
+		r.ballot.add(i, reply.fault())
+	default:
+		r.mendEntries(i, reply.list)
+		r.ballot.add(i, r.vote(i, reply))
+	}
+}
+
+// vote reads the reply of instance i; lines.mu is held.
+func (r *round) vote(i int, reply *request) answer {
+	list := reply.list
+	ticket, _ := strconv.ParseInt(script.Field[string](list, 3), 10, 64)
+	seen, _ := strconv.ParseInt(script.Field[string](list, 4), 10, 64)
+	r.drawn = max(r.drawn, ticket)
+	switch list[0] {
+	case standVote:
+		r.count(i, quorum.Notice{Vote: true, Pause: quorum.Pause(script.Field[int64](list, 5))})
+		return answer{vote: quorum.Yes, from: reply}
+	case standLow:
+		r.count(i, quorum.Notice{Counter: seen})
+		return answer{vote: quorum.Fault, err: &tokenError{true, r.h.token, seen}}
+	case standAhead:
+		r.refusals.Ahead(seen)
+		r.count(i, quorum.Notice{})
+		return answer{vote: quorum.Fault, err: &tokenError{false, r.h.token, seen}}
+	case standRepeated:
+		return answer{vote: quorum.Fault, err: errTwin, ran: true}
+	case standSpared:
+		return answer{vote: quorum.Fault, err: errSpared}
+	case standRefused:
+		return answer{vote: quorum.Fault, err: errNoQueue}
+	case standFull:
+		r.full++
+	case standQueued:
+	default:
+		return answer{vote: quorum.Fault, err: errMalformed}
+	}
+	holder, left := script.Field[string](list, 1), script.Field[int64](list, 2)
+	if isTryOf(r.w.Owner, holder) {
+		return answer{vote: quorum.Fault, err: errOwn}
+	}
+	if !r.instances[i].turn { // else a message has overtaken the reply
+		r.instances[i].holder = holder
+	}
+	held := &holdfast.HeldError{Key: r.h.key, Holder: identity.Holder(holder), Foreign: identity.IsForeign(holder)}
+	if holder != "" || left > 0 {
+		held.TTL = script.Left(left)
+	}
+	if before := r.w.line.lastSeen.Held; before != nil && identity.IsGroup(holder) { // only an attempt counts the places
+		held.Taken, held.Limit = before.Taken, before.Limit
+	}
+	return answer{vote: quorum.No, err: held, value: holder, from: reply}
+}
+
+// mendEntries acts on what instance i has said of the other entries of this process; lines.mu is held.
+func (r *round) mendEntries(i int, reply []any) {
+	w := r.w
+	if r.sent.Sub(w.since) >= heartbeat {
+		w.q.dropStray(i, w.Key, script.Field[string](reply, 7))
+	}
+	if script.Field[int64](reply, 6) == 0 {
+		return
+	}
+	for _, other := range w.line.waiters { // it has lost them, or has taken the process for dead
+		if other.round != nil && r.sent.Sub(other.round.sent) >= heartbeat {
+			other.hurry()
+		}
+	}
+}
+
+// giveUp removes the waiter's entries and gives back its votes. It returns the ballot of the replies.
+func (r *round) giveUp() *ballot {
+	r.taken = true
+	r.h.mu.Lock()
+	r.h.lasts(r.w.TTL)
+	r.h.mu.Unlock()
+	return r.h.release(0, func(b *ballot) bool {
+		return b.count.Complete() || b.count.Yes+b.count.No >= quorum.Needed(b.count.Of)
+	})
+}
+
+// answeredEarlier takes in the end of a request of an earlier round, which may have run after the release of this one.
+func (h *hold) answeredEarlier(i int, r *request) {
+	if !r.sent {
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	p := &h.instances[i]
+	p.Touched = true
+	p.Unsure = p.Unsure || p.releasing || (r.err != nil && r.mayHaveRun())
+	if p.Leaving.Definite() && !p.releasing {
+		h.sendRelease(i)
+	}
+}
+
+// encodeHolds returns as many of the keys as fit, without a space.
+func encodeHolds(keys []string) string {
+	var b strings.Builder
+	for _, key := range keys {
+		name := url.QueryEscape(key) + ","
+		if b.Len()+len(name) <= maxHolds {
+			b.WriteString(name)
+		}
+	}
+	return b.String()
+}

@@ -1,0 +1,299 @@
+package redlock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
+	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/internal/turns"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	// heartbeat is the longest pause between the rounds of a process's first waiter. They also find a lock that
+	// was freed without a message.
+	heartbeat = schedule.MaxPause
+
+	// minSplitPause is how long a waiter with some votes waits at least for the others, before it gives them back.
+	minSplitPause = 2 * time.Millisecond
+
+	// hastyRounds is how many rounds with split votes in a row do not wait for distant instances.
+	hastyRounds = 3
+
+	// leaveLimit is how long a waiter that gives up waits for its entries to be removed.
+	leaveLimit = 100 * time.Millisecond
+
+	// queuePermissions are what the queue and the detection of deadlocks need beyond locks.
+	queuePermissions = "+zadd +zrem +zrange +zcard +hset +hget +hdel +hgetall"
+)
+
+// waiter is the [contract.QueuePlace] of one call.
+type waiter struct {
+	contract.Waiter
+	q     *lines
+	line  *line
+	since clock.Instant
+	wake  chan struct{} // what decides about its next round has changed
+	turn  *turns.Turn   // nil unless it polls, because queues are refused
+
+	// What follows is guarded by q.mu.
+	round  *round // the latest; nil: none yet
+	ticket int64  // its place on all instances; 0: none yet
+	placed bool   // a quorum has answered its latest round
+	urgent bool   // its next round is due now
+	polls  int    // pauses as the first of its line
+	splits int    // rounds in a row in which it had the turn on some instances
+}
+
+// asksItself reports whether the queue only tells the waiter when to ask. A place needs a slot, and a leader its announcement.
+func (w *waiter) asksItself() bool { return w.Limit > 0 || w.Announcement != "" }
+
+// hurry makes the next round due; q.mu is held.
+func (w *waiter) hurry() {
+	w.urgent = true
+	notify.Wake(w.wake)
+}
+
+// Await implements [contract.Place].
+func (w *waiter) Await(ctx context.Context, last error) error {
+	if w.turn != nil {
+		return w.turn.Await(ctx, last)
+	}
+	pause := w.pollPause(ctx, last)
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		if at, planned := w.nextRound(pause); planned {
+			left := at.Sub(clock.Now())
+			if left <= 0 {
+				return nil
+			}
+			due = time.After(left)
+		}
+		select {
+		case <-due:
+			return nil
+		case <-w.wake:
+		case <-ctx.Done():
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// pollPause takes in the error of the latest attempt, and returns the pause after it for the first of a line.
+func (w *waiter) pollPause(ctx context.Context, last error) time.Duration {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	if last != nil && ctx.Err() == nil { // else the end of the wait may have cut it short
+		w.line.lastSeen.Record(last)
+	}
+	if last != nil && w.line.waiters[0] == w {
+		w.line.polledAt = clock.Now()
+	}
+	held, refused := errors.AsType[*holdfast.HeldError](last)
+	pause := schedule.Backoff(1, heartbeat, heartbeat)
+	if (w.round != nil || w.polls > 0) && (!refused || w.asksItself() || !w.q.hearsVotes()) {
+		w.polls++
+		pause = schedule.Pause(w.polls)
+	}
+	if refused && held.TTL > 0 {
+		pause = min(pause, held.TTL+time.Millisecond)
+	}
+	return pause
+}
+
+// nextRound returns when the waiter is to act, unless it has to wait for a message or for those before it.
+func (w *waiter) nextRound(pause time.Duration) (at clock.Instant, planned bool) {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	switch r := w.round; {
+	case w.urgent:
+		return clock.Now(), true
+	case r != nil && r.giveBackAt != 0:
+		return r.giveBackAt, true
+	case r == nil && w.polls == 0:
+		return clock.Now(), true
+	case w.line.waiters[0] != w:
+		return 0, false
+	}
+	return w.line.polledAt.Add(pause), true
+}
+
+// Handed implements [contract.QueuePlace]. Votes for a round that was sent long ago are not used: the next round
+// turns them into a full lease, as fast as a renewal would.
+func (w *waiter) Handed() (g holdfast.Grant, sent clock.Instant, ok bool) {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	r := w.round
+	if r == nil || w.turn != nil || w.asksItself() || w.RenewsAfterHandOver {
+		return g, 0, false
+	}
+	if r.taken || !r.won.Load() || !w.Terms.Fresh(r.sent, w.TTL, clock.Now()) {
+		return g, 0, false
+	}
+	return w.take(r), r.sent, true
+}
+
+// take makes a lock of a round that is won; q.mu is held.
+func (w *waiter) take(r *round) holdfast.Grant {
+	h := r.h
+	r.taken, w.urgent = true, false
+	h.mu.Lock()
+	h.lasts(w.TTL)
+	h.pause = r.pause
+	for i, state := range r.instances {
+		h.instances[i].refused = h.instances[i].refused && !state.vote
+	}
+	h.mu.Unlock()
+	h.s.remember(h)
+	h.granted(r.sent, w.TTL)
+	return holdfast.Grant{Owner: h.value, Token: fencing.Token(h.token)}
+}
+
+// Call implements [contract.QueuePlace].
+func (w *waiter) Call(ctx context.Context) (holdfast.Grant, error) {
+	s := w.q.s
+	if w.turn != nil || w.stillFirst() {
+		return w.ask(ctx)
+	}
+	err := s.ready(ctx, w.Key)
+	if err != nil {
+		w.q.mu.Lock()
+		defer w.q.mu.Unlock()
+		w.polls++
+		w.urgent, w.placed = false, false
+		if w.round != nil {
+			w.round.giveBackAt = 0
+		}
+		return holdfast.Grant{}, err
+	}
+	r := w.startRound()
+	b := r.ballot
+	b.wait(ctx)
+	if b.took > 0 {
+		s.measure(b.took)
+	}
+	if refusals := b.matching(errNoQueue); refusals > 0 && b.count.Faults > len(s.nodes)-quorum.Needed(len(s.nodes)) {
+		w.q.refuse()
+		w.turn = w.q.polling.Join(w.Key, 0)
+		r.giveUp()
+		return w.ask(ctx)
+	}
+	g, err := w.finishRound(r)
+	switch {
+	case err == nil && w.asksItself():
+		return w.ask(ctx)
+	case err != nil && !errors.Is(err, holdfast.ErrNotAcquired) && errors.Is(ctx.Err(), context.Canceled):
+		return g, ctx.Err()
+	}
+	return g, err
+}
+
+// refuse turns queues off, and says so once.
+func (q *lines) refuse() {
+	if !q.refused.Swap(true) {
+		q.s.report(slog.LevelWarn, "waiters poll in no order, and deadlocks are not found: the user lacks permissions for the keys {KEY}:*",
+			slog.String("needs", queuePermissions))
+	}
+}
+
+// stillFirst reports whether a waiter that asks itself has the turn, and needs no round to keep its entry.
+func (w *waiter) stillFirst() bool {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	r := w.round
+	if !w.asksItself() || r == nil || r.ticket == 0 || !r.won.Load() || clock.Now().Sub(r.sent) > 2*heartbeat {
+		return false
+	}
+	w.urgent = false
+	return true
+}
+
+// ask makes an ordinary attempt, which the queue does not hold back.
+func (w *waiter) ask(ctx context.Context) (holdfast.Grant, error) {
+	w.Attempt++
+	g, err := w.q.s.acquire(ctx, w.Request, atTheFront)
+	if err == nil && w.turn == nil {
+		w.round.giveUp() // which calls the next
+	}
+	return g, err
+}
+
+// finishRound returns the outcome of a round whose ballot is closed.
+func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	b := r.ballot
+	r.finished = true
+	if r.won.Load() && !w.asksItself() {
+		return w.take(r), nil
+	}
+	answered := b.count.Yes + b.count.No + b.matching(errSpared) + b.matching(errToken)
+	w.placed = r.won.Load() || b.count.Refused() || answered >= quorum.Needed(b.count.Of)
+	if w.placed && 2*r.full > answered && b.count.No > 0 {
+		held, _, _ := b.rivals()
+		held.Full = true
+		return holdfast.Grant{}, held
+	}
+	if w.placed {
+		w.settleIn(r)
+	}
+	if r.won.Load() {
+		return holdfast.Grant{}, nil
+	}
+	failure := b.failure("acquire")
+	if w.placed && failure.held == nil && b.matching(errNotAwaited)+b.matching(errSpared)+b.matching(errToken) > 0 && r.hasty {
+		held, _, _ := b.rivals()
+		failure.held = cmp.Or(held, w.line.lastSeen.Held) // the lock is changing hands, which is no outage
+	}
+	if (b.matching(errSpared) > 0 && !b.count.Refused()) || (r.hasty && r.hasTurn()) {
+		w.urgent = true
+	}
+	return holdfast.Grant{}, failure
+}
+
+// settleIn follows a round that a quorum has answered; q.mu is held.
+//
+// The ticket is the greatest that these instances have drawn. One of them knows each waiter that has come earlier, so
+// the order needs no clock.
+func (w *waiter) settleIn(r *round) {
+	if w.ticket == 0 && r.drawn > 0 {
+		w.ticket = r.drawn
+		w.line.sortIn(w)
+		w.urgent = true // the next round gives all instances the same
+	}
+	if w.line.waiters[0] != w {
+		return
+	}
+	for _, other := range w.line.waiters[1:] {
+		if !other.placed && (other.round == nil || other.round.finished) { // it has come in an outage
+			other.hurry()
+		}
+	}
+}
+
+// Leave implements [contract.Place]. It also removes the waiter's entries, and gives back its votes.
+func (w *waiter) Leave() contract.LastSeen {
+	w.q.mu.Lock()
+	seen, r := w.line.lastSeen, w.round
+	w.q.remove(w)
+	w.q.mu.Unlock()
+	if w.turn != nil {
+		return w.turn.Leave()
+	}
+	if r != nil && !r.taken {
+		removed := r.giveUp()
+		if seen.Failure == nil {
+			removed.sleep(leaveLimit, nil)
+		}
+	}
+	seen.Silent = true // the first polls all the time
+	return seen
+}
