@@ -104,7 +104,7 @@ func (l *Locker) Prefix() string {
 }
 
 // Inspect tells who holds the lock of key and who waits for it. It changes
-// nothing. A majority has no queue, and so reports no waiters.
+// nothing.
 // It comes back within 5 seconds, or when ctx ends.
 // Errors: ErrInvalid, also on etcd and ZooKeeper, which do not support it; ErrUnavailable.
 func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
@@ -234,10 +234,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // to the first waiter. It is for an operator who knows that the holder does not need it any
 // more, or must not have it. The holder's context ends with ErrLost, Reason LostBroken: at once, or
 // half a second after the grant if that is later (then the Reason may be another); or at its next
-// renewal, on a majority and where it may not subscribe. What it still writes until then only a fencing token can stop.
-//
-// On a majority, the holder's renewals can restore the lock although Break returns nil: if they are very frequent,
-// or reach a server that Break cannot. Check with [Locker.Inspect] a moment later, and call Break again if needed.
+// renewal, where it may not subscribe. What it still writes until then only a fencing token can stop.
 //
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
 // by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;

@@ -307,11 +307,14 @@ func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 //
 // It scans the keys as [Locker.List] does. Beyond 100,000 it asks the waiting processes instead, as a [Survey] does, unless one of
 // them runs an older version or does not answer, or they cannot be counted; waiters that may not subscribe are then missed.
-// It returns ErrInvalid unless the store is one Redis or in memory, and ErrUnavailable if the store fails.
+// It returns ErrInvalid unless the store is one Redis, a majority, in memory or a [store.WaitRecorder], and ErrUnavailable if the store fails.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
-	s, err := need[deadlock.Store](ctx, l, "Deadlocks")
-	if err != nil {
+	if err := l.check(ctx); err != nil {
 		return nil, err
+	}
+	s, ok := deadlock.StoreOf(l.store)
+	if !ok {
+		return nil, unsupported("Deadlocks")
 	}
 	found, err := refusal.Call(func() ([][]deadlock.Edge, error) { return s.Deadlocks(ctx, l.config.prefix) })
 	return deadlockWaits(found), fault.Failed(ctx, "look for deadlocks", l.config.prefix, err)
@@ -338,7 +341,7 @@ func deadlockWait(e deadlock.Edge) DeadlockWait {
 // probeForDeadlock has a wait looked at for a deadlock if its flow holds locks, and else returns nil.
 func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCauseFunc) *deadlock.Prober {
 	l, k := a.l, a.k
-	graph, ok := l.store.(deadlock.Store)
+	graph, ok := deadlock.StoreOf(l.store)
 	if !ok || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
 		return nil
 	}
@@ -356,18 +359,18 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 			}
 			if !k.config.breakDeadlocks {
 				warn("deadlock: this flow yields", found)
-				interrupt(found)
+				interrupt(l.yieldError(found))
 				return true
 			}
 			oldest := deadlock.Oldest(cycle)
 			warn(plain.Text("deadlock: breaking the lock "+oldest.Name+" of "+oldest.Owner), found)
-			if err := l.breakDeadlock(oldest, held); err != nil && !errors.Is(err, ErrLost) {
+			if err := l.breakDeadlock(graph, oldest, held); err != nil && !errors.Is(err, ErrLost) {
 				warn("deadlock: the lock could not be broken", err)
 			}
 			return false
 		},
 	}
-	if a.queueKind() == noQueue {
+	if kind := a.queueKind(); kind == noQueue || kind == localQueue {
 		w.Owner = "" // it has no place in the queue that would confirm its wait
 	}
 	for _, h := range held {
@@ -376,12 +379,22 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	return deadlock.Start(l.open, graph, &l.group, w) // ends with the wait
 }
 
+// yieldError returns the error of a flow that yields. On a [store.WaitRecorder] such a wait used to time out, so programs may
+// retry on [ErrNotAcquired].
+func (l *Locker) yieldError(found *DeadlockError) error {
+	if !supports[store.WaitRecorder](l) {
+		return found
+	}
+	holder := found.Cycle[1%len(found.Cycle)].Holder
+	return fault.Chain(found.Error(), found, &HeldError{Key: found.Key, Holder: holder, Self: holder == l.config.holder})
+}
+
 // breakDeadlock breaks the lock of a record. It may go to the very flow that breaks it: that ends its
 // wait, and must not end this. It may also be one of those held, perhaps by another Locker.
-func (l *Locker) breakDeadlock(r deadlock.Record, held []*Lock) error {
+func (l *Locker) breakDeadlock(s deadlock.Store, r deadlock.Record, held []*Lock) error {
 	ctx, cancel := context.WithTimeout(l.open, attemptLimit)
 	defer cancel()
-	err := refusal.Contain(func() error { return l.store.(deadlock.Store).BreakRecorded(ctx, r) })
+	err := refusal.Contain(func() error { return s.BreakRecorded(ctx, r) })
 	for _, k := range held {
 		if k.owner == r.Owner && k.l != l {
 			k.l.verifyOwner(k.owner, true)

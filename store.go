@@ -104,7 +104,7 @@ func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
 		return unsupported("WithInspect, WithLabels")
 	}
 	findsDeadlocks := cfg.breakDeadlocks || (cfg.deadlockAfter != 0 && cfg.deadlockAfter != Unlimited)
-	if findsDeadlocks && !supports[deadlock.Store](l) {
+	if _, ok := deadlock.StoreOf(l.store); findsDeadlocks && !ok {
 		return unsupported("WithDeadlockAfter, WithDeadlockBreak")
 	}
 	if !supports[store.KindAware](l) && !cfg.kind.Exclusive() { // its CheckCall may be older than these options

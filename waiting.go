@@ -136,7 +136,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 		return a.place
 	case storeQueue:
 		a.queued = true
-		return &storePlace{store: l.store.(store.Awaiter), k: a.k, values: contract.WithHolds(a.ctx, holds), request: a.newRequest(true)}
+		return &storePlace{store: l.store.(store.Awaiter), k: a.k, values: store.WithHolds(a.ctx, holds), request: a.newRequest(true)}
 	}
 	if turn := l.turns.Join(a.k.key, cfg.maxWaiters); turn != nil {
 		turn.Polls = kind == noQueue

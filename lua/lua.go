@@ -108,6 +108,14 @@ var (
 	Leader = join("read", "others", "leader")
 	// Peek reads keys on an instance, for an inspector.
 	Peek = join("peek")
+	// Fields reads hashes there.
+	Fields = join("place", "fields")
+	// Notes notes on an instance that the flows of held locks wait.
+	Notes = join("place", "notes")
+	// About keeps a holder's description on an instance.
+	About = join("read", "about")
+	// Tell publishes a message on an instance.
+	Tell = join("tell")
 )
 
 // Announced returns a script of a majority for a lock with an announcement.

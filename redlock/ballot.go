@@ -62,6 +62,11 @@ func byAllReachable(b *ballot) bool {
 	return true
 }
 
+// byAllOfAQuorum decides a query when a quorum has replied, and all others that are not down.
+func byAllOfAQuorum(b *ballot) bool {
+	return b.count.Complete() || (b.count.Won() && byAllReachable(b))
+}
+
 // add counts the first vote of instance i, unless the ballot is closed. It reports whether a quorum has agreed.
 func (b *ballot) add(i int, a answer) (won bool) {
 	b.mu.Lock()
@@ -184,6 +189,21 @@ func (b *ballot) failure(op string) *QuorumError {
 	}
 	return q
 }
+
+// blameContention makes the failure of a ballot say that the lock is held, if it was closed early while the lock
+// was changing hands. That is no outage. lastSeen is the holder that was known before, or nil.
+func (b *ballot) blameContention(q *QuorumError, lastSeen *holdfast.HeldError) {
+	if q.held == nil && b.replies() >= q.Needed && b.matching(errNotAwaited)+b.passingFaults() > 0 {
+		held, _, _ := b.rivals()
+		q.held = cmp.Or(held, lastSeen, &holdfast.HeldError{})
+	}
+}
+
+// passingFaults counts the instances that work, and may vote in the next round.
+func (b *ballot) passingFaults() int { return b.matching(errLeftFree) + b.matching(errToken) }
+
+// replies counts the instances that work.
+func (b *ballot) replies() int { return b.count.Yes + b.count.No + b.passingFaults() }
 
 // rivals counts the votes that others have, by their values. It also returns the one who has most,
 // with the longest of its leases.

@@ -97,7 +97,7 @@ func (s *scripts) of(r *request) *script.Script {
 		return s.renew
 	case r.op == opExtend:
 		return s.extend
-	case r.servesQueue() && r.noVote:
+	case r.servesQueue() && r.fallback != noFallback:
 		return leaveScript
 	case r.servesQueue():
 		return s.pass
@@ -133,7 +133,9 @@ func (t *redisTransport) command(r *request) wire.Command {
 	digest, value, ttl := t.digest(t.scripts.Load().of(r)), wire.OwnerArg{}, clock.Millis(r.ttl)
 	maxLead := (t.s.maturity / 2).Microseconds() // of a token over the server's clock
 	channel := any("")                           // where nobody listens
-	if r.publish {
+	if r.blocks {
+		channel = "break"
+	} else if r.publish {
 		channel = r.channelArg
 	}
 	var args []any
@@ -151,11 +153,7 @@ func (t *redisTransport) command(r *request) wire.Command {
 		}
 	case r.op == opStand:
 		args = []any{"evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, ttl, r.token, maxLead}
-		var floor []any
-		if r.token != 0 {
-			floor = []any{floorKey}
-		}
-		args = appendTo(args, floor, r.more)
+		args = appendTo(args, r.query.keys, r.query.args)
 	case r.servesQueue():
 		args = append(make([]any, 0, 13), "evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, channel, ttl)
 		if r.raise {

@@ -204,6 +204,7 @@ func cutOff(t *testing.T, x, majority *fleet, fault string) {
 		awaitLoss(t, k)
 	}
 	heal()
+	time.Sleep(time.Second) // what was sent into the fault times out
 	require.ErrorIs(t, locks[0].Release(), holdfast.ErrLost)
 	x.clean(patience)
 }

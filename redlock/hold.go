@@ -30,6 +30,8 @@ type hold struct {
 	longest   time.Duration // of the leases that were asked for since the latest Extend
 	restores  int           // how many requests to restore it were made
 	repair    repair
+	described bool         // its release removes a description
+	blocks    bool         // see block
 	pause     quorum.Pause // that its release owes to those outside the queue
 }
 

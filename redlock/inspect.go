@@ -3,6 +3,7 @@ package redlock
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -32,23 +33,61 @@ const (
 
 var peekScript = script.New(lua.Peek)
 
-// Inspect implements [store.Inspector]. A majority has no queue, and so there are no waiters.
+// evidence says what it takes to count as a holder.
+type evidence uint8
+
+const (
+	possible evidence = iota // instances that do not reply count as having the lock: one that may be held must not look free
+	certain                  // a quorum has it
+)
+
+// Inspect implements [store.Inspector].
 func (s *quorumStore) Inspect(ctx context.Context, key string) (store.LockState, error) {
-	holders, err := s.holdersAt(ctx, []string{key})
+	state, err := s.holdersOf(ctx, key, possible)
+	if err != nil {
+		return state, err
+	}
+	states := []store.LockState{state}
+	err = s.addWaiters(ctx, states)
+	if err != nil && !errors.Is(err, errUnreadable) {
+		return state, err
+	}
+	return states[0], s.addDescriptions(ctx, state)
+}
+
+// holdersOf returns the state of a lock, without waiters and descriptions.
+func (s *quorumStore) holdersOf(ctx context.Context, key string, by evidence) (store.LockState, error) {
+	holders, err := s.holdersAt(ctx, []string{key}, by)
 	if err != nil {
 		return store.LockState{}, err
 	}
-	return s.stateOf(ctx, key, holders[0])
+	return s.stateOf(ctx, key, holders[0], by)
 }
 
-// List implements [store.Inspector]. It scans as many instances as it takes to meet every quorum.
+// List implements [store.Inspector].
 func (s *quorumStore) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
+	return s.eachHeld(ctx, keyspace.QuoteGlob(prefix)+pattern, func(held []store.LockState) (bool, error) {
+		err := s.addWaiters(ctx, held)
+		if err != nil && !errors.Is(err, errUnreadable) {
+			return false, err
+		}
+		for _, state := range held {
+			if !yield(state) {
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// eachHeld calls page with the held locks whose keys match. It scans as many instances as it takes to meet every quorum.
+func (s *quorumStore) eachHeld(ctx context.Context, match string, page func([]store.LockState) (more bool, err error)) error {
 	var failure error
 	listed := make(map[string]bool)
 	missing := len(s.servers) - quorum.Needed(len(s.servers)) + 1
 	for _, server := range s.servers {
 		for cursor := uint64(0); ; {
-			keys, next, err := server.scan(ctx, cursor, keyspace.QuoteGlob(prefix)+pattern)
+			keys, next, err := server.scan(ctx, cursor, match)
 			if err != nil {
 				failure = err
 				break
@@ -59,9 +98,10 @@ func (s *quorumStore) List(ctx context.Context, prefix, pattern string, yield fu
 			}
 			for _, state := range held {
 				listed[state.Key] = true
-				if !yield(state) {
-					return nil
-				}
+			}
+			more, err := page(held)
+			if err != nil || !more {
+				return err
 			}
 			cursor = next
 			if cursor == 0 {
@@ -76,20 +116,9 @@ func (s *quorumStore) List(ctx context.Context, prefix, pattern string, yield fu
 	return failure
 }
 
-// Break implements [store.Breaker]. Holders in other processes find out at their next renewal.
-func (s *quorumStore) Break(ctx context.Context, l store.Lease) error {
-	if !identity.IsOwner(l.Owner) || identity.IsGroup(l.Owner) {
-		l.Kind = store.Kind{} // the value names no slot
-	}
-	l.TTL = s.longest // for so long the release is retried on instances that are down
-	err := s.find(l).release(0, byAllReachable).result(ctx, "break")
-	s.broken(l.Owner)
-	return err
-}
-
 // heldAmong returns those of keys that are locks of a Locker, and held.
 func (s *quorumStore) heldAmong(ctx context.Context, keys []string) (held []store.LockState, err error) {
-	holders, err := s.holdersAt(ctx, keys)
+	holders, err := s.holdersAt(ctx, keys, possible)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +126,7 @@ func (s *quorumStore) heldAmong(ctx context.Context, keys []string) (held []stor
 		if !identity.IsOwner(h.Owner) || isSlot(keys[i], h.Owner) {
 			continue
 		}
-		state, err := s.stateOf(ctx, keys[i], h)
+		state, err := s.stateOf(ctx, keys[i], h, possible)
 		if err != nil {
 			return nil, err
 		}
@@ -109,11 +138,11 @@ func (s *quorumStore) heldAmong(ctx context.Context, keys []string) (held []stor
 }
 
 // stateOf returns the state of a lock whose key has the value of whole.
-func (s *quorumStore) stateOf(ctx context.Context, key string, whole store.Holder) (state store.LockState, err error) {
+func (s *quorumStore) stateOf(ctx context.Context, key string, whole store.Holder, by evidence) (state store.LockState, err error) {
 	state.Key = key
 	switch {
 	case identity.IsGroup(whole.Owner) && keyspace.HasCompanions(key):
-		state.Holders, err = s.placesOf(ctx, key)
+		state.Holders, err = s.placesOf(ctx, key, by)
 	case whole.Owner != "":
 		state.Holders = []store.Holder{whole}
 	}
@@ -124,7 +153,7 @@ func (s *quorumStore) stateOf(ctx context.Context, key string, whole store.Holde
 }
 
 // placesOf returns the holders of a key with a limit, the one whose lease ends first before the others.
-func (s *quorumStore) placesOf(ctx context.Context, key string) ([]store.Holder, error) {
+func (s *quorumStore) placesOf(ctx context.Context, key string, by evidence) ([]store.Holder, error) {
 	companions, _ := keyspace.CompanionsOf(key)
 	lists, _, err := s.peek(ctx, []string{companions.Named("slots")}, maxSlotList)
 	if err != nil {
@@ -144,22 +173,44 @@ func (s *quorumStore) placesOf(ctx context.Context, key string) ([]store.Holder,
 	for i, slot := range slots {
 		keys[i] = companions.Named("slot:" + strconv.Itoa(slot))
 	}
-	holders, err := s.holdersAt(ctx, keys)
+	holders, err := s.holdersAt(ctx, keys, by)
 	for i := range holders {
 		holders[i].Kind, holders[i].Slots = store.Kind{Limit: limits[slots[i]], Places: 1}, []int{slots[i]}
+	}
+	if by == certain && err == nil {
+		err = s.checkPlaces(ctx, keys, holders)
+	}
+	if errors.Is(err, errPlaceInDoubt) {
+		return nil, nil
 	}
 	holders = slices.DeleteFunc(holders, func(h store.Holder) bool { return h.Owner == "" })
 	slices.SortStableFunc(holders, func(a, b store.Holder) int { return cmp.Compare(a.TTL, b.TTL) })
 	return holders, err
 }
 
-// holdersAt returns for each key the value that a quorum has, or the zero Holder. Instances that do not reply count
-// as having it: a lock that may be held must not look free.
-func (s *quorumStore) holdersAt(ctx context.Context, keys []string) (holders []store.Holder, err error) {
+var errPlaceInDoubt = errors.New("a place may be held")
+
+// checkPlaces returns errPlaceInDoubt if a place without a certain holder may have one. That holder could end a wait for
+// a place, so the others prove no deadlock.
+func (s *quorumStore) checkPlaces(ctx context.Context, keys []string, known []store.Holder) error {
+	maybe, err := s.holdersAt(ctx, keys, possible)
+	for i, h := range maybe {
+		if h.Owner != "" && known[i].Owner == "" {
+			return errPlaceInDoubt
+		}
+	}
+	return err
+}
+
+// holdersAt returns for each key the value that a quorum has, or the zero Holder.
+func (s *quorumStore) holdersAt(ctx context.Context, keys []string, by evidence) (holders []store.Holder, err error) {
 	for some := range slices.Chunk(keys, peekKeys) {
 		values, silent, err := s.peek(ctx, some, identity.MaxOwner)
 		if err != nil {
 			return nil, err
+		}
+		if by == certain {
+			silent = 0
 		}
 		for _, seen := range values {
 			holders = append(holders, agreed(seen, quorum.Needed(len(s.nodes))-silent))
@@ -197,7 +248,7 @@ func (s *quorumStore) peek(ctx context.Context, keys []string, lastByte int) (va
 	for _, key := range keys {
 		q.keys = append(q.keys, key)
 	}
-	b, err := s.poll(ctx, "inspect", q, func(b *ballot) bool { return b.count.Complete() || (b.count.Won() && byAllReachable(b)) })
+	b, err := s.poll(ctx, "inspect", q, byAllOfAQuorum)
 	if err != nil {
 		return nil, 0, err
 	}

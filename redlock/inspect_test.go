@@ -114,12 +114,6 @@ func TestBreakCancelsHolderOfSameLockerAtOnce(t *testing.T) {
 	})
 }
 
-func TestLabelsAreRefused(t *testing.T) {
-	virtual(t, 3, func(t *testing.T, x *fleet) {
-		require.ErrorIs(t, tryErr(t, x.locker(), "k", holdfast.WithInspect()), holdfast.ErrInvalid)
-	})
-}
-
 // By default go-redis ignores the context while it waits for a reply.
 func TestScansEndWithTheirContext(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {

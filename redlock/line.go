@@ -140,8 +140,11 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	return w
 }
 
-// remove ends what Join has begun; q.mu is held.
+// remove ends what Join has begun, unless that was done; q.mu is held.
 func (q *lines) remove(w *waiter) {
+	if q.byOwner[w.Owner] != w {
+		return
+	}
 	l := w.line
 	l.remove(w)
 	delete(q.byOwner, w.Owner)
@@ -166,7 +169,7 @@ func (l *line) remove(w *waiter) {
 	if len(l.waiters) > 0 {
 		next := l.waiters[0]
 		stale := next.round != nil && !next.Terms.Fresh(next.round.sent, next.TTL, clock.Now())
-		next.urgent = next.urgent || w.urgent || stale
+		next.urgent = next.urgent || w.urgent || stale || (next.round != nil && next.round.won.Load())
 		notify.Wake(next.wake)
 	}
 }
@@ -195,7 +198,11 @@ func (q *lines) receive(i int, text string) {
 	}
 	notice, ok := quorum.ParseNotice(text)
 	owner, _ := quorum.WaiterOf(notice.Value)
-	if w := q.byOwner[owner]; ok && w != nil && w.round != nil && notice.IsFor(i, w.round.h.value) {
+	switch w := q.byOwner[owner]; {
+	case !ok:
+	case w == nil:
+		q.dropStray(i, notice.Key, notice.Value)
+	case w.round != nil && notice.IsFor(i, w.round.h.value):
 		w.round.count(i, notice)
 		w.round.ballot.review()
 	}
@@ -212,11 +219,11 @@ func (q *lines) hearsVotes() bool {
 	return heard >= quorum.Needed(len(q.s.nodes))
 }
 
-// dropStray removes an entry of this process that nobody here knows any more, as after a long partition. The
+// dropStray removes an entry or a vote of this process that nobody here knows any more, as after a long partition. The
 // other waiters of the process would keep it alive. q.mu is held.
 func (q *lines) dropStray(i int, key, value string) {
 	owner, ok := quorum.WaiterOf(value)
-	if !ok || q.byOwner[owner] != nil || q.s.lookUp(key, value) != nil {
+	if !ok || q.byOwner[owner] != nil || !keyspace.HasCompanions(key) || q.s.lookUp(key, value) != nil {
 		return
 	}
 	h := q.s.newHold(key, value, 0)

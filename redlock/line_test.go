@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // The tests in this file run on virtual time, except that of permissions.
@@ -35,12 +36,18 @@ func working(d time.Duration) func(context.Context) error {
 func queueUp(t *testing.T, lockers []*holdfast.Locker, opts ...holdfast.Option) (served func() []int) {
 	var order []int
 	var mu sync.Mutex
+	var before *holdfast.Lock
 	var all sync.WaitGroup
 	for n, l := range lockers {
 		all.Go(func() {
 			assert.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error {
 				mu.Lock()
-				order = append(order, n)
+				k := holdfast.LockFrom(ctx)
+				if before != nil {
+					assert.Error(t, before.Err(), "two hold the lock")
+					assert.True(t, k.Token() == 0 || k.Token() > before.Token())
+				}
+				order, before = append(order, n), k
 				mu.Unlock()
 				return working(10 * time.Millisecond)(ctx)
 			}, append([]holdfast.Option{holdfast.WithWait(time.Minute)}, opts...)...))
@@ -93,6 +100,79 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Each waiter draws its ticket from another majority, and one server's clock is minutes ahead.
+func TestOrderOfArrivalsDuringFaults(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: 5 * time.Minute})
+		k := x.hold(x.direct(), "k")
+		var waiters []chan *holdfast.Lock
+		for n := range 6 {
+			l := x.locker()
+			refusals := x.only((n+2)%3).proxies.always(faultproxy.Script(), faultproxy.Refuse("LOADING"))
+			waiters = append(waiters, startWaiter(t, l, "k"))
+			time.Sleep(20 * time.Millisecond)
+			refusals.lift()
+		}
+		for _, got := range waiters {
+			require.NoError(t, k.Release())
+			k = <-got
+			require.NotNil(t, k)
+		}
+	})
+}
+
+// Calls come faster than waiters could be admitted one by one.
+func TestLimitRecoversFromABurst(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.proxies.slow(2 * time.Millisecond)
+		lockers := []*holdfast.Locker{x.warm(x.locker()), x.warm(x.locker())}
+		var all sync.WaitGroup
+		for n := range 250 {
+			all.Go(func() {
+				assert.NoError(t, lockers[n%2].Do(t.Context(), "k", working(20*time.Millisecond), holdfast.WithLimit(30)))
+			})
+			if n > 40 {
+				time.Sleep(2 * time.Millisecond)
+			}
+		}
+		start := time.Now()
+		all.Wait()
+		require.Less(t, time.Since(start), 150*time.Millisecond)
+	})
+}
+
+// The process has forgotten a waiter whose entry is still there.
+func TestStrayEntryIsDropped(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k, l := x.hold(x.direct(), "k"), x.locker()
+		first := queueUp(t, []*holdfast.Locker{x.direct()})
+		for _, s := range x.servers {
+			s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
+				[]string{"a/b.001", "30000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", "0", "0"})
+		}
+		last, start := queueUp(t, []*holdfast.Locker{l}), time.Now()
+		require.NoError(t, k.Release())
+		first()
+		last()
+		require.Less(t, time.Since(start), time.Second)
+	})
+}
+
+func TestDeadWaitersFillNoQueue(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k, dead := x.hold(x.direct(), "k"), x.locker()
+		first := queueUp(t, []*holdfast.Locker{x.direct()})
+		inBackground(func() error { return acquireErr(t, dead, "k") })
+		time.Sleep(time.Second)
+		x.proxies.down()
+		time.Sleep(3 * time.Second)
+		last := queueUp(t, []*holdfast.Locker{x.direct()}, holdfast.WithMaxWaiters(2))
+		require.NoError(t, k.Release())
+		first()
+		last()
+	})
 }
 
 // A hand-over is the release and nothing else, however many wait.

@@ -82,7 +82,7 @@ func (h *hold) sendRelease(i int) {
 	r.raise = h.token != 0 && p.Open
 	// What a failed try gives back was never a lock. Waiters who heard of it would ask, fail, and
 	// wake each other without end.
-	r.publish = h.won.Load()
+	r.publish, r.blocks = h.won.Load(), h.blocks
 	switch h.pause {
 	case quorum.ShortPause:
 		r.pause = min(schedule.FirstPause+h.s.roundTrips(4, 4), schedule.MaxPause)
@@ -113,6 +113,9 @@ func (h *hold) released(i int, r *request) {
 			h.releaseAfter(i, schedule.Backoff(p.failures, firstRetry, maxRetry), end)
 		}
 		return
+	}
+	if h.described && r.code == codeYes {
+		h.sendDescription(i, "")
 	}
 	if p.Unsure && !p.Leaving.Definite() {
 		h.lasts(h.longest) // the request for the lock may run only now

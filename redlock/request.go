@@ -97,6 +97,15 @@ type lease struct {
 	ttl time.Duration
 }
 
+// fallback says why a release does not run the script that hands a vote over.
+type fallback uint8
+
+const (
+	noFallback fallback = iota
+	notVetted
+	keysRefused
+)
+
 // receiver gets the answer of instance i, once for each request, on a goroutine of the node. It must not block.
 type receiver interface{ answered(i int, r *request) }
 
@@ -106,17 +115,17 @@ type receiver interface{ answered(i int, r *request) }
 // sent and not answered leaves that open.
 type request struct {
 	lease
-	leases  []lease // of a renewal; lease is the first
-	query   *query  // of opQuery, which has no lease
-	to      receiver
-	op      operation
-	bare    bool          // an acquisition tries SET NX before its script
-	raise   bool          // a release raises the fence counter above the token
-	publish bool          // a release wakes waiters
-	yields  bool          // a request for a place is refused while somebody waits
-	noVote  bool          // a release gives no vote to a waiter, because the instance has not run the script that does
-	pause   time.Duration // for which a release leaves the lock free
-	more    []any         // the last arguments of opStand
+	leases   []lease // of a renewal; lease is the first
+	query    *query  // of opQuery, which has no lease; the last keys and arguments of opStand
+	to       receiver
+	op       operation
+	bare     bool // an acquisition tries SET NX before its script
+	raise    bool // a release raises the fence counter above the token
+	publish  bool // a release wakes waiters
+	blocks   bool // a release is the first step of a Break
+	yields   bool // a request for a place is refused while somebody waits
+	fallback fallback
+	pause    time.Duration // for which a release leaves the lock free
 
 	sent     bool  // it was written to a connection
 	err      error // no answer, or a refusal
@@ -132,7 +141,7 @@ type request struct {
 
 // servesQueue reports whether the request is a release by lua/majority/pass.lua.
 func (r *request) servesQueue() bool {
-	return r.op == opRelease && r.wrapping == nil && r.queueArgs != nil && (!r.noVote || r.queued())
+	return r.op == opRelease && r.wrapping == nil && r.queueArgs != nil && (r.fallback == noFallback || r.queued())
 }
 
 // renewsSlots reports whether the request renews several places of one limit.

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/quorum"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -25,9 +26,31 @@ const (
 	standVote
 	standRepeated
 	standFull
-	standSpared
+	standLeftFree
 	standRefused
 )
+
+// standReply is a whole reply of that script.
+type standReply struct {
+	code    any
+	holder  string
+	left    int64 // of its lease or of a pause, in ms
+	ticket  int64
+	seen    int64 // see tokenError
+	pause   quorum.Pause
+	unknown bool   // the instance had no live entry of this process
+	first   string // the value of the first entry, if that is of this process
+}
+
+func parseStandReply(list []any) standReply {
+	r := standReply{
+		code: list[0], holder: script.Field[string](list, 1), left: script.Field[int64](list, 2),
+		pause: quorum.Pause(script.Field[int64](list, 5)), unknown: script.Field[int64](list, 6) == 1, first: script.Field[string](list, 7),
+	}
+	r.ticket, _ = strconv.ParseInt(script.Field[string](list, 3), 10, 64)
+	r.seen, _ = strconv.ParseInt(script.Field[string](list, 4), 10, 64)
+	return r
+}
 
 const (
 	// maxHolds is how many bytes of an entry may name the locks that the waiter's flow holds.
@@ -38,8 +61,8 @@ const (
 )
 
 var (
-	errNoQueue = errors.New("the user may not use the queue")
-	errSpared  = errors.New("it was left to the holder")
+	errNoQueue  = errors.New("the user may not use the queue")
+	errLeftFree = errors.New("it was left to the holder")
 )
 
 // round is one request of a waiter to all instances, with a value of its own; see [quorum.RoundValue]. An instance
@@ -50,7 +73,7 @@ type round struct {
 	number int
 	ticket int64 // that was sent
 	sent   clock.Instant
-	hasty  bool    // see hastyRounds
+	quick  bool    // see quickRounds
 	ballot *ballot // of the replies
 	won    atomic.Bool
 	taken  bool // it is a lock now, or was given up; only for the waiter's goroutine
@@ -88,14 +111,18 @@ func (w *waiter) startRound() *round {
 		}
 	}
 	value, token, ttl := quorum.RoundValue(w.Owner, r.number), int64(0), w.TTL
-	if w.asksItself() {
+	var keys []any
+	switch c, _ := keyspace.CompanionsOf(w.Key); {
+	case w.Limit > 0:
+		ttl, keys = 0, []any{c.Named("slots")}
+	case w.asksItself():
 		ttl = 0
-	} else if w.Fencing {
-		token = w.nextToken()
+	case w.Fencing:
+		token, keys = w.nextToken(), []any{floorKey}
 		value = fencedValue(value, token)
 	}
-	r.h, r.hasty = s.newHold(w.Key, value, token), w.splits < hastyRounds
-	r.ballot = s.newBallot(func(b *ballot) bool { return r.won.Load() || byKnownReason(b) || (r.hasty && byFirstReplies(b)) })
+	r.h, r.quick = s.newHold(w.Key, value, token), w.splits < quickRounds
+	r.ballot = s.newBallot(func(b *ballot) bool { return r.won.Load() || byKnownReason(b) || (r.quick && byFirstReplies(b)) })
 	r.inherit(last)
 	w.round, w.urgent = r, false
 	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
@@ -106,7 +133,7 @@ func (w *waiter) startRound() *round {
 			spare = 1
 		}
 		stand := r.h.request(opStand, ttl, r)
-		stand.more = []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare}
+		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare}}
 		n.enqueue(stand)
 	}
 	return r
@@ -182,7 +209,7 @@ func (r *round) count(i int, n quorum.Notice) {
 		notify.Wake(w.wake)
 	}
 	wins := r.onQuorum(func(s standing) bool { return s.vote }) && !r.won.Swap(true)
-	if r.finished && (wins || (r.hasty && !r.won.Load() && r.hasTurn())) {
+	if r.finished && (wins || (r.quick && !r.won.Load() && r.hasTurn())) {
 		w.hurry()
 	}
 }
@@ -200,21 +227,19 @@ func (r *round) answered(i int, reply *request) {
 	case reply.err != nil:
 		r.ballot.add(i, reply.fault())
 	default:
-		r.mendEntries(i, reply.list)
-		r.ballot.add(i, r.vote(i, reply))
+		parsed := parseStandReply(reply.list)
+		r.repairEntries(i, parsed)
+		r.ballot.add(i, r.vote(i, parsed))
 	}
 }
 
 // vote reads the reply of instance i; lines.mu is held.
-func (r *round) vote(i int, reply *request) answer {
-	list := reply.list
-	ticket, _ := strconv.ParseInt(script.Field[string](list, 3), 10, 64)
-	seen, _ := strconv.ParseInt(script.Field[string](list, 4), 10, 64)
-	r.drawn = max(r.drawn, ticket)
-	switch list[0] {
+func (r *round) vote(i int, reply standReply) answer {
+	r.drawn = max(r.drawn, reply.ticket)
+	switch seen := reply.seen; reply.code {
 	case standVote:
-		r.count(i, quorum.Notice{Vote: true, Pause: quorum.Pause(script.Field[int64](list, 5))})
-		return answer{vote: quorum.Yes, from: reply}
+		r.count(i, quorum.Notice{Vote: true, Pause: reply.pause})
+		return answer{vote: quorum.Yes}
 	case standLow:
 		r.count(i, quorum.Notice{Counter: seen})
 		return answer{vote: quorum.Fault, err: &tokenError{true, r.h.token, seen}}
@@ -224,8 +249,8 @@ func (r *round) vote(i int, reply *request) answer {
 		return answer{vote: quorum.Fault, err: &tokenError{false, r.h.token, seen}}
 	case standRepeated:
 		return answer{vote: quorum.Fault, err: errTwin, ran: true}
-	case standSpared:
-		return answer{vote: quorum.Fault, err: errSpared}
+	case standLeftFree:
+		return answer{vote: quorum.Fault, err: errLeftFree}
 	case standRefused:
 		return answer{vote: quorum.Fault, err: errNoQueue}
 	case standFull:
@@ -234,7 +259,7 @@ func (r *round) vote(i int, reply *request) answer {
 	default:
 		return answer{vote: quorum.Fault, err: errMalformed}
 	}
-	holder, left := script.Field[string](list, 1), script.Field[int64](list, 2)
+	holder, left := reply.holder, reply.left
 	if isTryOf(r.w.Owner, holder) {
 		return answer{vote: quorum.Fault, err: errOwn}
 	}
@@ -248,16 +273,16 @@ func (r *round) vote(i int, reply *request) answer {
 	if before := r.w.line.lastSeen.Held; before != nil && identity.IsGroup(holder) { // only an attempt counts the places
 		held.Taken, held.Limit = before.Taken, before.Limit
 	}
-	return answer{vote: quorum.No, err: held, value: holder, from: reply}
+	return answer{vote: quorum.No, err: held, value: holder}
 }
 
-// mendEntries acts on what instance i has said of the other entries of this process; lines.mu is held.
-func (r *round) mendEntries(i int, reply []any) {
+// repairEntries acts on what instance i has said of the other entries of this process; lines.mu is held.
+func (r *round) repairEntries(i int, reply standReply) {
 	w := r.w
 	if r.sent.Sub(w.since) >= heartbeat {
-		w.q.dropStray(i, w.Key, script.Field[string](reply, 7))
+		w.q.dropStray(i, w.Key, reply.first)
 	}
-	if script.Field[int64](reply, 6) == 0 {
+	if !reply.unknown {
 		return
 	}
 	for _, other := range w.line.waiters { // it has lost them, or has taken the process for dead

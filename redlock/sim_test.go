@@ -134,7 +134,9 @@ func (l *simTransport) subscribe(channel string, receive func(string)) (stop fun
 // do lets the server answer a request.
 func (l *simTransport) do(r *request) {
 	r.bare = false // the script begins with the same SET
-	r.noVote = !l.redis.s.durable && !l.server.Knows(l.redis.scripts.Load().pass.Digest().(string))
+	if !l.redis.s.durable && !l.server.Knows(l.redis.scripts.Load().pass.Digest().(string)) {
+		r.fallback = notVetted
+	}
 	cmd, sc := l.redis.command(r), l.redis.scripts.Load().of(r)
 	if r.op.grants() && !l.server.Knows(cmd.Args[1].(string)) {
 		if r.err = l.vet(r.lockArgs); r.err != nil {

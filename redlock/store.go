@@ -70,7 +70,8 @@ var (
 	_ store.TickStore     = (*quorumStore)(nil)
 	_ store.TickLister    = (*quorumStore)(nil)
 	_ store.TickForgetter = (*quorumStore)(nil)
-	_ store.Breaker       = (*quorumStore)(nil)
+	_ contract.Describer  = (*quorumStore)(nil)
+	_ store.WaitRecorder  = (*quorumStore)(nil)
 	_ store.ContextAware  = (*quorumStore)(nil)
 	_ store.RenewMeasurer = (*quorumStore)(nil)
 	_ store.SelfCleaner   = (*quorumStore)(nil)
@@ -131,7 +132,7 @@ func (s *quorumStore) CheckCall(c holdfast.CallSettings) error {
 	case c.MinHold > s.longest && !s.durable:
 		return invalid("WithMinHold(%v) is above the longest TTL of %v (WithLongestTTL): restarts would forget it", c.MinHold, s.longest)
 	}
-	return c.Allow("a majority", "WithFencing", "fencing.ClockFloor", "WithMinHold", "WithMaxWaiters", "WithLimit")
+	return c.Allow("a majority", "WithFencing", "fencing.ClockFloor", "WithMinHold", "WithMaxWaiters", "WithLimit", "WithInspect")
 }
 
 // Guarantees tells what a majority promises. It is fair until the servers have refused the user a queue.
@@ -141,7 +142,11 @@ func (s *quorumStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 
 // Roles implements [contract.RolePlayer].
 func (s *quorumStore) Roles() contract.Roles {
-	return contract.Roles{Queue: s.lines, HasCompanions: keyspace.HasCompanions}
+	breaks := &breakListener{s: s}
+	return contract.Roles{
+		Queue: s.lines, Keeper: breaks, HasCompanions: keyspace.HasCompanions,
+		OnSubscribed: func(notify func(string)) { breaks.subscribed = notify },
+	}
 }
 
 // SettlesAcquires says that what a failed attempt has taken is given back here.

@@ -1,7 +1,6 @@
 package redlock
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -25,8 +24,8 @@ const (
 	// minSplitPause is how long a waiter with some votes waits at least for the others, before it gives them back.
 	minSplitPause = 2 * time.Millisecond
 
-	// hastyRounds is how many rounds with split votes in a row do not wait for distant instances.
-	hastyRounds = 3
+	// quickRounds is how many rounds with split votes in a row do not wait for distant instances.
+	quickRounds = 3
 
 	// leaveLimit is how long a waiter that gives up waits for its entries to be removed.
 	leaveLimit = 100 * time.Millisecond
@@ -99,7 +98,8 @@ func (w *waiter) pollPause(ctx context.Context, last error) time.Duration {
 	}
 	held, refused := errors.AsType[*holdfast.HeldError](last)
 	pause := schedule.Backoff(1, heartbeat, heartbeat)
-	if (w.round != nil || w.polls > 0) && (!refused || w.asksItself() || !w.q.hearsVotes()) {
+	hasAsked, awaitsVotes := w.round != nil || w.polls > 0, refused && !w.asksItself() && w.q.hearsVotes()
+	if hasAsked && !awaitsVotes {
 		w.polls++
 		pause = schedule.Pause(w.polls)
 	}
@@ -180,11 +180,12 @@ func (w *waiter) Call(ctx context.Context) (holdfast.Grant, error) {
 	if b.took > 0 {
 		s.measure(b.took)
 	}
-	if refusals := b.matching(errNoQueue); refusals > 0 && b.count.Faults > len(s.nodes)-quorum.Needed(len(s.nodes)) {
+	refusals, tolerated := b.matching(errNoQueue), len(s.nodes)-quorum.Needed(len(s.nodes))
+	if refusals > tolerated {
 		w.q.refuse()
-		w.turn = w.q.polling.Join(w.Key, 0)
-		r.giveUp()
-		return w.ask(ctx)
+	}
+	if refusals > 0 && b.count.Faults-b.passingFaults() > tolerated {
+		return w.startPolling(ctx)
 	}
 	g, err := w.finishRound(r)
 	switch {
@@ -196,9 +197,23 @@ func (w *waiter) Call(ctx context.Context) (holdfast.Grant, error) {
 	return g, err
 }
 
+// startPolling leaves a queue that too few instances allow.
+func (w *waiter) startPolling(ctx context.Context) (holdfast.Grant, error) {
+	w.q.mu.Lock()
+	w.q.remove(w)
+	w.q.mu.Unlock()
+	w.round.giveUp()
+	w.turn = w.q.polling.Join(w.Key, w.MaxWaiters)
+	if w.turn == nil {
+		return holdfast.Grant{}, &holdfast.HeldError{Key: w.Key, Full: true}
+	}
+	return w.ask(ctx)
+}
+
 // refuse turns queues off, and says so once.
 func (q *lines) refuse() {
-	if !q.refused.Swap(true) {
+	known := q.refused.Swap(true)
+	if !known {
 		q.s.report(slog.LevelWarn, "waiters poll in no order, and deadlocks are not found: the user lacks permissions for the keys {KEY}:*",
 			slog.String("needs", queuePermissions))
 	}
@@ -235,7 +250,7 @@ func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
 	if r.won.Load() && !w.asksItself() {
 		return w.take(r), nil
 	}
-	answered := b.count.Yes + b.count.No + b.matching(errSpared) + b.matching(errToken)
+	answered := b.replies()
 	w.placed = r.won.Load() || b.count.Refused() || answered >= quorum.Needed(b.count.Of)
 	if w.placed && 2*r.full > answered && b.count.No > 0 {
 		held, _, _ := b.rivals()
@@ -243,27 +258,25 @@ func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
 		return holdfast.Grant{}, held
 	}
 	if w.placed {
-		w.settleIn(r)
+		w.adoptTicket(r)
 	}
 	if r.won.Load() {
 		return holdfast.Grant{}, nil
 	}
 	failure := b.failure("acquire")
-	if w.placed && failure.held == nil && b.matching(errNotAwaited)+b.matching(errSpared)+b.matching(errToken) > 0 && r.hasty {
-		held, _, _ := b.rivals()
-		failure.held = cmp.Or(held, w.line.lastSeen.Held) // the lock is changing hands, which is no outage
+	if r.quick {
+		b.blameContention(failure, w.line.lastSeen.Held)
 	}
-	if (b.matching(errSpared) > 0 && !b.count.Refused()) || (r.hasty && r.hasTurn()) {
-		w.urgent = true
-	}
+	holderHasGone := b.matching(errLeftFree) > 0 && !b.count.Refused()
+	w.urgent = w.urgent || holderHasGone || (r.quick && r.hasTurn())
 	return holdfast.Grant{}, failure
 }
 
-// settleIn follows a round that a quorum has answered; q.mu is held.
+// adoptTicket follows a round that a quorum has answered; q.mu is held.
 //
 // The ticket is the greatest that these instances have drawn. One of them knows each waiter that has come earlier, so
 // the order needs no clock.
-func (w *waiter) settleIn(r *round) {
+func (w *waiter) adoptTicket(r *round) {
 	if w.ticket == 0 && r.drawn > 0 {
 		w.ticket = r.drawn
 		w.line.sortIn(w)

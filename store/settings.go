@@ -45,7 +45,7 @@ type CallSettings struct {
 // "WithLimit", "WithPlaces", "Shared" and "WithInspect", which includes WithLabels.
 // store says in the error who refuses. It is for CheckCall, so that no option is ignored in
 // silence, nor one that a later version adds. (The Locker itself refuses WithDeadlockAfter and
-// WithDeadlockBreak, except on one Redis and in memory.)
+// WithDeadlockBreak, except on one Redis, in memory and on a [WaitRecorder].)
 //
 //	func (s *etcdStore) CheckCall(c store.CallSettings) error {
 //		return c.Allow("etcd", "WithFencing", "WithMaxWaiters")

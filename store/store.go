@@ -17,7 +17,7 @@
 //   - life cycle: [Configurer], [CallChecker], [Guarantor], [Drainer]
 //   - waiting: [Awaiter], [Watcher]
 //   - features: [KindAware], [Sharer], [LeaderReader], [TickStore], [TickLister], [TickForgetter],
-//     [Inspector], [Breaker], [Attacher]
+//     [Inspector], [Breaker], [WaitRecorder], [Attacher]
 //   - tuning: [Sharder], [Locator], [RenewMeasurer], [ContextAware], [SelfCleaner], [Clockless]
 //
 // # Errors

@@ -187,7 +187,7 @@ func diagnosisGaps(found *reading) []gap {
 	case unsupported(err) && found.oneRedis:
 		return []gap{blind("The server checks cannot run with this client, so evictions and failovers go unnoticed. Run holdfast doctor.")}
 	case unsupported(err):
-		return []gap{{Text: "The page runs server checks only on one Redis. For a majority, run holdfast doctor."}}
+		return []gap{{Text: "The page runs server checks only on Redis."}}
 	case slices.Contains(unknownChecks(found), "memory"):
 		return []gap{blind("The server does not report its memory policy, so it may evict locks. The server checks say why.")}
 	}

@@ -116,7 +116,7 @@ func TestShowsWhatIsWrongWithAServer(t *testing.T) {
 	})
 }
 
-func TestMajoritySaysThatItHasNoQueues(t *testing.T) {
+func TestMajorityHasQueuesAndServerChecks(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	var clients []redis.UniversalClient
@@ -132,7 +132,8 @@ func TestMajoritySaysThatItHasNoQueues(t *testing.T) {
 
 	eventually(t, locker, func(c *assert.CollectT, s *state) {
 		require.Equal(c, "exclusive", s.lock(c, "order").Kind)
-		require.Equal(c, "This store cannot show queues or deadlocks.", s.blindSpots())
+		require.Empty(c, s.blindSpots())
+		require.Contains(c, fmt.Sprint(s.Findings), "It is declared durable, but")
 	})
 }
 

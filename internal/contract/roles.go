@@ -24,6 +24,9 @@ type Roles struct {
 	// those features for other keys. nil: there always is.
 	HasCompanions func(key string) bool
 
+	// OnSubscribed, unless nil, is given the function to call when messages begin to arrive on a channel of [Keeper.Subscribe].
+	OnSubscribed func(notify func(channel string))
+
 	OneServer   bool // all keys are known to live on one server, where commands share writes
 	MaxReleases int  // in the background that may be in flight at a time, while they are answered
 }

@@ -7,22 +7,6 @@ import (
 
 // This file has what the Locker tells a store in the context of a call. That also passes through a store that wraps another.
 
-type holdsKey struct{}
-
-// WithHolds returns a context for [store.Awaiter.Await] that carries the keys of the locks which the waiter holds.
-func WithHolds(ctx context.Context, keys []string) context.Context {
-	if len(keys) == 0 {
-		return ctx
-	}
-	return context.WithValue(ctx, holdsKey{}, keys)
-}
-
-// HoldsFrom returns the keys given to [WithHolds].
-func HoldsFrom(ctx context.Context) []string {
-	keys, _ := ctx.Value(holdsKey{}).([]string)
-	return keys
-}
-
 type repetitionKey struct{}
 
 // AsRepetition returns a context for commands that repeat one which was answered. Nobody relies on their replies.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -31,7 +30,7 @@ func (s *Store) Await(ctx context.Context, r store.Request) error {
 			return held
 		}
 		if w == nil {
-			w = l.join(store.Waiter{Owner: r.Owner, Kind: r.Kind, Holds: contract.HoldsFrom(ctx)})
+			w = l.join(store.Waiter{Owner: r.Owner, Kind: r.Kind, Holds: store.HoldsFrom(ctx)})
 		}
 		w.awaits++
 		return nil

@@ -27,7 +27,8 @@ func WaiterOf(value string) (owner string, ok bool) {
 
 // Notice says that it is a waiter's turn on one instance; see lua/include/line.lua.
 type Notice struct {
-	Instance int    // to which the waiter has sent the request
+	Instance int // to which the waiter has sent the request
+	Key      string
 	Value    string // of the round
 	Vote     bool   // otherwise the lock is only kept for the next round
 	Counter  int64  // which the token did not exceed, or 0
@@ -53,7 +54,8 @@ func ParseNotice(text string) (n Notice, ok bool) {
 	instance, err1 := strconv.Atoi(fields[0])
 	counter, err2 := strconv.ParseInt(fields[2], 10, 64)
 	pause, err3 := strconv.Atoi(fields[3])
-	n = Notice{Instance: instance, Value: fields[4], Vote: fields[1] == "1", Counter: counter, Pause: Pause(pause)}
+	n = Notice{Instance: instance, Vote: fields[1] == "1", Counter: counter, Pause: Pause(pause)}
+	n.Value, n.Key, _ = strings.Cut(fields[4], "\n")
 	return n, errors.Join(err1, err2, err3) == nil
 }
 

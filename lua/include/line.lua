@@ -21,11 +21,11 @@ local function roundOf(value) -- the owner and the round in the value of a waite
   return owner, tonumber(round)
 end
 local function entryOf(owner)
-  local round, vetted, token, instance, ttl, channel, value =
-    string.match(redis.call('HGET', W, owner) or '', '^(%d+) %d+ %S+ (%d+) (%S+) (%d+) (%d+) (%S+) %d+ %S* (.*)$')
+  local round, vetted, token, instance, ttl, channel, limit, value =
+    string.match(redis.call('HGET', W, owner) or '', '^(%d+) %d+ %S+ (%d+) (%S+) (%d+) (%d+) (%S+) (%d+) %S* (.*)$')
   return round and {
     owner = owner, round = tonumber(round), vetted = tonumber(vetted), token = tonumber(token), instance = instance,
-    ttl = tonumber(ttl), channel = channel, value = value,
+    ttl = tonumber(ttl), channel = channel, limit = tonumber(limit), value = value,
   }
 end
 local function processOf(channel)
@@ -41,6 +41,12 @@ local function remove(owner, entry)
     redis.call('HSET', W, entry.channel, digits(deadline) .. ' ' .. (entries - 1))
   else
     redis.call('HDEL', W, entry.channel)
+  end
+end
+local function purge(from, to) -- drops the dead waiters between two ranks
+  for _, owner in ipairs(redis.call('ZRANGE', Q, from, to)) do
+    local entry = entryOf(owner)
+    if not entry or processOf(entry.channel) < now then remove(owner, entry) end
   end
 end
 local function first() -- the entry of the first live waiter; dead ones before it are dropped
@@ -76,6 +82,10 @@ local function give(entry, alive)
   return VOTE, 0
 end
 
+local function notify(entry, got, counter, pause)
+  redis.pcall('PUBLISH', entry.channel, table.concat({entry.instance, got, digits(counter), pause, entry.value}, ' ') .. '\n' .. K)
+end
+
 local function advance(free, caller)
   local entry = first()
   if not entry then return nil end
@@ -87,8 +97,6 @@ local function advance(free, caller)
     got, counter = give(entry, entry.owner == caller or (entry.deadline - now >= WINDOW / 2 and listeners(entry.channel) > 0))
     pause = pauseAfter(now - (start or now))
   end
-  if entry.owner ~= caller and (entry.ttl > 0 or not caller) then
-    redis.pcall('PUBLISH', entry.channel, table.concat({entry.instance, got, digits(counter), pause, entry.value}, ' '))
-  end
+  if entry.owner ~= caller and (entry.ttl > 0 or not caller) then notify(entry, got, counter, pause) end
   return entry, got, counter, pause
 end

@@ -3,6 +3,7 @@
 -- ARGV[1] value; ARGV[2] channel of those who wait, told only if somebody listens; ARGV[3] ms that the lock
 --         stays, under a value that is no owner's, '0' none; with KEYS[2]: ARGV[4] what the counter is raised to,
 --         unless that is farther ahead of TIME than ARGV[5], in us, for which accept.lua does not take it
+-- With the channel 'break' the lock stays under a value of its own, so that it is not taken for one of WithMinHold.
 -- Returns 1 deleted, or left for that time; 0 absent; -1 somebody else's (or no lock at all).
 local value = read(KEYS[1])
 if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE', 1, true) then return value end
@@ -13,7 +14,7 @@ if KEYS[2] then
     redis.pcall('SET', KEYS[2], ARGV[4])
   end
 end
-local kept = ARGV[1] .. '.kept'
+local kept = ARGV[1] .. (ARGV[2] == 'break' and ':0.kept' or '.kept')
 if ARGV[3] ~= '0' and value == kept then return 1 end
 if value ~= ARGV[1] then return others(KEYS[1], value) end
 if ARGV[3] ~= '0' then

@@ -1,5 +1,6 @@
 -- One round of a waiter on an instance of a majority: gives back what its earlier rounds have got, writes its entry, and
--- gives a free lock to the first waiter. It has the keys of line.lua; with a token also KEYS[5], the floor of all counters.
+-- gives a free lock to the first waiter. It has the keys of line.lua.
+-- KEYS[5] with a token the floor of all counters; for a place the list of slots.lua
 -- ARGV[1] value; ARGV[2] TTL in ms, or '0'; ARGV[3] token, or '0'; ARGV[4] how far that may be ahead of TIME, in us
 -- ARGV[5] ticket, or '0' to draw one; ARGV[6] ms waited; ARGV[7] most waiters, or '0'; ARGV[8] channel; ARGV[9] 'limit holds'
 -- ARGV[10] the number of this instance; ARGV[11] '1' leaves a free lock to a holder that will restore it here
@@ -29,7 +30,12 @@ end
 
 local ticket, most = ARGV[5], tonumber(ARGV[7])
 if ticket == '0' then
-  if most > 0 and not old and holder ~= owner and first() and redis.call('ZCARD', Q) >= most then
+  if most > 0 and waiters >= most then
+    purge(0, MAX_DROPS)
+  elseif waiters > 1 and processOf(ARGV[8]) == 0 then -- a new process may follow one that has crashed
+    purge(-8, -1)
+  end
+  if most > 0 and not old and holder ~= owner and redis.call('ZCARD', Q) >= most then
     return {3, value or '', value and redis.call('PTTL', K) or 0}
   end
   ticket = digits(math.max((redis.call('ZRANGE', Q, -1, -1, 'WITHSCORES')[2] or 0) + 1, micros))
@@ -45,12 +51,29 @@ if holder == owner then
   value = false
 end
 
+-- callPlaces gives the turn to as many waiters as places are vacant, up to 32. It reports whether the caller is among them.
+local function callPlaces()
+  local taken, limit, called = 0, tonumber(string.match(ARGV[9], '^%d+')), false
+  local summary = value and string.match(redis.call('GET', KEYS[5]) or '', '^[yn]*/(%S*)')
+  if value and not summary then return false end
+  for other, places in string.gmatch(summary or '', '(%d+)=(%d+)') do taken, limit = taken + places, math.min(limit, tonumber(other)) end
+  if limit - taken < 2 then return false end
+  for rank, other in ipairs(redis.call('ZRANGE', Q, 0, math.min(limit - taken, 32) - 1)) do
+    local entry = entryOf(other)
+    if not entry or taken + rank > entry.limit then break end
+    if other == owner then called = true else notify(entry, VOTE, 0, 0) end
+  end
+  return called
+end
+
 local unknown, spared = deadline < now and 1 or 0, not value and ARGV[11] == '1'
 local entry, got, counter, pause = advance(not value and not spared, owner)
-if got and entry.owner == owner then
+local called = ARGV[2] == '0' and KEYS[5] and got and entry.limit > 0 and callPlaces()
+if called or (got and entry.owner == owner) then
   return {got == VOTE and 1 or refusal, '', 0, ticket, digits(math.max(counter, bound)), pause, unknown}
 end
 value = value or read(K)
 local left = value and redis.call('PTTL', K) or math.max((runStart() or 0) - now, 0)
+if not entry and not value then left = 1 end -- more dead waiters are to be dropped
 local own = entry and entry.channel == ARGV[8] and entry.value or ''
 return {spared and 4 or 0, string.sub(value or '', 1, 256), left, ticket, '0', 0, unknown, own}

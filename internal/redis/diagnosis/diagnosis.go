@@ -4,7 +4,7 @@
 // diagnosis.go finds the servers, server.go queries one, checks.go judges its settings,
 // rights.go tries what locks do with the calls in scripts.go, remedy.go names missing
 // permissions, failover.go checks the grace period of a new primary, and topology.go finds
-// several servers behind one address. text.go cleans what servers say.
+// several servers behind one address. text.go cleans what servers say. majority.go has the checks of a majority.
 package diagnosis
 
 import (
@@ -34,6 +34,8 @@ const (
 	// maxKeyTries is how many names are tried to find a key that lives on a certain
 	// master of a cluster. One with a single slot has each 16384th.
 	maxKeyTries = 1 << 17
+
+	noneReached = "no server could be reached: "
 
 	namePrefix = "holdfast-diagnose:" // of all keys, after Settings.Prefix
 )
@@ -83,9 +85,13 @@ func LongestName() string { return (&examination{id: rand.Text()}).keyName(maxKe
 
 // Run examines every server of the client, which it reaches through router. It fails only if it reaches none.
 func Run(ctx context.Context, client *route.Adapter, router *route.Router, settings Settings) ([]Finding, error) {
+	return (&examination{client: client, router: router, Settings: settings}).runInTime(ctx)
+}
+
+func (x *examination) runInTime(ctx context.Context) ([]Finding, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &contract.NoAnswerError{Limit: timeout})
 	defer cancel()
-	x := &examination{client: client, router: router, Settings: settings, id: rand.Text()}
+	x.id = rand.Text()
 	_, err := bound.Call(ctx, func() (struct{}, error) { return struct{}{}, x.run(ctx) })
 	return x.result(cmp.Or(context.Cause(ctx), err))
 }
@@ -97,7 +103,10 @@ type examination struct {
 	router *route.Router
 	id     string // random
 
+	majority *Majority // of which the server is one; nil: none
+
 	mu        sync.Mutex
+	runID     string    // guarded by mu: of the server of a majority
 	passwords []string  // guarded by mu: those that the client tells
 	servers   []*server // guarded by mu
 	extra     []Finding // guarded by mu: about servers that could not be looked at
@@ -229,5 +238,5 @@ func (x *examination) result(err error) ([]Finding, error) {
 		texts = append(texts, "the client knows none that is up")
 	}
 	// The texts have no passwords; those of the errors may.
-	return nil, plain.Reword(errors.Join(errs...), "no server could be reached: "+strings.Join(texts, "; "))
+	return nil, plain.Reword(errors.Join(errs...), noneReached+strings.Join(texts, "; "))
 }

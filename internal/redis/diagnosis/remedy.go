@@ -24,7 +24,7 @@ const (
 // stepScripts has the script of each such step. Older servers do not say which command of a script they have refused.
 var stepScripts = map[string]string{
 	"EVAL": lua.Release, stepAcquire: lua.Acquire, stepRenew: lua.Renew, stepWait: lua.Wait, stepRelease: lua.Release,
-	stepFence: fenceSource, stepNote: lua.Note, stepRecord: lua.Primary,
+	stepFence: fenceSource, stepNote: lua.Note, stepRecord: lua.Primary, stepGiveUp: lua.GiveUp, stepCounters: countersSource,
 }
 
 var scriptCall = regexp.MustCompile(`call\('([A-Z]+)'`)

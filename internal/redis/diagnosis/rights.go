@@ -66,6 +66,11 @@ func (s *server) checkRights(ctx context.Context) {
 	t := &trial{server: s, owner: id + "-a", next: id + "-b", queues: keyspace.HasCompanions(s.key)}
 	defer t.cleanUp(ctx)
 	t.run(ctx)
+	s.approveRights()
+}
+
+// approveRights says that the permissions are enough, unless something was refused.
+func (s *server) approveRights() {
 	s.x.mu.Lock()
 	all := !s.silent && !slices.ContainsFunc(s.findings, func(f Finding) bool {
 		return f.Check == checkRights || f.Check == checkWrites

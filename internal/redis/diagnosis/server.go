@@ -139,10 +139,14 @@ func (s *server) examine(ctx context.Context) {
 		return
 	}
 	s.findAddress(ctx)
-	for _, check := range []func(context.Context){
+	checks := []func(context.Context){
 		s.checkClient, s.checkVersion, s.checkRole, s.checkWriters, s.checkLoading, s.checkCluster, s.checkMemory, s.checkPersistence,
 		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkGrace, s.checkTopology,
-	} {
+	}
+	if s.x.majority != nil {
+		checks = s.instanceChecks()
+	}
+	for _, check := range checks {
 		if s.silent {
 			return
 		}
