@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
@@ -21,12 +22,16 @@ type breakJSON struct {
 // breakLock is the command break.
 func breakLock(ctx context.Context, i *invocation) error {
 	key := i.operands[0]
+	onMajority := i.asMajority(func(all *server) error { return i.breakOnMajority(ctx, all, key) }) == nil
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
 		err := s.locker.Break(limited, key, i.owner)
 		if err != nil && !errors.Is(err, holdfast.ErrNotHeld) {
 			return err
+		}
+		if onMajority { // so the server has only confirmed that it is gone
+			err = nil
 		}
 		if err != nil {
 			i.warnAll(i.searchLock(ctx, s, key).notes())
@@ -39,4 +44,15 @@ func breakLock(ctx context.Context, i *invocation) error {
 		}
 		return err
 	})
+}
+
+// breakOnMajority breaks a lock that most servers have on all at once. One after the other, its holder could restore it.
+func (i *invocation) breakOnMajority(ctx context.Context, all *server, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, i.timeout)
+	defer cancel()
+	info, err := all.locker.Inspect(ctx, key)
+	if err != nil || !slices.ContainsFunc(info.Holders, func(h holdfast.HolderInfo) bool { return h.Owner == i.owner }) {
+		return errNoMajority
+	}
+	return all.locker.Break(ctx, key, i.owner)
 }

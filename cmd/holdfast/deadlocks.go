@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -29,6 +31,10 @@ type edgeJSON struct {
 
 // deadlocks is the command of that name.
 func deadlocks(ctx context.Context, i *invocation) error {
+	err := i.asMajority(func(all *server) error { return i.deadlocksOfMajority(ctx, all) })
+	if !errors.Is(err, errNoMajority) {
+		return err
+	}
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		stop := i.showProgress(ctx, s)
 		cycles, err := s.locker.Deadlocks(ctx)
@@ -49,10 +55,49 @@ func deadlocks(ctx context.Context, i *invocation) error {
 	})
 }
 
+// deadlocksOfMajority prints one answer for all servers. It includes the cycles among locks that were taken on one alone.
+func (i *invocation) deadlocksOfMajority(ctx context.Context, all *server) error {
+	printed := 0
+	printCycles := func(ctx context.Context, s *server) error {
+		cycles, err := s.locker.Deadlocks(ctx)
+		for _, cycle := range cycles {
+			err = cmp.Or(err, i.printCycle(s, printed, cycle))
+			printed++
+		}
+		return err
+	}
+	unknown := printCycles(ctx, all)
+	if errors.Is(unknown, holdfast.ErrInvalid) {
+		return unknown
+	}
+	var unseen string
+	var notes []string
+	err := i.eachServerQuietly(ctx, func(ctx context.Context, s *server) error {
+		err := printCycles(ctx, s)
+		if err == nil && printed == 0 && !i.json {
+			unseen, notes = cmp.Or(unseen, i.waitersOutsideQueues(ctx, s)), i.notesOnPrefix(ctx, s)
+		}
+		return err
+	})
+	switch {
+	case unknown != nil || printed > 0 || i.json:
+	case unseen != "":
+		fmt.Fprintf(i.stdout, "not known: the queues have no cycle, but somebody waits for %s outside them "+
+			"(an earlier version, WithoutQueue, or a user without permissions for queues)\n", display.QuoteWord(unseen))
+	default:
+		i.warnAll(notes)
+		fmt.Fprintln(i.stdout, "no deadlocks")
+	}
+	return cmp.Or(unknown, err)
+}
+
 // printNoDeadlocks gives the all-clear, with a warning if no lock at all is held where it has looked.
 func (i *invocation) printNoDeadlocks(ctx context.Context, s *server) error {
 	if i.json { // for monitors, which take any output for an alarm
 		return nil
+	}
+	if len(s.client.PubSubChannels(ctx, "holdfast:free:*").Val()) > 0 {
+		i.warnf("warning: %s is one server of a majority, whose deadlocks show only with an --url for each", s.Name)
 	}
 	i.warnAll(i.notesOnPrefix(ctx, s))
 	_, err := fmt.Fprintln(i.stdout, "no deadlocks")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -16,6 +17,10 @@ const diagnoseAnswers = 2
 
 // doctor is the command of that name.
 func doctor(ctx context.Context, i *invocation) error {
+	err := i.asMajority(func(all *server) error { return i.diagnoseMajority(ctx, all) })
+	if !errors.Is(err, errNoMajority) {
+		return err
+	}
 	opts := []holdfast.Option{holdfast.WithPrefix(i.prefix)}
 	if i.fence {
 		opts = append(opts, holdfast.WithFencing())
@@ -39,6 +44,27 @@ func doctor(ctx context.Context, i *invocation) error {
 		}
 		return nil
 	})
+}
+
+// diagnoseMajority checks all servers as one.
+func (i *invocation) diagnoseMajority(ctx context.Context, all *server) error {
+	limited, cancel := context.WithTimeout(ctx, diagnoseAnswers*i.timeout)
+	defer cancel()
+	d, err := all.locker.Diagnose(limited)
+	if err != nil {
+		return i.explain(ctx, err, i.targets...)
+	}
+	err = i.printDiagnosis(d)
+	if err == nil && d.Err() != nil {
+		err = &exitError{code: exitFailed} // it has been told
+	}
+	for _, f := range d.Findings {
+		if f.Check == "reachable" && f.Level == holdfast.DiagnosisWarning {
+			i.warnf("%s: %s", f.Server, f.Text)
+			err = &exitError{code: exitUnavailable}
+		}
+	}
+	return err
 }
 
 // adviseOnSentinel returns the URL to use if t is a Sentinel, and then removes the library's advice for programs from d.

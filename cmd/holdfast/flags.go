@@ -43,7 +43,8 @@ func commonFlags() []flagSpec {
   redis+cluster://host:port,host:port
   unix://user:password@/path?db=0
 For TLS write rediss in place of redis. Repeat the flag for a majority: run and lead
-take the lock on most of the servers, and other commands query each in turn.`,
+take the lock on most of the servers, ls, inspect, deadlocks and doctor give one answer
+for them all, and other commands query each in turn.`,
 		set: func(i *invocation, text string) error { i.urls = append(i.urls, text); return nil },
 	}, {
 		name: "prefix", value: "PREFIX", summary: "the prefix that the services pass to WithPrefix",
@@ -114,7 +115,22 @@ func doctorFlags() []flagSpec {
 	return []flagSpec{{
 		name: "fence", summary: "report it as bad if fencing tokens would not work",
 		set: func(i *invocation, text string) (err error) { i.fence, err = input.ParseBool(text); return err },
-	}}
+	}, durableFlag(), longestTTLFlag()}
+}
+
+func durableFlag() flagSpec {
+	return flagSpec{
+		name: "durable", summary: "for a majority: its servers lose nothing in a restart",
+		details: "That takes appendonly yes and appendfsync always.",
+		set:     func(i *invocation, text string) (err error) { i.durable, err = input.ParseBool(text); return err },
+	}
+}
+
+func longestTTLFlag() flagSpec {
+	return flagSpec{
+		name: "longest-ttl", value: durationValue, summary: "for a majority: the longest TTL that anybody uses on its servers",
+		set: func(i *invocation, text string) (err error) { i.longest, err = input.ParseDuration(text); return err },
+	}
 }
 
 func jobsFlags() []flagSpec {
@@ -148,16 +164,9 @@ func holderFlags() []flagSpec {
 		details: "Default: the host name, the process ID and four hex digits.",
 		set:     func(i *invocation, text string) error { i.holder = text; return nil },
 	}, {
-		name: "label", value: "NAME=VALUE", summary: "a label that inspect shows (repeatable, not for a majority)",
+		name: "label", value: "NAME=VALUE", summary: "a label that inspect shows (repeatable)",
 		set: (*invocation).setLabel,
-	}, {
-		name: "durable", summary: "for a majority: its servers lose nothing in a restart",
-		details: "That takes appendonly yes and appendfsync always.",
-		set:     func(i *invocation, text string) (err error) { i.durable, err = input.ParseBool(text); return err },
-	}, {
-		name: "longest-ttl", value: durationValue, summary: "for a majority: the longest TTL that anybody uses on its servers",
-		set: func(i *invocation, text string) (err error) { i.longest, err = input.ParseDuration(text); return err },
-	}, {
+	}, durableFlag(), longestTTLFlag(), {
 		name: "node-timeout", value: durationValue, summary: "for a majority: how long one server may take to reply, connecting included",
 		details: "Default: 500ms, or a tenth of the TTL if that is shorter; up to three times that\nfor servers that are far away.",
 		set: func(i *invocation, text string) (err error) {

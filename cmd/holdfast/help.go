@@ -78,7 +78,7 @@ since (with WithInspect) and waits_since, both RFC 3339`
 const helpBreak = `Takes a lock away from its holder and gives it to the first waiter. You name the owner so that a newer
 holder cannot lose the lock by accident: if the owner has changed, the exit code is 1.
 
-The holder is notified at once. On a majority, or without permission to subscribe, it finds out at its
+The holder is notified at once. Without permission to subscribe it finds out at its
 next renewal. Until then only a fencing token can stop its writes. Other readers, and holders of other
 places, keep their locks.
 `

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -37,16 +38,18 @@ type waiterJSON struct {
 
 // inspect is the command of that name.
 func inspect(ctx context.Context, i *invocation) error {
-	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+	read := func(ctx context.Context, s *server) ([]holdfast.LockInfo, error) {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
 		info, err := s.locker.Inspect(limited, i.operands[0])
-		if err != nil {
-			return err
-		}
+		return []holdfast.LockInfo{info}, err
+	}
+	show := func(of, s *server, infos []holdfast.LockInfo) error {
+		info := infos[0]
 		q := &search{}
 		if info.Free() {
 			q = i.searchLock(ctx, s, info.Key)
+			q.server = of
 		}
 		if i.json {
 			line := newInspectJSON(s.Name, info)
@@ -54,6 +57,18 @@ func inspect(ctx context.Context, i *invocation) error {
 			return i.printJSON(line)
 		}
 		return i.printLock(info, q)
+	}
+	err := i.printMajority(ctx, read, show)
+	if !errors.Is(err, errNoMajority) {
+		return err
+	}
+	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+		infos, err := read(ctx, s)
+		if err != nil {
+			return err
+		}
+		i.addMajorityDetails(ctx, s, infos, read)
+		return show(s, s, infos)
 	})
 }
 

@@ -28,6 +28,17 @@ func list(ctx context.Context, i *invocation) error {
 	if len(i.operands) > 0 {
 		pattern = i.operands[0]
 	}
+	read := func(ctx context.Context, s *server) ([]holdfast.LockInfo, error) { return s.held(ctx, pattern) }
+	err := i.printMajority(ctx, read, func(all, first *server, infos []holdfast.LockInfo) error {
+		all.addHoldTimes(ctx, infos, i.timeout)
+		if len(infos) == 0 {
+			i.warnAll(i.searchPattern(ctx, first, pattern).notes())
+		}
+		return i.printList(all, infos, first.now(ctx))
+	})
+	if !errors.Is(err, errNoMajority) {
+		return err
+	}
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		stop := i.showProgress(ctx, s)
 		infos, err := s.held(ctx, pattern)
@@ -39,6 +50,7 @@ func list(ctx context.Context, i *invocation) error {
 			return errors.Join(i.printList(s, infos, time.Now()), err)
 		}
 		s.addHoldTimes(ctx, infos, i.timeout)
+		i.addMajorityDetails(ctx, s, infos, read)
 		err = i.printList(s, infos, s.now(ctx))
 		i.warnAll(s.partialView(ctx))
 		if len(infos) == 0 {

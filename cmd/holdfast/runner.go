@@ -215,7 +215,7 @@ func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.Univers
 		opts = append(opts, holdfast.WithFencing())
 	}
 	if len(i.labels) > 0 {
-		opts = append(opts, holdfast.WithLabels(i.labels)) // which is refused, with the reason
+		opts = append(opts, holdfast.WithLabels(i.labels))
 	}
 	if len(clients)%2 == 0 {
 		i.warnf("%d servers tolerate no more failures than %d: use an odd number", len(clients), len(clients)-1)

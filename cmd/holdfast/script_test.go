@@ -69,6 +69,8 @@ func TestScripts(t *testing.T) {
 			"await":    cmdAwait,
 			"gone":     cmdGone,
 			"code":     cmdCode,
+
+			"majorityring": cmdMajorityRing,
 		},
 	})
 }

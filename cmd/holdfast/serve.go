@@ -78,7 +78,7 @@ func serveFlags() []flagSpec {
 		name: "job", value: "KEY=AGE", summary: "flag this job unless it has succeeded within AGE, such as 25h (repeatable)",
 		details: "The page finds jobs and their failures by itself, but not their schedules.",
 		set:     func(i *invocation, text string) error { return i.serve.addJob(text) },
-	}}
+	}, durableFlag()}
 }
 
 func (o *serveOptions) addJob(text string) error {
@@ -135,7 +135,7 @@ func serve(ctx context.Context, i *invocation) error {
 		clients = append(clients, t.Open(i.timeout))
 	}
 	defer closeAll(clients)
-	locker, err := pageLocker(clients, i.prefix)
+	locker, err := i.pageLocker(clients)
 	if err != nil {
 		return err
 	}
@@ -161,12 +161,15 @@ func serve(ctx context.Context, i *invocation) error {
 }
 
 // pageLocker returns a Locker on one server, or on a majority.
-func pageLocker(clients []redis.UniversalClient, prefix string) (*holdfast.Locker, error) {
+func (i *invocation) pageLocker(clients []redis.UniversalClient) (*holdfast.Locker, error) {
 	if len(clients) == 1 {
-		return holdfast.New(clients[0], holdfast.WithPrefix(prefix))
+		return holdfast.New(clients[0], holdfast.WithPrefix(i.prefix))
 	}
-	// Nothing is taken, so it does not matter since when the servers are up.
-	return redlock.New(clients, holdfast.WithPrefix(prefix), redlock.WithDurableInstances())
+	opts := []holdfast.Option{holdfast.WithPrefix(i.prefix)}
+	if i.durable { // which matters to the server checks
+		opts = append(opts, redlock.WithDurableInstances())
+	}
+	return redlock.New(clients, opts...)
 }
 
 // announcePage prints the URL. The page is served even if stdout fails.

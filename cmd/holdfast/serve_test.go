@@ -99,7 +99,7 @@ func TestServeShowsAMajorityAsOne(t *testing.T) {
 		must(t, server.Admin().Set(t.Context(), "scheduler", servedOwner, time.Hour).Err())
 		args = append(args, "--url", server.Addr())
 	}
-	startServe(t, nil, args...).await(`"kind":"leader"`, `"canBreak":true`, "cannot show queues")
+	startServe(t, nil, args...).await(`"kind":"leader"`, `"canBreak":true`, "servers vote")
 }
 
 func TestServeAsksForThePassword(t *testing.T) {

@@ -61,6 +61,14 @@ func (s *server) close() {
 
 // eachServer does something for each server. All are tried; the error has the worst exit code.
 func (i *invocation) eachServer(ctx context.Context, do func(context.Context, *server) error) error {
+	return i.eachServerQuietly(ctx, func(ctx context.Context, s *server) error {
+		i.heading(s.Name)
+		return do(ctx, s)
+	})
+}
+
+// eachServerQuietly is eachServer without headings.
+func (i *invocation) eachServerQuietly(ctx context.Context, do func(context.Context, *server) error) error {
 	worst := exitOK
 	for _, t := range i.targets {
 		err := i.withServer(ctx, t, do)
@@ -87,7 +95,6 @@ func (i *invocation) withServer(ctx context.Context, t connect.Target, do func(c
 		return err
 	}
 	defer s.close()
-	i.heading(t.Name)
 	return i.explain(ctx, do(ctx, s), t)
 }
 
