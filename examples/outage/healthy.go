@@ -25,8 +25,10 @@ func (s *shop) startHealthyWork(ctx context.Context) {
 		return err
 	})
 
-	s.startWorker(ctx, "search-1", "catalog", 13*time.Second, holdfast.Shared())
-	s.startWorker(ctx, "search-2", "catalog", 7*time.Second, holdfast.Shared())
+	if s.fleet == nil { // a majority has no shared locks
+		s.startWorker(ctx, "search-1", "catalog", 13*time.Second, holdfast.Shared())
+		s.startWorker(ctx, "search-2", "catalog", 7*time.Second, holdfast.Shared())
+	}
 	s.startWorker(ctx, "shipping-1", "label-printer", 9*time.Second, holdfast.WithLimit(3))
 	s.startWorker(ctx, "shipping-2", "label-printer", 5*time.Second, holdfast.WithLimit(3))
 	s.startWorker(ctx, "cart-1", "cart:5521", 4*time.Second, holdfast.WithTTL(10*time.Second))

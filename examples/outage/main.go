@@ -3,7 +3,7 @@
 //
 //	go run ./examples/outage
 //
-// Its locks are in memory, and it runs until it is interrupted.
+// Its locks are in memory, or with -majority on five Redis servers in this process. It runs until it is interrupted.
 package main
 
 import (
@@ -24,17 +24,18 @@ import (
 
 func main() {
 	address := flag.String("listen", "127.0.0.1:8080", "the address of the page")
+	majority := flag.Bool("majority", false, "keep the locks on five Redis servers in this process")
 	flag.Parse()
-	if err := run(*address); err != nil {
+	if err := run(*address, *majority); err != nil {
 		fmt.Fprintln(os.Stderr, "outage:", err)
 		os.Exit(1)
 	}
 }
 
-func run(address string) error {
+func run(address string, majority bool) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	s, err := openShop(ctx, os.Stdout)
+	s, err := openShop(ctx, os.Stdout, majority)
 	if err != nil {
 		return err
 	}

@@ -37,8 +37,13 @@ func (o *output) String() string {
 }
 
 func TestBreakingTheLockThatThePageNamesEndsTheOutage(t *testing.T) {
+	t.Run("in memory", func(t *testing.T) { endOutage(t, false) })
+	t.Run("on a majority", func(t *testing.T) { endOutage(t, true) })
+}
+
+func endOutage(t *testing.T, majority bool) {
 	var out output
-	s, err := openShop(t.Context(), &out)
+	s, err := openShop(t.Context(), &out, majority)
 	require.NoError(t, err)
 	defer s.close()
 	admin := s.locker("admin")

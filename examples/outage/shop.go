@@ -15,6 +15,7 @@ import (
 // shop is a lock server in memory and the services that use it. Each Locker stands for a process.
 type shop struct {
 	server  holdfasttest.Server
+	fleet   *fleet // in place of server; nil: none
 	lockers []*holdfast.Locker
 	log     *log.Logger
 
@@ -23,8 +24,15 @@ type shop struct {
 }
 
 // openShop starts the services, which run until close.
-func openShop(ctx context.Context, out io.Writer) (*shop, error) {
+func openShop(ctx context.Context, out io.Writer, majority bool) (*shop, error) {
 	s := &shop{log: log.New(out, "", log.Ltime)}
+	if majority {
+		var err error
+		s.fleet, err = startFleet(5)
+		if err != nil {
+			return nil, err
+		}
+	}
 	ctx, s.stop = context.WithCancel(ctx)
 	s.startHealthyWork(ctx)
 	if err := s.startOutage(ctx); err != nil {
@@ -36,7 +44,11 @@ func openShop(ctx context.Context, out io.Writer) (*shop, error) {
 
 // locker returns the Locker of a new process.
 func (s *shop) locker(holder string) *holdfast.Locker {
-	locker := s.server.Locker(
+	open := s.server.Locker
+	if s.fleet != nil {
+		open = s.fleet.locker
+	}
+	locker := open(
 		holdfast.WithPrefix("shop:"), holdfast.WithHolder(holder), holdfast.WithInspect(),
 		// By default one of the services would give up after a second, and so end the deadlock.
 		holdfast.WithDeadlockAfter(holdfast.Unlimited),
@@ -52,6 +64,9 @@ func (s *shop) close() {
 	s.services.Wait()
 	for _, locker := range s.lockers {
 		_ = locker.Close() // the server ends too
+	}
+	if s.fleet != nil {
+		s.fleet.close()
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 var screenshots = flag.String("screenshots", "", "a directory for pictures of the example's page")
 
 // startExample runs examples/outage, and returns the URL of its page.
-func startExample(t *testing.T) string {
+func startExample(t *testing.T, flags ...string) string {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "outage")
 	output, err := exec.Command("go", "build", "-o", program, "github.com/holdfast-go/holdfast/examples/outage").CombinedOutput()
@@ -27,7 +27,7 @@ func startExample(t *testing.T) string {
 
 	reader, writer, err := os.Pipe()
 	require.NoError(t, err)
-	cmd := exec.Command(program, "-listen", "127.0.0.1:0")
+	cmd := exec.Command(program, append(flags, "-listen", "127.0.0.1:0")...)
 	cmd.Stdout = writer
 	kill, err := redistest.StartProcess(cmd)
 	require.NoError(t, err)
@@ -83,6 +83,23 @@ func TestOutageExample(t *testing.T) {
 	b.await("h1", "Nothing looks wrong")
 	b.await("#notice", "Broke order:1042")
 	b.saveScreenshots("after-")
+}
+
+func TestOutageExampleOnAMajority(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	b.open(startExample(t, "-majority"))
+
+	b.await("h1", "1 deadlock")
+	b.await(".steps", "payment-1 holds account:77 and waits for order:1042")
+	b.await("#drawing", "4 callers")
+	b.awaitCount(".arrow.cycle", 3)
+	b.saveScreenshots("majority-")
+
+	b.click(".remedy button")
+	b.await("#confirm", "order-1/")
+	b.click("#confirm-break")
+	b.await("h1", "Nothing looks wrong")
 }
 
 // saveScreenshots writes the page, wide and narrow, light and dark, if the flag asks for that.
