@@ -72,6 +72,9 @@ func TestSmoke(t *testing.T) {
 	redistest.Need(t)
 	checkNoFilesLeft(t)
 	for _, w := range smokeScale.workloads() {
+		if strings.HasPrefix(w.id, "busy-") && w.id != "busy-far-100" { // they differ only in numbers
+			continue
+		}
 		t.Run(w.id, func(t *testing.T) {
 			t.Parallel()
 			b, text := smoke(t, w)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -120,7 +121,7 @@ type opened struct {
 func (j job) open(goroutines int) *opened {
 	list := serviceSubjects // all that lock on one Redis
 	if len(j.Addrs) > 1 && j.Topology == "" {
-		list = majoritySubjects
+		list = slices.Concat(majoritySubjects, busySubjects)
 	}
 	d, err := find(list, j.Subject)
 	exitOn(err)

@@ -69,7 +69,9 @@ var rueidisTargets = []target{
 }
 
 // targetsOf has the targets of each subject.
-var targetsOf = map[string][]target{"holdfast": targets, onRueidis: rueidisTargets}
+var targetsOf = map[string][]target{
+	"holdfast": slices.Concat(targets, busyTargets(1.5)), onRueidis: rueidisTargets, withTokens: busyTargets(2.5),
+}
 
 // targeted reports whether a target needs this subject in this workload.
 func targeted(workload, subject string) bool {

@@ -104,7 +104,7 @@ func (sc scale) workloads() []workload {
 		}
 		all = append(all, w)
 	}
-	return slices.Concat(all, sc.kinds(), sc.topologies())
+	return slices.Concat(all, sc.busyMajority(), sc.kinds(), sc.topologies())
 }
 
 func (sc scale) waking() workload {
