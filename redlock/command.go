@@ -155,7 +155,7 @@ func (t *redisTransport) command(r *request) wire.Command {
 		args = []any{"evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, ttl, r.token, maxLead}
 		args = appendTo(args, r.query.keys, r.query.args)
 	case r.servesQueue():
-		args = append(make([]any, 0, 13), "evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, channel, ttl)
+		args = []any{"evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, channel, ttl}
 		if r.raise {
 			args = append(args, r.token+1, maxLead, clock.Millis(r.pause))
 		} else if r.pause > 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
-// The tests in this file run on virtual time, except that of Diagnose.
+// The tests in this file run on virtual time, except the last two.
 
 // circle lets three processes hold a key each, and wait for the next.
 func circle(t *testing.T, x *fleet, opts ...holdfast.Option) (results []<-chan error) {
@@ -169,4 +169,15 @@ func TestDiagnose(t *testing.T) {
 	expect(x.clients(), true, x.proxies[1].Addr()+" memory bad")
 	x.servers[1].Kill()
 	expect(x.clients(), true, "No lock can be taken")
+}
+
+// The manual's operator may not load scripts.
+func TestOperatorWithoutScriptLoad(t *testing.T) {
+	x := startFleet(t, 3, 0)
+	k := acquire(t, userLocker(t, x.clients(), WithDurableInstances()), "k")
+	operator := userLocker(t, x.asUser(append(documentedRights(t), "-script", "+scan")), WithDurableInstances())
+	_, err := operator.Deadlocks(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
+	awaitLoss(t, k)
 }

@@ -155,9 +155,10 @@ func anchors(text string) (all []string) {
 
 // What the scripts call is in the manual's ACL lines: of one Redis, and of a majority.
 func TestManualNamesAllCommands(t *testing.T) {
-	majority := []string{"accept", "extend", "floor", "giveup", "keep", "renew", "acquire"}
+	onlyMajority := []string{"accept", "floor", "giveup", "keep", "line", "stand", "pass", "unqueued", "notes", "fields", "about", "tell"}
+	majority := append([]string{"extend", "renew", "acquire"}, onlyMajority...)
 	isMajority := func(name string) bool { return slices.Contains(majority, name) }
-	isSingle := func(name string) bool { return !slices.Contains(majority[:5], name) || name == "extend" }
+	isSingle := func(name string) bool { return !slices.Contains(onlyMajority, name) }
 	for user, commands := range map[string][]string{
 		"locks":    append(scriptCommands(t, isSingle), "set", "eval", "evalsha", "wait", "subscribe"),
 		"majority": append(scriptCommands(t, isMajority), "eval", "evalsha", "info", "subscribe", "unsubscribe", "script|load"),
@@ -166,8 +167,8 @@ func TestManualNamesAllCommands(t *testing.T) {
 		require.NotEmpty(t, line, user)
 		rights := strings.Fields(line)
 		for _, command := range commands {
-			if user == "majority" && (command == "incr" || command == "hset") {
-				continue // of a lock with a token or a description, on one Redis
+			if user == "majority" && command == "incr" {
+				continue // of a lock with a token, on one Redis
 			}
 			require.Contains(t, rights, "+"+command, "of %s", user)
 		}

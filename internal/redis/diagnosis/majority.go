@@ -175,21 +175,17 @@ func (s *server) checkInstanceRights(ctx context.Context) {
 	t := &trial{server: s, owner: "holdfast-diagnose/" + s.x.id}
 	defer t.cleanUp(ctx)
 	run := func(text string, keys []string, args ...any) error {
-		loaded := s.c.Send(ctx, wire.New("script", "load", text))
-		if loaded.Err != nil {
-			return loaded.Err
-		}
-		cmd := command(script.New(text), true, keys, args...)
-		cmd.Args[0], cmd.Args[1] = "evalsha", loaded.Value
-		return s.c.Send(ctx, cmd).Err
+		return t.runScript(ctx, script.New(text), keys, args...).Err
 	}
 	s.writable = s.tried("SET", Bad, noLocks, s.c.Send(ctx, setNX(s.key, t.owner)).Err)
-	s.scriptable = s.writable && s.tried("SCRIPT|LOAD", Bad, noLocks, s.c.Send(ctx, wire.New("script", "load", lua.Renew)).Err) &&
+	s.scriptable = s.writable &&
 		s.tried(stepRenew, Bad, noLocks, run(lua.Renew, []string{s.key}, t.owner, trialMillis)) &&
 		s.tried(stepGiveUp, Bad, noLocks, run(lua.GiveUp, []string{s.key}, t.owner, "", 0))
 	if !s.scriptable {
 		return
 	}
+	s.tried("SCRIPT|LOAD", Warning, "This user can inspect and break locks, but a service needs it to take them.",
+		s.c.Send(ctx, wire.New("script", "load", lua.Renew)).Err)
 	if c, ok := keyspace.CompanionsOf(s.key); ok {
 		level := Warning
 		if s.x.Fencing {
