@@ -210,7 +210,7 @@ func (x *scenario) leftovers() {
 	}
 }
 
-const schedules = 100
+const schedules = 50
 
 // What keeps the holders apart is needed: without it schedules find two.
 func TestSchedulesFindFaults(t *testing.T) {

@@ -183,12 +183,12 @@ func (w *waiter) Call(ctx context.Context) (holdfast.Grant, error) {
 	refusals, tolerated := b.matching(errNoQueue), len(s.nodes)-quorum.Needed(len(s.nodes))
 	if refusals > tolerated {
 		w.q.refuse()
-	}
-	if refusals > 0 && b.count.Faults-b.passingFaults() > tolerated {
 		return w.startPolling(ctx)
 	}
 	g, err := w.finishRound(r)
 	switch {
+	case err != nil && refusals > 0 && b.count.Faults-b.passingFaults() > tolerated: // it needs the votes of those without a queue
+		return w.ask(ctx)
 	case err == nil && w.asksItself():
 		return w.ask(ctx)
 	case err != nil && !errors.Is(err, holdfast.ErrNotAcquired) && errors.Is(ctx.Err(), context.Canceled):

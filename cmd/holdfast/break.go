@@ -22,7 +22,11 @@ type breakJSON struct {
 // breakLock is the command break.
 func breakLock(ctx context.Context, i *invocation) error {
 	key := i.operands[0]
-	onMajority := i.asMajority(func(all *server) error { return i.breakOnMajority(ctx, all, key) }) == nil
+	err := i.asMajority(func(all *server) error { return i.breakOnMajority(ctx, all, key) })
+	if errors.Is(err, holdfast.ErrUnavailable) {
+		i.warnf("warning: no majority answers, so the holder may restore the lock: check with inspect")
+	}
+	onMajority := err == nil
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
@@ -51,7 +55,10 @@ func (i *invocation) breakOnMajority(ctx context.Context, all *server, key strin
 	ctx, cancel := context.WithTimeout(ctx, i.timeout)
 	defer cancel()
 	info, err := all.locker.Inspect(ctx, key)
-	if err != nil || !slices.ContainsFunc(info.Holders, func(h holdfast.HolderInfo) bool { return h.Owner == i.owner }) {
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(info.Holders, func(h holdfast.HolderInfo) bool { return h.Owner == i.owner }) {
 		return errNoMajority
 	}
 	return all.locker.Break(ctx, key, i.owner)

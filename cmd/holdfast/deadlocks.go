@@ -74,16 +74,21 @@ func (i *invocation) deadlocksOfMajority(ctx context.Context, all *server) error
 	var notes []string
 	err := i.eachServerQuietly(ctx, func(ctx context.Context, s *server) error {
 		err := printCycles(ctx, s)
+		if err == nil && printed == 0 && unseen == "" {
+			unseen = i.waitersOutsideQueues(ctx, s)
+		}
 		if err == nil && printed == 0 && !i.json {
-			unseen, notes = cmp.Or(unseen, i.waitersOutsideQueues(ctx, s)), i.notesOnPrefix(ctx, s)
+			notes = i.notesOnPrefix(ctx, s)
 		}
 		return err
 	})
+	const notKnown = "not known: the queues have no cycle, but"
 	switch {
-	case unknown != nil || printed > 0 || i.json:
+	case unknown != nil || printed > 0 || (i.json && unseen == ""):
+	case i.json:
+		i.warnf("%s %s", notKnown, unseen)
 	case unseen != "":
-		fmt.Fprintf(i.stdout, "not known: the queues have no cycle, but somebody waits for %s outside them "+
-			"(an earlier version, WithoutQueue, or a user without permissions for queues)\n", display.QuoteWord(unseen))
+		fmt.Fprintln(i.stdout, notKnown, unseen)
 	default:
 		i.warnAll(notes)
 		fmt.Fprintln(i.stdout, "no deadlocks")

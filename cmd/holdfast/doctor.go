@@ -54,6 +54,13 @@ func (i *invocation) diagnoseMajority(ctx context.Context, all *server) error {
 	if err != nil {
 		return i.explain(ctx, err, i.targets...)
 	}
+	mayBeDurable := false // only the services know
+	for n, f := range d.Findings {
+		if (f.Check == "vote" && f.Unknown) || (f.Check == "majority" && mayBeDurable) {
+			mayBeDurable = true
+			d.Findings[n].Level, d.Findings[n].Text = holdfast.DiagnosisWarning, f.Text+" If the services have WithDurableInstances, pass --durable."
+		}
+	}
 	err = i.printDiagnosis(d)
 	if err == nil && d.Err() != nil {
 		err = &exitError{code: exitFailed} // it has been told

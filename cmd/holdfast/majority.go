@@ -150,20 +150,24 @@ func disagreement(agreed, own []holdfast.LockInfo) string {
 	return strings.Join(texts, "; ")
 }
 
-// waitersOutsideQueues returns a key for which somebody waits on a majority without an entry, or "". Those with
+// waitersOutsideQueues says why somebody may wait on a majority without an entry, or returns "". Those with
 // an entry listen on a second channel.
 func (i *invocation) waitersOutsideQueues(ctx context.Context, s *server) string {
 	const free, queued = "holdfast:free:", "holdfast:queued:"
 	var keys, channels []string
-	for _, channel := range s.client.PubSubChannels(ctx, free+"*").Val() {
+	listened := s.client.PubSubChannels(ctx, free+"*")
+	for _, channel := range listened.Val() {
 		if key, ok := strings.CutPrefix(channel, free+i.prefix); ok {
 			keys, channels = append(keys, key), append(channels, channel, queued+i.prefix+key)
 		}
 	}
-	counts := s.client.PubSubNumSub(ctx, channels...).Val()
+	counts, err := s.client.PubSubNumSub(ctx, channels...).Result()
+	if err != nil || listened.Err() != nil {
+		return "PUBSUB has failed, which would show waiters outside them"
+	}
 	for n, key := range keys {
 		if counts[channels[2*n]] > counts[channels[2*n+1]] {
-			return key
+			return "somebody waits for " + display.QuoteWord(key) + " outside them (an earlier version, WithoutQueue, or a user without permissions for queues)"
 		}
 	}
 	return ""

@@ -39,3 +39,12 @@ func cmdMajorityRing(ts *testscript.TestScript, _ bool, args []string) {
 		return err == nil && len(cycles) == 1
 	})
 }
+
+// listen NAME CHANNEL: subscribes until the end of the script.
+func cmdListen(ts *testscript.TestScript, _ bool, args []string) {
+	s := stageOf(ts)
+	subscription := s.server(ts, args[0]).Admin().Subscribe(context.Background(), args[1])
+	s.Cleanup(func() { _ = subscription.Close() })
+	_, err := subscription.Receive(context.Background())
+	ts.Check(err)
+}

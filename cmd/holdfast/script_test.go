@@ -69,6 +69,7 @@ func TestScripts(t *testing.T) {
 			"await":    cmdAwait,
 			"gone":     cmdGone,
 			"code":     cmdCode,
+			"listen":   cmdListen,
 
 			"majorityring": cmdMajorityRing,
 		},

@@ -152,6 +152,9 @@ func deadlockGaps(found *reading) []gap {
 	switch d := found.deadlocks; {
 	case unsupported(d.err):
 		return []gap{blind("This store cannot show queues or deadlocks.")}
+	case len(d.value) == 0 && onMajority(found):
+		return []gap{{Text: "On a majority, waiters of earlier versions or without permissions for queues are not shown, nor are their deadlocks. " +
+			"holdfast deadlocks says whether there are such waiters."}}
 	case len(d.value) > maxDeadlocks:
 		return []gap{blind("%d of %d deadlocks are left out; holdfast deadlocks prints all.", len(d.value)-maxDeadlocks, len(d.value))}
 	}
@@ -180,6 +183,11 @@ func jobGaps(found *reading) (gaps []gap) {
 		gaps = append(gaps, gap{Text: fmt.Sprintf("%d of %d jobs are left out; holdfast jobs prints all.", len(j.value)-maxJobs, len(j.value))})
 	}
 	return gaps
+}
+
+func onMajority(found *reading) bool {
+	d := found.diagnosis.value
+	return d != nil && slices.ContainsFunc(d.Findings, func(f holdfast.Finding) bool { return f.Check == "majority" })
 }
 
 func diagnosisGaps(found *reading) []gap {

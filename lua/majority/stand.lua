@@ -46,6 +46,7 @@ redis.call('PEXPIRE', Q, WINDOW * 1.5)
 redis.call('HSET', W, ARGV[8], digits(now + WINDOW) .. ' ' .. (old and entries or entries + 1), owner, table.concat({
   round, ticket, digits(now - ARGV[6]), digits(VETTED), digits(token), ARGV[10], ARGV[2], ARGV[8], ARGV[9], ARGV[1]}, ' '))
 redis.call('PEXPIRE', W, WINDOW * 1.5)
+if round % 4 == 0 and waiters > 1 and deadline >= now then purge(2 * round % waiters, 2 * round % waiters + 7) end -- all, in turn
 if holder == owner then
   redis.call('DEL', K)
   value = false

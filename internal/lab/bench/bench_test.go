@@ -223,6 +223,9 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 		} else {
 			require.Zero(t, values(figKeys))
 		}
+	case "busy-far-100":
+		require.Zero(t, values(figOverlaps))
+		require.Positive(t, values(figWaitP99))
 	default:
 		t.Fatalf("no check for %q", id)
 	}

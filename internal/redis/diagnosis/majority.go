@@ -143,6 +143,7 @@ func (s *server) checkDurability(ctx context.Context) {
 }
 
 func (s *server) checkVote(ctx context.Context) {
+	const unlessDurable = "It has no vote unless it is declared durable: "
 	m := s.x.majority
 	s.x.mu.Lock()
 	s.x.runID = s.info["run_id"]
@@ -156,9 +157,9 @@ func (s *server) checkVote(ctx context.Context) {
 	case m.Durable:
 		s.add(checkVote, OK, "It votes, also right after a restart.")
 	case noUptime != nil:
-		s.add(checkVote, Bad, "It has no vote unless it is declared durable: INFO does not say how long it has been up. %s", s.noInfo)
+		s.report(Finding{Check: checkVote, Level: Bad, Unknown: true, Text: unlessDurable + "INFO does not say how long it has been up. " + s.noInfo})
 	case unfit != nil:
-		s.add(checkVote, Bad, "It has no vote: %s.", s.why(unfit))
+		s.report(Finding{Check: checkVote, Level: Bad, Unknown: true, Text: unlessDurable + s.why(unfit) + "."})
 	case left > 0:
 		s.add(checkVote, Warning, "It has just been started, and has no vote for another %v unless it is declared durable.", left.Round(time.Second))
 	default:
