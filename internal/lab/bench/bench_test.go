@@ -223,7 +223,7 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 		} else {
 			require.Zero(t, values(figKeys))
 		}
-	case "busy-far-100":
+	case "busy":
 		require.Zero(t, values(figOverlaps))
 		require.Positive(t, values(figWaitP99))
 	default:
