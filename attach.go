@@ -122,9 +122,9 @@ func (l *Locker) undoAttach(k *Lock, from string) {
 // askDetach makes one attempt to detach the lock. Its labels must last as long as the new lease.
 func (k *Lock) askDetach(ctx context.Context, lease Lease) error {
 	err := k.l.store.(store.Attacher).Detach(ctx, lease, k.Claim().Owner)
-	if s, ok := k.l.store.(contract.Describer); ok && err == nil && k.config.description != "" {
+	if s, ok := k.l.store.(store.Describer); ok && err == nil && k.config.description != "" {
 		lease.Owner += identity.DetachedSuffix
-		s.Describe(ctx, []contract.Described{{Lease: lease, Description: k.description(), Since: k.since.Wall()}})
+		s.Describe(ctx, []store.Described{{Lease: lease, Description: k.description(), Since: k.since.Wall()}})
 	}
 	return err
 }

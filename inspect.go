@@ -87,7 +87,7 @@ type HolderInfo struct {
 type WaiterInfo struct {
 	Owner  string        // what the value of the key will be
 	Holder string        // the name in that
-	Waited time.Duration // for how long, by the server's clock
+	Waited time.Duration // for how long, by the server's clock; on etcd and ZooKeeper by the waiter's and ours
 	Holds  []string      // the locks that its flow holds meanwhile, without the prefix if they have it; a long list is cut
 	Kind                 // of lock that it wants
 
@@ -106,7 +106,7 @@ func (l *Locker) Prefix() string {
 // Inspect tells who holds the lock of key and who waits for it. It changes
 // nothing.
 // It comes back within 5 seconds, or when ctx ends.
-// Errors: ErrInvalid, also on etcd and ZooKeeper, which do not support it; ErrUnavailable.
+// Errors: ErrInvalid, also if the store is no [store.Inspector]; ErrUnavailable.
 func (l *Locker) Inspect(ctx context.Context, key string) (LockInfo, error) {
 	return l.inspect(ctx, "Inspect", key)
 }
@@ -165,8 +165,8 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 //
 //	for info, err := range locker.List(ctx, "order:*") {
 //
-// An error is the last that it yields: ErrInvalid for an empty pattern and on etcd and
-// ZooKeeper, else ErrUnavailable. The locks yielded before an error are valid, but the list is
+// An error is the last that it yields: ErrInvalid for an empty pattern or a store that is no
+// [store.Inspector], else ErrUnavailable. The locks yielded before an error are valid, but the list is
 // incomplete: if one master fails, List still asks the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
@@ -215,13 +215,17 @@ func (c *config) setDescription(a contract.Description) {
 // writeLabels writes the labels of locks that have some, if the store does not keep them by itself. What cannot be
 // told is left out: only what Inspect shows depends on it.
 func (l *Locker) writeLabels(locks ...*Lock) {
-	describer, ok := l.store.(contract.Describer)
+	describer, ok := l.store.(store.Describer)
 	if len(locks) == 0 || !ok {
 		return
 	}
-	var all []contract.Described
+	var all []store.Described
 	for _, k := range locks {
-		all = append(all, contract.Described{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, Description: k.description(), Since: k.since.Wall()})
+		description := k.description()
+		if k.config.internal && strings.HasPrefix(k.Key(), holderKey) {
+			description = addLabels(description, map[string]string{renewedLabel: time.Now().Format(time.RFC3339Nano)})
+		}
+		all = append(all, store.Described{Lease: Lease{Key: k.key, Owner: k.owner, Kind: k.kind()}, Description: description, Since: k.since.Wall()})
 	}
 	l.group.Start(func() { // ends with describeTime
 		ctx, cancel := context.WithTimeout(l.open, describeTime)
@@ -237,7 +241,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // renewal, where it may not subscribe. What it still writes until then only a fencing token can stop.
 //
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
-// by a call whose answer was lost; ErrInvalid, also on etcd and ZooKeeper;
+// by a call whose answer was lost; ErrInvalid, also if the store is no [store.Breaker];
 // ErrUnavailable.
 func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	_, err := need[store.Breaker](ctx, l, "Break")
@@ -282,134 +286,4 @@ func (i LockInfo) kindOf(owner string) Kind {
 	}
 	at := slices.IndexFunc(i.Holders, func(h HolderInfo) bool { return h.Owner == owner })
 	return i.Holders[max(at, 0)].Kind
-}
-
-const (
-	// holderTTL is how long a name stays in use after the death of its Locker.
-	holderTTL  = 5 * time.Second
-	holderWait = holderTTL + 2*time.Second
-)
-
-// ReleaseHolder frees the locks that a former process of this holder's name has left behind, and
-// returns how many: for a process with a stable name (WithHolder, such as that of a pod of a
-// StatefulSet) that was restarted, and need not wait for the leases to end. Call it at the start,
-// before this Locker takes locks, with the name that it has itself.
-//
-// The name is then in use by this Locker, until Close: a lock of its own, which is renewed every
-// few seconds, tells so. A name in use by another Locker that has done the same is refused; one
-// whose process has just died is free after 5 seconds, for which this waits. Lockers that never
-// call it are not seen by that: one name, one Locker.
-//
-// It looks at all locks with the prefix of the Locker, see List, and takes each away as Break does.
-// Keys that stay for WithMinHold, and locks that were left by Detach, stay as they are.
-// Errors: ErrNotAcquired, a *HeldError, if the name is in use; ErrInvalid, also on etcd and
-// ZooKeeper; ErrUnavailable, with the number that was freed before.
-func (l *Locker) ReleaseHolder(ctx context.Context, holder string) (int, error) {
-	if err := l.checkHolder(ctx, "ReleaseHolder", holder); err != nil {
-		return 0, err
-	}
-	if err := l.useHolder(ctx, holder); err != nil {
-		return 0, err
-	}
-	return l.breakHolder(ctx, holder)
-}
-
-// BreakHolder takes all locks of a holder's name away, as ReleaseHolder does, but whether or not
-// the name is in use, and without using it: for an operator who knows that the process must not
-// hold them. Locks of this very Locker stay.
-func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
-	if err := l.checkHolder(ctx, "BreakHolder", holder); err != nil {
-		return 0, err
-	}
-	return l.breakHolder(ctx, holder)
-}
-
-func (l *Locker) checkHolder(ctx context.Context, what, holder string) error {
-	if _, err := need[store.Breaker](ctx, l, what); err != nil {
-		return err
-	}
-	var c config
-	return WithHolder(holder).apply(&c) // which refuses what is no name
-}
-
-// useHolder takes the lock of a name, unless this Locker has it.
-func (l *Locker) useHolder(ctx context.Context, holder string) error {
-	select { // two at once would find the name in use by each other
-	case l.takingName <- struct{}{}:
-		defer func() { <-l.takingName }()
-	case <-ctx.Done():
-		return fault.Failed(ctx, "use the name", holder, errNotAsked)
-	}
-	l.mu.Lock()
-	known := l.nameLocks[holder]
-	l.mu.Unlock()
-	if known.Err() == nil { // of none it is ErrNotHeld
-		return nil
-	}
-	cfg := defaults()
-	cfg.holder, cfg.prefix, cfg.logger = l.config.holder, l.config.prefix, l.config.logger
-	cfg.ttl, cfg.wait, cfg.maxHold, cfg.internal = holderTTL, holderWait, Unlimited, true
-	if err := l.checkStore(&cfg, cfg.ttl); err != nil {
-		return err
-	}
-	// It is held by the Locker, not by a flow, and not for the time of this call.
-	base, cancel := context.WithCancel(context.Background())
-	stop := context.AfterFunc(ctx, cancel)
-	k, err := l.acquireKey(base, holderKey+holder, &cfg, approach{wait: true})
-	if !stop() && err == nil {
-		err = errors.Join(context.Cause(ctx), k.Release())
-	}
-	if err != nil {
-		cancel()
-		return fault.WithContext(ctx, fmt.Errorf("holdfast: the name %q may be in use: %w", holder, err))
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.nameLocks[holder] = k
-	context.AfterFunc(k.Context(), func() {
-		if errors.Is(k.Err(), ErrLost) {
-			l.group.Start(func() { l.regainHolder(holder) }) // ends with the Locker, or when somebody has the name
-		}
-	})
-	return nil
-}
-
-// regainHolder takes a name once more that was lost, as in an outage: this Locker goes on to use it.
-func (l *Locker) regainHolder(holder string) {
-	for l.open.Err() == nil {
-		err := l.useHolder(l.open, holder)
-		if err == nil || fault.IsFinal(err) || errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrClosed) {
-			return
-		}
-	}
-}
-
-// breakHolder takes away what holder has and this Locker has not.
-func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err error) {
-	for info, err := range l.List(ctx, "*") {
-		if err != nil {
-			return n, err
-		}
-		for _, h := range info.Holders {
-			// What the holder has released, or left to another, is not its own any more.
-			if h.Holder != holder || identity.GivenUp(h.Owner) || l.owns(h.Owner) {
-				continue
-			}
-			err := l.breakLease(ctx, Lease{Key: l.config.prefix + info.Key, Owner: h.Owner, Kind: h.Kind})
-			switch {
-			case err == nil:
-				n++
-			case !errors.Is(err, ErrNotHeld): // else it has ended meanwhile
-				return n, fault.Failed(ctx, "break", info.Key, err)
-			}
-		}
-	}
-	return n, nil
-}
-
-// owns reports whether a live lock of this Locker, or one that it asks for, has this value.
-func (l *Locker) owns(owner string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.liveLock(owner) != nil || slices.ContainsFunc(l.acquiring.All(), func(k *Lock) bool { return k.owner == owner })
 }

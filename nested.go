@@ -307,7 +307,7 @@ func (a *acquisition) readersToken(root *Lock) (fencing.Token, error) {
 //
 // It scans the keys as [Locker.List] does. Beyond 100,000 it asks the waiting processes instead, as a [Survey] does, unless one of
 // them runs an older version or does not answer, or they cannot be counted; waiters that may not subscribe are then missed.
-// It returns ErrInvalid unless the store is one Redis, a majority, in memory or a [store.WaitRecorder], and ErrUnavailable if the store fails.
+// It returns ErrInvalid for a store of your own that is no [store.WaitRecorder], and ErrUnavailable if the store fails.
 func (l *Locker) Deadlocks(ctx context.Context) (cycles [][]DeadlockWait, err error) {
 	if err := l.check(ctx); err != nil {
 		return nil, err

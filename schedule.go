@@ -72,7 +72,6 @@ type JobInfo struct {
 // Locker's prefix that have been attempted or are running. A monitor should name its jobs: one whose records have
 // expired is not among all. Jobs scans the server's keys as [Locker.List] does, and changes nothing; [Survey.Jobs] needs no scan.
 //
-// On etcd and ZooKeeper, Holder is known only for OnSchedule.
 // Errors: [ErrUnavailable]; [ErrInvalid], also for a store that cannot remember ticks or, without keys, list them.
 func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	if err := l.check(ctx); err != nil {
@@ -85,8 +84,8 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	q := job.Query{Keys: keys, ListTicks: func(ctx context.Context) ([]string, error) {
 		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
 	}}
-	if supports[store.Inspector](l) {
-		for info, err := range l.List(ctx, job.TickLockPattern) {
+	for _, pattern := range l.tickLockPatterns(keys) {
+		for info, err := range l.List(ctx, pattern) {
 			if err != nil {
 				return nil, err
 			}
@@ -94,6 +93,21 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 		}
 	}
 	return l.jobs(ctx, q)
+}
+
+// tickLockPatterns returns what to list for the locks of jobs. Redis and ZooKeeper read all names for any pattern. etcd reads a
+// range, which should be small, and which a role must cover.
+func (l *Locker) tickLockPatterns(keys []string) (patterns []string) {
+	if !supports[store.Inspector](l) {
+		return nil
+	}
+	if len(keys) == 0 || !l.keepsEntries() || supports[store.SessionBound](l) {
+		return []string{job.TickLockPattern}
+	}
+	for _, key := range keys {
+		patterns = append(patterns, job.TickLockPatternOf(key))
+	}
+	return patterns
 }
 
 // jobs reads the jobs that q asks for.

@@ -67,6 +67,11 @@ func supports[T any](l *Locker) bool {
 	return ok
 }
 
+// keepsEntries reports whether the store has an entry for each holder and waiter, as etcd and ZooKeeper do.
+func (l *Locker) keepsEntries() bool {
+	return supports[store.Awaiter](l) && supports[store.WaitRecorder](l)
+}
+
 // need is [Locker.check] for a method that needs the optional interface T of the store, which it returns.
 func need[T any](ctx context.Context, l *Locker, method string) (s T, err error) {
 	if err := l.check(ctx); err != nil {

@@ -238,6 +238,25 @@ var faults = map[string]fault{
 	"Break ignores the owner": {"break", "broken with another owner", func(f *faulty) {
 		f.breakLock = func(ctx context.Context, l holdfast.Lease) error { return f.client.Break(ctx, f.as(l)) }
 	}, nil},
+	"Inspect hides waiters": {"details", "and the waiter", func(f *faulty) {
+		f.inspect = func(ctx context.Context, key string) (store.LockState, error) {
+			state, err := f.client.Inspect(ctx, key)
+			state.Waiters = nil
+			return state, err
+		}
+	}, nil},
+	"Break cuts long keys": {"leftovers", "freed 4 of 5", func(f *faulty) {
+		f.breakLock = func(ctx context.Context, l holdfast.Lease) error {
+			l.Key = l.Key[:min(len(l.Key), 200)]
+			return f.client.Break(ctx, l)
+		}
+	}, nil},
+	"waiters are queued under other names": {"deadlocks", "0 flows got", func(f *faulty) {
+		f.await = func(ctx context.Context, r holdfast.Request) error {
+			r.Owner += "-other"
+			return f.client.Await(ctx, r)
+		}
+	}, nil},
 	"no announcement": {"leaders", "the leader is seen", beforeAcquire(func(r *holdfast.Request) { r.Announcement = "" }), nil},
 	"ticks come back": {"jobs", "after a run", func(f *faulty) {
 		f.release = func(ctx context.Context, lease holdfast.Lease) error {

@@ -3,6 +3,7 @@ package holdfasttest
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/store"
@@ -62,4 +63,15 @@ func breaking(s *suite) {
 		s.t.Fatal("the lock is still held after Break")
 	}
 	s.loses("Break", k)
+	if _, ok := l.Store().(store.WaitRecorder); !ok || !l.Guarantees().Fair || s.TTL < time.Second {
+		return
+	}
+	s.usually("a holder that does not renew is told of a Break", func() bool {
+		k := s.hold(s.locker(), s.lasting(), holdfast.WithoutRenewal())
+		time.Sleep(s.TTL)
+		_ = l.Break(s.t.Context(), s.key, k.Owner()) // on a slow machine it has expired
+		s.loses("Break", k)
+		lost, ok := errors.AsType[*holdfast.LostError](k.Err())
+		return ok && lost.Reason != holdfast.LostExpired
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
@@ -25,8 +24,8 @@ func aboutKey(key, value string) string {
 	return c.Named("about:" + value)
 }
 
-// Describe implements [contract.Describer].
-func (s *quorumStore) Describe(_ context.Context, all []contract.Described) {
+// Describe implements [store.Describer].
+func (s *quorumStore) Describe(_ context.Context, all []store.Described) {
 	for _, d := range all {
 		if h := s.lookUp(d.Key, d.Owner); h != nil {
 			h.describe(d.Description, d.Since)

@@ -70,7 +70,7 @@ var (
 	_ store.TickStore     = (*quorumStore)(nil)
 	_ store.TickLister    = (*quorumStore)(nil)
 	_ store.TickForgetter = (*quorumStore)(nil)
-	_ contract.Describer  = (*quorumStore)(nil)
+	_ store.Describer     = (*quorumStore)(nil)
 	_ store.WaitRecorder  = (*quorumStore)(nil)
 	_ store.ContextAware  = (*quorumStore)(nil)
 	_ store.RenewMeasurer = (*quorumStore)(nil)

@@ -123,6 +123,20 @@ type Inspector interface {
 	List(ctx context.Context, prefix, pattern string, yield func(LockState) bool) error
 }
 
+// Describer is a store that keeps [Request.Description] only when the first Acquire of a free, exclusive lock
+// takes it, and only for one lease. The Locker calls Describe for the others, and after each renewal.
+type Describer interface {
+	// Describe writes descriptions beside locks that are held, and ignores failures.
+	Describe(ctx context.Context, all []Described)
+}
+
+// Described is a lock for a [Describer].
+type Described struct {
+	Lease
+	Description string
+	Since       time.Time
+}
+
 // Breaker is a store that supports Locker.Break, Locker.BreakHolder and Locker.ReleaseHolder.
 type Breaker interface {
 	Inspector
@@ -131,6 +145,13 @@ type Breaker interface {
 	// Lockers that it can reach, its own first. l has Key, Owner, and the Kind that Inspect has just returned.
 	// Results are those of Release.
 	Break(ctx context.Context, l Lease) error
+}
+
+// SessionBound is a [Breaker] and [Describer] that keeps the locks of a dead process until its session ends, whatever their
+// TTL. Locker.ReleaseHolder then tells by other means whether a name is in use.
+type SessionBound interface {
+	// EndsWithSession only marks the store. It is never called.
+	EndsWithSession()
 }
 
 // Attacher is a store that supports Lock.Detach and Locker.Attach, for exclusive locks.

@@ -17,7 +17,7 @@
 //   - life cycle: [Configurer], [CallChecker], [Guarantor], [Drainer]
 //   - waiting: [Awaiter], [Watcher]
 //   - features: [KindAware], [Sharer], [LeaderReader], [TickStore], [TickLister], [TickForgetter],
-//     [Inspector], [Breaker], [WaitRecorder], [Attacher]
+//     [Inspector], [Describer], [Breaker], [SessionBound], [WaitRecorder], [Attacher]
 //   - tuning: [Sharder], [Locator], [RenewMeasurer], [ContextAware], [SelfCleaner], [Clockless]
 //
 // # Errors

@@ -13,8 +13,8 @@ import (
 type WaitRecorder interface {
 	Breaker
 
-	// NoteWaits keeps each note for ttl or longer, in place of any with the same Key and ID. It may drop those of a lock
-	// that has ended.
+	// NoteWaits keeps each note for ttl or longer. It may drop those of a lock that has ended. The notes are those of one
+	// wait: while that lasts, the Locker repeats the call, and the store may keep the texts that it has.
 	NoteWaits(ctx context.Context, notes []WaitNote, ttl time.Duration) error
 
 	// ForgetWaits removes the notes with these keys and IDs.

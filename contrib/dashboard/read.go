@@ -143,7 +143,7 @@ func (r *reader) outage(l listing) error {
 	defer cancel()
 	_, err := r.locker.Inspect(ctx, probeKey)
 	if unsupported(err) {
-		_, err = r.locker.Leader(ctx, probeKey) // on etcd and ZooKeeper this needs a quorum
+		_, err = r.locker.Leader(ctx, probeKey)
 	}
 	if unsupported(err) {
 		_, err = r.locker.Jobs(ctx, probeKey)

@@ -202,7 +202,7 @@ func TestNothingStaleIsShownWhileTheStoreIsAway(t *testing.T) {
 	}
 }
 
-// plainStore has only the methods that every store has, and so can list no more than etcd and ZooKeeper.
+// plainStore has only the methods that every store has, and so can list nothing.
 type plainStore struct{ holdfast.Store }
 
 func TestSaysWhatAStoreCannotShow(t *testing.T) {
@@ -219,7 +219,7 @@ func TestSaysWhatAStoreCannotShow(t *testing.T) {
 	})
 }
 
-// jobStore can list jobs but no locks, as etcd and ZooKeeper.
+// jobStore can list jobs but no locks.
 type jobStore struct {
 	holdfast.Store
 	store.TickStore
@@ -329,7 +329,7 @@ func TestProblemsOfJobs(t *testing.T) {
 	require.Equal(t, overdueJob, problemOfJob(holdfast.JobInfo{LastTick: time.Now(), Age: -2 * time.Hour}, time.Hour))
 }
 
-// consensusStore has what etcd and ZooKeeper have. Like them, it does not fail without a quorum, but waits.
+// consensusStore has jobs and leaders. Like etcd and ZooKeeper, it does not fail without a quorum, but waits.
 type consensusStore struct {
 	jobStore
 	store.LeaderReader

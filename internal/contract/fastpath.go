@@ -3,8 +3,6 @@ package contract
 import (
 	"context"
 	"time"
-
-	"github.com/holdfast-go/holdfast/store"
 )
 
 // The interfaces of stores in this file are optional, like those of package store, but are no promise to users.
@@ -16,20 +14,6 @@ type Place interface {
 	Await(ctx context.Context, last error) error
 	// Leave ends the wait, and returns what was heard of the lock besides the attempts.
 	Leave() LastSeen
-}
-
-// Describer is a store that keeps [store.Request.Description] only when the first Acquire of a free, exclusive lock
-// takes it, and only for one lease. The Locker calls Describe for the others, and after each renewal.
-type Describer interface {
-	// Describe writes descriptions beside locks that are held, and ignores failures.
-	Describe(ctx context.Context, all []Described)
-}
-
-// Described is a lock for a [Describer].
-type Described struct {
-	store.Lease
-	Description string
-	Since       time.Time
 }
 
 // LeaderHeartbeat is the interval between the heartbeats of a leader on one Redis, with the default TTL.

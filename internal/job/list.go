@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/glob"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -35,6 +36,9 @@ type Query struct {
 
 // TickLockPattern matches the keys of all locks that matter to [Query.AddLock].
 const TickLockPattern = "?*" + tickInfix + "*"
+
+// TickLockPatternOf matches at least those of one job.
+func TickLockPatternOf(key string) string { return glob.Prefix(key+tickInfix) + "*" }
 
 // parallelJobs is how many jobs are read at once.
 const parallelJobs = 16

@@ -6,13 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/alicebob/miniredis/v2/server"
+
+	"github.com/holdfast-go/holdfast/internal/glob"
 )
 
 // listener is a subscriber. The server does not wait for it.
@@ -110,7 +111,7 @@ func (s *Server) do(name string, args ...string) any {
 	case "SCAN": // cursor MATCH pattern: all keys in one page
 		names := []any{}
 		for _, key := range slices.Sorted(maps.Keys(s.live())) {
-			if matches, _ := path.Match(args[2], key); matches {
+			if glob.Match(args[2], key) {
 				names = append(names, key)
 			}
 		}

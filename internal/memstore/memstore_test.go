@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/glob"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -70,7 +71,7 @@ func TestGlobAgreesWithRedis(t *testing.T) {
 		pattern := word(`abc/**?[[]]-^\`, 6)
 		want, err := client.Keys(ctx, pattern).Result()
 		require.NoError(t, err)
-		got := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !matchGlob(pattern, name) })
+		got := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !glob.Match(pattern, name) })
 		require.ElementsMatch(t, want, got, "pattern %s", pattern)
 		matches += len(got)
 	}

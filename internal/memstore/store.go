@@ -33,7 +33,7 @@ var (
 	_ store.TickForgetter = (*Store)(nil)
 	_ store.Breaker       = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
-	_ contract.Describer  = (*Store)(nil)
+	_ store.Describer     = (*Store)(nil)
 	_ contract.Detacher   = (*Store)(nil)
 	_ deadlock.Store      = (*Store)(nil)
 )

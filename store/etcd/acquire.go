@@ -34,7 +34,7 @@ func (s *etcdStore) withLeaseRetry(r holdfast.Request, fn func(*attempt) error) 
 	for tries := 1; ; tries++ {
 		err := fn(x)
 		if !errors.Is(err, rpctypes.ErrLeaseNotFound) || tries == leaseTries {
-			return s.classify(err, false)
+			return s.classify(err)
 		}
 		s.leases.drop(r.Owner)
 		s.leases.drain(false) // the spare ones may have ended, too
@@ -51,6 +51,9 @@ func (s *etcdStore) Acquire(ctx context.Context, r holdfast.Request) (g holdfast
 		g, err = x.acquire(ctx)
 		return err
 	})
+	if err == nil {
+		s.Granted(r.Lease)
+	}
 	return g, err
 }
 

@@ -3,12 +3,10 @@ package etcd
 import (
 	"context"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
@@ -131,7 +129,7 @@ func (x *attempt) join(ctx context.Context, c ownerState) (place, error) {
 	}
 	resp, err := retry(ctx, x.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return x.put(x.Owner, x.client.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(x.own), "=", 0)).
-			Then(clientv3.OpPut(x.own, queue.New(x.Request).Text(), clientv3.WithLease(c.id)), others).Else(clientv3.OpGet(x.own)))
+			Then(clientv3.OpPut(x.own, queue.NewWaiter(ctx, x.Request).Text(), clientv3.WithLease(c.id)), others).Else(clientv3.OpGet(x.own)))
 	})
 	if err != nil {
 		return place{}, err
@@ -191,23 +189,14 @@ func (x *attempt) watch(ctx context.Context, key string, revision int64) *watch 
 	case x.Exclusive():
 		opts = append(opts, clientv3.WithFilterPut())
 	}
-	// A member without a leader tells nothing. The client has one stream for all watches whose metadata is the same.
-	watchStream := x.watchStream.Load()
-	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "watches", strconv.FormatInt(watchStream, 10)))
+	ctx, cancel := context.WithCancel(ctx)
 	w := &watch{key: key, since: revision, gone: make(chan struct{}), cancel: cancel}
 	x.group.Start(func() { // ends with ctx, or the key
 		defer close(w.gone)
-		for resp := range x.client.Watch(ctx, key, opts...) {
-			if isStaleAuth(resp.Err()) { // that of the stream, which older waiters keep open
-				x.watchStream.CompareAndSwap(watchStream, watchStream+1)
-				break
-			}
-			if len(resp.Events) > 0 {
-				w.revision.Store(resp.Events[0].Kv.ModRevision)
-				return
-			}
+		w.revision.Store(x.awaitEvent(ctx, ofWaiters, key, opts...))
+		if w.revision.Load() == 0 {
+			sleep(ctx, watchPause)
 		}
-		sleep(ctx, watchPause)
 	})
 	return w
 }

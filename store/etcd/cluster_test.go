@@ -166,7 +166,7 @@ func TestNoMajority(t *testing.T) {
 func TestRenewalSparesExtend(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	s := newStore(x.client())
+	s := bareStore(t, x.client())
 	defer s.Drain(time.Second)
 	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: 30 * time.Second}
 	_, err := s.Acquire(t.Context(), holdfast.Request{Lease: l})
@@ -185,7 +185,7 @@ func TestRenewalSparesExtend(t *testing.T) {
 func TestConcurrentLeaseChanges(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
-	s := newStore(x.client())
+	s := bareStore(t, x.client())
 	defer s.Drain(time.Second)
 	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: 10 * time.Second}
 	_, err := s.Acquire(t.Context(), holdfast.Request{Lease: l})

@@ -29,9 +29,8 @@ func (e *callError) Final() bool { return e.final }
 // MayHaveRun reports whether what was asked may have been done.
 func (e *callError) MayHaveRun() bool { return !e.refused }
 
-// classify tells the Locker what an error of the client means. hold says that a lock is held: that is worth trying for
-// while a server that is full or was demoted may recover.
-func (s *etcdStore) classify(err error, hold bool) error {
+// classify tells the Locker what an error of the client means.
+func (s *etcdStore) classify(err error) error {
 	var held *holdfast.HeldError
 	var lost *holdfast.LostError
 	var done *callError
@@ -51,9 +50,9 @@ func (s *etcdStore) classify(err error, hold bool) error {
 		healing := errors.Is(err, rpctypes.ErrAuthOldRevision) || errors.Is(err, rpctypes.ErrNotLeader) ||
 			rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner)
 		return &callError{err: err, final: !healing, refused: !repeated}
-	case codes.ResourceExhausted:
+	case codes.ResourceExhausted: // a cluster that is full may get room again
 		tooLarge := strings.Contains(err.Error(), "larger than max") // gRPC's limit for a message has no code of its own
-		return &callError{err: err, final: tooLarge || errors.Is(err, rpctypes.ErrNoSpace) && !hold, refused: known && !repeated}
+		return &callError{err: err, final: tooLarge, refused: known && !repeated}
 	case codes.NotFound:
 		return &callError{err: err, refused: !repeated}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
+	"github.com/holdfast-go/holdfast/store/queue"
 )
 
 // New returns a Locker on the etcd cluster that client leads to. It asks the cluster nothing;
@@ -37,11 +38,13 @@ func New(client *clientv3.Client, opts ...holdfast.Option) (*holdfast.Locker, er
 // the rules for readers and limits, and says when Share raises the token of a waiter.
 //
 // The files, from the top down: acquire, await, release, extend, renew, kinds and tick have the methods
-// of a Store; queue reads and changes all keys of a lock;
+// of a Store; queue reads and changes all keys of a lock; backend, notes and watch have the calls of the Operator;
 // grant and leases get and remember leases; term says when a renewal counts; keepalive
 // and stream send renewals; server detects old versions and proxies; txn and request send and
 // repeat all else.
 type etcdStore struct {
+	*queue.Operator
+
 	client      *clientv3.Client
 	log         *slog.Logger
 	renewers    renewers
@@ -54,6 +57,12 @@ type etcdStore struct {
 	resent      atomic.Int64  // tries of them beyond the first
 	watchStream atomic.Int64  // number of the stream that new watches use
 	term        atomic.Uint64 // the latest of raft that an answer has named; 0: none
+
+	notes         noteLeases
+	startingWatch semaphore       // of holders that look for their key before they watch it
+	streamKept    atomic.Bool     // by keepStreamOpen
+	open          context.Context // ends when Drain begins
+	beginDrain    context.CancelFunc
 
 	proxied      atomic.Bool // a gRPC proxy has answered a renewal
 	versionCheck sync.Once
@@ -75,6 +84,8 @@ var (
 	_ store.Sharer        = (*etcdStore)(nil)
 	_ store.LeaderReader  = (*etcdStore)(nil)
 	_ store.Clockless     = (*etcdStore)(nil)
+	_ store.WaitRecorder  = (*etcdStore)(nil)
+	_ store.Describer     = (*etcdStore)(nil)
 	_ store.TickStore     = (*etcdStore)(nil)
 	_ store.TickLister    = (*etcdStore)(nil)
 	_ store.TickForgetter = (*etcdStore)(nil)
@@ -83,6 +94,9 @@ var (
 func newStore(client *clientv3.Client) *etcdStore {
 	s := &etcdStore{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
 	s.base, s.cancel = context.WithCancel(client.Ctx())
+	s.open, s.beginDrain = context.WithCancel(s.base)
+	s.startingWatch = make(semaphore, maxConcurrent)
+	s.notes.byKey = make(map[string]clientv3.LeaseID)
 	s.leases.owners = make(map[string]*ownerState)
 	for i := range s.renewers {
 		s.renewers[i].store = s
@@ -91,19 +105,20 @@ func newStore(client *clientv3.Client) *etcdStore {
 	return s
 }
 
-// Configure takes the logger of the Locker.
+// Configure takes the settings of the Locker.
 func (s *etcdStore) Configure(set holdfast.StoreSettings) error {
 	if len(set.Options) > 0 {
 		return fmt.Errorf("holdfast: an option of another store: %w", holdfast.ErrInvalid)
 	}
 	s.log = set.Logger
+	s.Operator = queue.NewOperator(backend{s}, set, &s.group)
 	return nil
 }
 
 // CheckCall refuses WithReplicas, because a majority has stored each lock before it is granted,
 // and fencing.ClockFloor, because revisions are not lost.
 func (s *etcdStore) CheckCall(c holdfast.CallSettings) error {
-	return c.Allow("etcd", "WithFencing", "WithMinHold", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared")
+	return c.Allow("etcd", "WithFencing", "WithMinHold", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared", "WithInspect")
 }
 
 // Guarantees tells what a cluster promises.
@@ -116,6 +131,8 @@ func (s *etcdStore) Drain(limit time.Duration) {
 	end := clock.Now().Add(limit)
 	s.versionCheck.Do(func() { s.stopCheck = func() {} })
 	s.stopCheck()
+	s.beginDrain()
+	s.StopWatching()
 	s.renewers.end()
 	for _, x := range s.leases.drain(true) {
 		s.revoke(x.id)

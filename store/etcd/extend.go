@@ -21,7 +21,7 @@ func (s *etcdStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	if err == nil {
 		err = s.replaceLease(ctx, l, x, namesOf(l).inUse())
 	}
-	return s.classify(err, true)
+	return s.classify(err)
 }
 
 // errMoved: another call has given the key another lease meanwhile.

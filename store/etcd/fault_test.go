@@ -65,7 +65,7 @@ func TestLateExtend(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
 	f := x.faults()
-	s := newStore(f.client())
+	s := bareStore(t, f.client())
 	defer s.Drain(time.Second)
 	l := holdfast.Lease{Key: "k", Owner: "x/1", TTL: time.Minute}
 	_, err := s.Acquire(t.Context(), holdfast.Request{Lease: l})

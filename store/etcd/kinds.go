@@ -95,5 +95,5 @@ func (s *etcdStore) Share(ctx context.Context, r holdfast.Request) (holdfast.Gra
 			return v.Queue[i].Grant(r), nil
 		}
 	}
-	return holdfast.Grant{}, s.classify(err, true)
+	return holdfast.Grant{}, s.classify(err)
 }

@@ -187,6 +187,14 @@ func (x *cluster) locker(c *clientv3.Client, opts ...holdfast.Option) *holdfast.
 	return l
 }
 
+// bareStore returns a store without a Locker.
+func bareStore(t *testing.T, c *clientv3.Client) *etcdStore {
+	s, ignore := newStore(c), func(string) {}
+	require.NoError(t, s.Configure(holdfast.StoreSettings{Logger: s.log, Doubt: ignore, Broken: ignore}))
+	t.Cleanup(s.StopWatching)
+	return s
+}
+
 // keys returns all keys, in the order of their creation.
 func (x *cluster) keys() (keys []string) {
 	resp, err := x.admin.Get(context.Background(), "", clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))

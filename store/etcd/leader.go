@@ -13,8 +13,8 @@ func (s *etcdStore) Leader(ctx context.Context, key string) (holdfast.Leader, er
 	n := namesOf(holdfast.Lease{Key: key})
 	v, err := viewOf(s.read(ctx, 0, clientv3.OpGet(n.lock, clientv3.WithFirstCreate()...)))
 	if len(v.Queue) == 0 || !v.Queue[0].Exclusive() || !inUse(v.kvs[0]) {
-		return holdfast.Leader{}, s.classify(err, false)
+		return holdfast.Leader{}, s.classify(err)
 	}
 	e := v.Queue[0]
-	return holdfast.Leader{Owner: e.Name[len(n.lock):], Term: e.Token, Announcement: e.Announcement}, nil
+	return holdfast.Leader{Owner: e.Owner, Term: e.Token, Announcement: e.Announcement}, nil
 }

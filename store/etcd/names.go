@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // An acquisition is a key of its own: the name of the lock, "~/" and the owner.
@@ -38,9 +39,23 @@ const tickSuffix = "~tick"
 // jobOf is the reverse of tickKey. It returns false for other keys.
 func jobOf(key string) (name string, ok bool) {
 	escaped, ok := strings.CutSuffix(key, tickSuffix)
-	name = strings.ReplaceAll(escaped, "~0", "~")
+	name = unescape(escaped)
 	return name, ok && escape(name) == escaped
 }
+
+// lockOf returns the name of the lock that has a holder or waiter with this key. It returns false for other keys.
+func lockOf(key string) (name string, ok bool) {
+	escaped, _, ok := strings.Cut(key, separator)
+	name = unescape(escaped)
+	return name, ok && escape(name) == escaped
+}
+
+// notesOf returns what the keys of a lock's notes begin with.
+func notesOf(name string) string { return escape(name) + "~wait/" }
+
+func noteKey(note store.WaitNote) string { return notesOf(note.Key) + note.ID }
+
+func unescape(escaped string) string { return strings.ReplaceAll(escaped, "~0", "~") }
 
 func escape(name string) string { return strings.ReplaceAll(name, "~", "~0") }
 

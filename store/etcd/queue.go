@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -36,6 +37,8 @@ func viewOf(resp *clientv3.TxnResponse, err error) (view, error) {
 func entryOf(kv *mvccpb.KeyValue) queue.Entry {
 	e := queue.Parse(string(kv.Value), kv.CreateRevision)
 	e.Name, e.Version = string(kv.Key), kv.ModRevision
+	_, e.Owner, _ = strings.Cut(e.Name, separator)
+	e.Kept = !inUse(kv)
 	return e
 }
 

@@ -13,12 +13,13 @@ import (
 // Release deletes the key of l.Owner, whether it has the lock or waits for it. With l.Keep it
 // leaves the key to end by itself.
 func (s *etcdStore) Release(ctx context.Context, l holdfast.Lease) error {
+	s.Releasing(l.Owner)
 	n := namesOf(l)
 	if l.Keep > 0 {
-		return s.classify(s.leaveBehind(ctx, l, n), true)
+		return s.classify(s.leaveBehind(ctx, l, n))
 	}
 	if err := s.releasing.enter(ctx); err != nil {
-		return s.classify(err, true)
+		return s.classify(err)
 	}
 	defer s.releasing.leave()
 	var tries atomic.Int32
@@ -28,7 +29,7 @@ func (s *etcdStore) Release(ctx context.Context, l holdfast.Lease) error {
 			Then(clientv3.OpDelete(n.own, clientv3.WithPrevKV())).Else(clientv3.OpGet(n.own)).Commit()
 	})
 	if err != nil {
-		return s.classify(err, true)
+		return s.classify(err)
 	}
 	if !resp.Succeeded {
 		c, _ := s.leases.of(l.Owner)

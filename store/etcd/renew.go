@@ -50,7 +50,7 @@ func (s *etcdStore) Renew(ctx context.Context, leases []holdfast.Lease) []error 
 	}
 	x.replaceLeases(ctx, leases, errs)
 	for i := range errs {
-		errs[i] = s.classify(errs[i], true)
+		errs[i] = s.classify(errs[i])
 	}
 	return errs
 }
@@ -100,7 +100,7 @@ func (s *etcdStore) findSome(ctx context.Context, leases []holdfast.Lease, kvs [
 		ops[i] = clientv3.OpGet(namesOf(l).own)
 	}
 	resp, err := s.read(ctx, 0, ops...)
-	if half := len(leases) / 2; half > 0 && isFinal(s.classify(err, true)) {
+	if half := len(leases) / 2; half > 0 && isFinal(s.classify(err)) {
 		// One that is refused, or too many or too long for one request, must not cost the others.
 		s.findSome(ctx, leases[:half], kvs[:half], errs[:half])
 		s.findSome(ctx, leases[half:], kvs[half:], errs[half:])

@@ -51,7 +51,7 @@ func TestOldVersion(t *testing.T) {
 // Locks are renewed whose names together exceed the limit for a request.
 func TestLongNames(t *testing.T) {
 	t.Parallel()
-	s := newStore(start(t, 1).client())
+	s := bareStore(t, start(t, 1).client())
 	defer s.Drain(time.Second)
 	leases := make([]holdfast.Lease, 40)
 	for i := range leases {

@@ -1,7 +1,6 @@
 package etcd
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"time"
@@ -10,15 +9,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// listPage is how many keys one request of ListTicks reads.
-const listPage = 1000
-
 // LastTick returns the recorded tick, and the time of this machine: etcd tells none.
 func (s *etcdStore) LastTick(ctx context.Context, key string) (last, now time.Time, err error) {
 	now = time.Now()
 	resp, err := s.read(ctx, 0, clientv3.OpGet(tickKey(key)))
 	if err != nil {
-		return last, now, s.classify(err, false)
+		return last, now, s.classify(err)
 	}
 	return tickOf(firstKey(resp, 0)), now, nil
 }
@@ -30,7 +26,7 @@ func (s *etcdStore) UsesCallerClock() {}
 func (s *etcdStore) RecordTick(ctx context.Context, key string, tick time.Time, keep time.Duration) error {
 	x, err := s.grant(ctx, seconds(keep))
 	if err != nil {
-		return s.classify(err, false)
+		return s.classify(err)
 	}
 	key = tickKey(key)
 	put := clientv3.OpPut(key, strconv.FormatInt(tick.UnixMilli(), 10), clientv3.WithLease(x.id))
@@ -40,7 +36,7 @@ func (s *etcdStore) RecordTick(ctx context.Context, key string, tick time.Time, 
 			return s.client.Txn(ctx).If(same).Then(put).Else(clientv3.OpGet(key)).Commit()
 		})
 		if err != nil {
-			return s.classify(err, false)
+			return s.classify(err)
 		}
 		if resp.Succeeded || firstKey(resp, 0).GetLease() == int64(x.id) { // or an earlier try has done it
 			s.revoke(clientv3.LeaseID(old.GetLease()))
@@ -62,7 +58,7 @@ func (s *etcdStore) ForgetTick(ctx context.Context, key string, from time.Time) 
 			return s.client.Txn(ctx).If(same).Then(clientv3.OpDelete(key)).Else(clientv3.OpGet(key)).Commit()
 		})
 		if err != nil {
-			return s.classify(err, false)
+			return s.classify(err)
 		}
 		if resp.Succeeded || firstKey(resp, 0) == nil { // or an earlier try has deleted it
 			s.revoke(clientv3.LeaseID(old.GetLease()))
@@ -77,22 +73,20 @@ func (s *etcdStore) ForgetTick(ctx context.Context, key string, from time.Time) 
 
 // ListTicks implements [store.TickLister]. It reads the names of all keys with the prefix.
 func (s *etcdStore) ListTicks(ctx context.Context, prefix string) (keys []string, err error) {
-	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(escape(prefix)))
-	for from := cmp.Or(escape(prefix), "\x00"); ; {
-		resp, err := s.read(ctx, 0, clientv3.OpGet(from, end, clientv3.WithKeysOnly(), clientv3.WithLimit(listPage)))
+	for cursor := ""; ; {
+		page, next, err := s.page(ctx, escape(prefix), cursor)
 		if err != nil {
-			return nil, s.classify(err, false)
+			return nil, s.classify(err)
 		}
-		page := resp.Responses[0].GetResponseRange()
-		for _, kv := range page.GetKvs() {
-			if name, ok := jobOf(string(kv.Key)); ok {
+		for _, key := range page {
+			if name, ok := jobOf(key); ok {
 				keys = append(keys, name)
 			}
-			from = string(kv.Key) + "\x00"
 		}
-		if !page.GetMore() {
+		if next == "" {
 			return keys, nil
 		}
+		cursor = next
 	}
 }
 

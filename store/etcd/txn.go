@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -29,6 +30,26 @@ func (s *etcdStore) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*
 	return resp, err
 }
 
+// listPage is how many keys a page has.
+const listPage = 1000
+
+// page returns keys with a prefix, from cursor on. next is "" if there are no more.
+func (s *etcdStore) page(ctx context.Context, prefix, cursor string) (keys []string, next string, err error) {
+	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))
+	resp, err := s.read(ctx, 0, clientv3.OpGet(cmp.Or(cursor, prefix, "\x00"), end, clientv3.WithKeysOnly(), clientv3.WithLimit(listPage)))
+	if err != nil {
+		return nil, "", err
+	}
+	found := resp.Responses[0].GetResponseRange()
+	for _, kv := range found.GetKvs() {
+		keys = append(keys, string(kv.Key))
+	}
+	if found.GetMore() {
+		next = keys[len(keys)-1] + "\x00"
+	}
+	return keys, next, nil
+}
+
 // put commits a transaction that puts the key of owner, and counts those without an answer.
 func (s *etcdStore) put(owner string, txn clientv3.Txn) (*clientv3.TxnResponse, error) {
 	s.leases.change(owner, func(c *ownerState) { c.unanswered++ })
@@ -36,7 +57,7 @@ func (s *etcdStore) put(owner string, txn clientv3.Txn) (*clientv3.TxnResponse, 
 	if err == nil {
 		s.noteTerm(resp.Header.RaftTerm)
 	}
-	if err == nil || isRefused(s.classify(err, false)) {
+	if err == nil || isRefused(s.classify(err)) {
 		s.leases.change(owner, func(c *ownerState) { c.unanswered-- })
 	}
 	return resp, err

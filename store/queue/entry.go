@@ -1,12 +1,16 @@
 package queue
 
 import (
+	"cmp"
+	"context"
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Entry is one holder or waiter.
@@ -20,13 +24,46 @@ type Entry struct {
 	Granted      bool // it is a reader or has a limit, and holds the lock
 	Slots        []int
 
+	Description    string        // see [store.Request.Description]
+	Since          time.Time     // when it got the lock, if it has a Description; zero: not known
+	Holds          []string      // the keys of the locks that its flow held when it began to wait
+	SessionTimeout time.Duration // for how long it outlives its process, on a store without leases
+
+	// These are not part of the text. [Backend.Read] sets them.
+	Owner string
+	Kept  bool          // it was released, and stays for [store.Lease.Keep]
+	TTL   time.Duration // see [store.Holder]
+
 	// Opaque says that it has no text of this package, like the entries of holdfast versions without kinds.
 	// It is exclusive, and its owner would not see a change.
 	Opaque bool
 }
 
 // New returns the entry with which r joins a queue.
-func New(r holdfast.Request) Entry { return Entry{Kind: r.Kind, Announcement: r.Announcement} }
+func New(r holdfast.Request) Entry {
+	e := Entry{Kind: r.Kind, Announcement: r.Announcement, Description: r.Description}
+	if e.Description != "" {
+		e.Since = time.Now()
+	}
+	return e
+}
+
+// maxHolds is how many bytes of keys an entry lists in Holds. One transaction must have room for maxChanges entries.
+const maxHolds = 2048
+
+// NewWaiter is [New] for a call of [store.Awaiter.Await] with ctx.
+func NewWaiter(ctx context.Context, r holdfast.Request) Entry {
+	e, size := New(r), 0
+	e.Since = time.Time{}
+	for _, key := range store.HoldsFrom(ctx) {
+		size += len("&holds=" + url.QueryEscape(key))
+		if size > maxHolds {
+			break
+		}
+		e.Holds = append(e.Holds, key)
+	}
+	return e
+}
 
 // Text returns what a store keeps of e. It is a URL query that begins with "kind=":
 //
@@ -55,7 +92,34 @@ func (e Entry) Text() string {
 	if e.Announcement != "" {
 		text += "&announcement=" + url.QueryEscape(e.Announcement)
 	}
-	return text
+	return text + e.details()
+}
+
+// details returns the part of the text that is for operators. Who holds the lock never depends on it: earlier releases ignore
+// it, and drop it when they write a grant.
+func (e Entry) details() string {
+	v := url.Values{"holds": e.Holds}
+	if e.Description != "" {
+		v.Set("description", e.Description)
+	}
+	if !e.Since.IsZero() {
+		v.Set("since", strconv.FormatInt(e.Since.UnixMilli(), 10))
+	}
+	if e.SessionTimeout != 0 {
+		v.Set("session", e.SessionTimeout.String())
+	}
+	return strings.TrimSuffix("&"+v.Encode(), "&")
+}
+
+// withDetails is the reverse of details. It leaves out what makes no sense.
+func (e Entry) withDetails(v url.Values) Entry {
+	e.Description, e.Holds = v.Get("description"), v["holds"]
+	e.SessionTimeout, _ = time.ParseDuration(cmp.Or(v.Get("session"), "0"))
+	since, err := strconv.ParseInt(cmp.Or(v.Get("since"), "0"), 10, 64)
+	if err == nil && since > 0 {
+		e.Since = time.UnixMilli(since)
+	}
+	return e
 }
 
 // Parse is the reverse of Text. created is the number of the write that has made the entry: its token, unless
@@ -90,7 +154,7 @@ func Parse(text string, created int64) Entry {
 	if !ok {
 		return Entry{Token: fencing.Token(created), Opaque: true}
 	}
-	return e
+	return e.withDetails(v)
 }
 
 // Grant returns the answer to r for an entry that holds the lock.

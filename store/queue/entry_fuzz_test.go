@@ -12,7 +12,7 @@ import (
 func FuzzParse(f *testing.F) {
 	for _, seed := range []string{
 		"kind=exclusive&announcement=a%3A80", "kind=shared&granted", "kind=limit&limit=20&places=2&slots=0,3&granted&token=17",
-		"kind=limit&limit=1&places=2", "worker/abc", "",
+		"kind=limit&limit=1&places=2", "kind=exclusive&description=%7B%7D&holds=a&holds=b%26&session=40s&since=17", "worker/abc", "",
 	} {
 		f.Add(seed)
 	}

@@ -1,5 +1,6 @@
 // Package queue is for authors of stores. It has the rules of limits and shared locks for a store that keeps one entry for
 // each holder and waiter, in the order of their creation, as those on etcd and ZooKeeper do. It talks to no server.
+// An [Operator] shows and breaks the locks of such a store.
 //
 // An exclusive entry holds the lock when it is the first. Any other holds it when its grant, with slots and token,
 // has been written into it. Whoever finds grants due writes them, also those of others.
@@ -62,7 +63,8 @@ func (q Queue) Grants() (changes []Entry) {
 			}
 			continue
 		}
-		if e.Granted = true; e.Shared {
+		e.Granted, e.Holds = true, nil
+		if e.Shared {
 			e.Token = token
 		}
 		for ; len(e.Slots) < e.Places; free++ {

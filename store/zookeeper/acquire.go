@@ -64,6 +64,7 @@ func (p *place) grant(ctx context.Context, c *connection, r holdfast.Request, en
 	}
 	p.granted = nil
 	p.locked(func() { p.held = true })
+	p.s.Granted(r.Lease)
 	return e.Grant(r), nil
 }
 
@@ -88,7 +89,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 		return position{}, err
 	}
 	if p.node(c) != "" {
-		return p.enqueue(c, r)
+		return p.enqueue(c, queue.New(r))
 	}
 	tickets, free, err := p.admits(c, r)
 	if err == nil && !free {
@@ -99,7 +100,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 	if err != nil || !free {
 		return position{tickets: tickets}, err
 	}
-	return p.enqueue(c, r)
+	return p.enqueue(c, queue.New(r))
 }
 
 // position is where an owner stands.
@@ -112,16 +113,16 @@ type position struct {
 }
 
 // enqueue joins the queue, and writes the grant of a reader or a place if that is due.
-func (p *place) enqueue(c *connection, r holdfast.Request) (position, error) {
+func (p *place) enqueue(c *connection, e queue.Entry) (position, error) {
 	for at := (position{}); ; {
-		tickets, i, made, err := p.join(c, queue.New(r))
+		tickets, i, made, err := p.join(c, e)
 		if err != nil {
 			return at, err
 		}
 		if at = (position{tickets: tickets, i: i, made: at.made || made}); i > 0 {
 			at.watch = p.parent() + "/" + tickets[i-1].name
 		}
-		if r.Exclusive() {
+		if e.Exclusive() {
 			at.holds = i == 0
 			return at, nil
 		}

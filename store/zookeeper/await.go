@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/store/clock"
+	"github.com/holdfast-go/holdfast/store/queue"
 )
 
 // Await takes a place at the end of the queue, or keeps the one that the owner has, and returns
@@ -56,7 +57,7 @@ func (s *zkStore) await(ctx context.Context, r holdfast.Request) (<-chan struct{
 		if err != nil {
 			return nil, nil, err
 		}
-		at, err := p.enqueue(c, r)
+		at, err := p.enqueue(c, queue.NewWaiter(ctx, r))
 		if err != nil || at.holds {
 			return nil, nil, err
 		}

@@ -47,8 +47,7 @@
 // new names come faster, about 160 a second, their nodes pile up. An older ensemble is refused, and so is
 // one with localSessionsEnabled but without localSessionsUpgradingEnabled.
 //
-// WithReplicas, WithMinHold, fencing.ClockFloor, WithInspect, WithLabels and the
-// detection of deadlocks between processes are not to be had here; they are refused with
+// WithReplicas, WithMinHold and fencing.ClockFloor are refused with
 // holdfast.ErrInvalid. Tokens go back when the whole ensemble loses its data, for
 // instance when it is set up anew.
 //
@@ -60,7 +59,7 @@
 // are: use WithTLS. SASL, and Kerberos with it, is not supported: an ensemble that requires it refuses
 // every lock.
 //
-// Limits, shared locks and ticks need the right to write: processes set the data of each other's nodes, and all
+// Limits, shared locks, labels and ticks need the right to write: processes set the data of each other's nodes, and all
 // with ticks below one root that of "~ticks".
 //
 // # Who holds what
@@ -75,8 +74,9 @@
 //
 // The lowest number has the lock, the others wait in this order. "stat" tells of such a
 // node since when it stands in the queue (ctime) and its fencing token (cZxid). Deleting it
-// takes the lock away: its holder hears of that with its next renewal, after a third of
-// its TTL at the latest, and may write until then.
+// takes the lock away, as Locker.Break does: its holder hears of that at once, or half a second
+// after the grant if that is later, and may write until then. Nodes that begin with "~wait-"
+// say what the holders wait for, to find deadlocks.
 //
 // "get" shows the owner, the kind of lock, a leader's announcement, and the token where that is not cZxid. Readers and
 // places of a limit have a "~" before their number; all of them hold whose data says "granted".

@@ -24,9 +24,10 @@ func (c *connection) entry(path string) (queue.Entry, error) {
 	if err != nil {
 		return queue.Entry{}, err
 	}
-	text := strings.TrimPrefix(string(data), ownerOf(path))
+	owner := ownerOf(path)
+	text := strings.TrimPrefix(string(data), owner)
 	e := queue.Parse(strings.TrimPrefix(text, "\n"), stat.Czxid)
-	e.Name, e.Version = path, int64(stat.Version)
+	e.Name, e.Owner, e.Version = path, owner, int64(stat.Version)
 	return e, nil
 }
 
@@ -67,7 +68,7 @@ func hasWaiter(q queue.Queue) bool { return q.Holders() < len(q) }
 func (c *connection) apply(changes []queue.Entry) error {
 	ops := make([]any, len(changes))
 	for i, e := range changes {
-		ops[i] = &zk.SetDataRequest{Path: e.Name, Data: dataOf(ownerOf(e.Name), e), Version: int32(e.Version)}
+		ops[i] = &zk.SetDataRequest{Path: e.Name, Data: dataOf(e.Owner, e), Version: int32(e.Version)}
 		if e.Opaque {
 			ops[i] = &zk.DeleteRequest{Path: e.Name, Version: int32(e.Version)}
 		}

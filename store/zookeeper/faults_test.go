@@ -47,9 +47,13 @@ func TestCutOffMember(t *testing.T) {
 		})
 	}
 	ready.Wait()
+	operator := locker(t, zktest.Addrs(members[:1]))
+	awaitCycle(t, operator, "connected")
 	heal := storetest.Network(proxies).Hang(t)
 	close(cutOff)
+	_, listErr := storetest.Listed(t.Context(), operator, "*")
 	wg.Wait()
+	require.ErrorIs(t, listErr, holdfast.ErrUnavailable)
 	_, _, err := c.Exists("/")
 	require.NoError(t, err, "the member that is cut off still answers")
 	heal()

@@ -29,7 +29,7 @@ func (s *zkStore) Leader(ctx context.Context, key string) (none holdfast.Leader,
 		case err != nil || !e.Exclusive():
 			return none, err
 		default:
-			return holdfast.Leader{Owner: ownerOf(e.Name), Term: e.Token, Announcement: e.Announcement}, nil
+			return holdfast.Leader{Owner: e.Owner, Term: e.Token, Announcement: e.Announcement}, nil
 		}
 	}
 }

@@ -13,7 +13,9 @@ import (
 )
 
 // parent returns the path of the lock's node, below which is its queue.
-func (p *place) parent() string { return p.s.root + "/" + nodeOf(p.key.key) }
+func (p *place) parent() string { return p.s.pathOf(p.key.key) }
+
+func (s *zkStore) pathOf(key string) string { return s.root + "/" + nodeOf(key) }
 
 // join sees to it that there is a node, and returns the queue that it stands in, and where.
 // made says that this call has made it.
@@ -108,6 +110,7 @@ func (c *connection) get(path string) (data []byte, stat *zk.Stat, err error) {
 
 // create makes the node, and those above it that are missing.
 func (p *place) create(c *connection, e queue.Entry) error {
+	e.SessionTimeout = c.timeout
 	name := ticketOf(p.key.owner)
 	if !e.Exclusive() {
 		name = strings.TrimSuffix(name, ",") + besideMark
@@ -165,7 +168,7 @@ func (p *place) search(c *connection) error {
 	if !unsure {
 		return nil
 	}
-	if err := c.send(true, check(p.parent())); err != nil && !errors.Is(err, zk.ErrNoNode) {
+	if err := c.catchUp(p.parent()); err != nil {
 		return err
 	}
 	queue, err := p.queue(c)

@@ -13,6 +13,7 @@ import (
 
 // Release deletes the owner's node, wherever in the queue it stands.
 func (s *zkStore) Release(ctx context.Context, l holdfast.Lease) error {
+	s.Releasing(l.Owner)
 	p, err := s.reservePlace(ctx, l, true)
 	if err != nil {
 		return err
@@ -79,8 +80,8 @@ func (p *place) deleteNode(c *connection) (had bool, err error) {
 	return err == nil || p.maybeDeleted, nil // if it is not there an earlier try has done it
 }
 
-// expirePause is the time between two tries to delete what has expired.
-const expirePause = 200 * time.Millisecond
+// retryPause is the time between two tries of a request that has failed.
+const retryPause = 200 * time.Millisecond
 
 // expire deletes the node of a lease that has ended at until, as soon as that is possible.
 func (p *place) expire(until clock.Instant) {
@@ -104,7 +105,7 @@ func (p *place) expire(until clock.Instant) {
 			return
 		}
 		select {
-		case <-time.After(expirePause):
+		case <-time.After(retryPause):
 		case <-ctx.Done():
 		}
 	}

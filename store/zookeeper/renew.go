@@ -53,14 +53,20 @@ func (s *zkStore) Renew(ctx context.Context, leases []holdfast.Lease) []error {
 // holds returns the place of a lease and the path of its node, and raises the end of the lease;
 // "" if it is not held.
 func (s *zkStore) holds(l holdfast.Lease, start clock.Instant) (p *place, path string) {
+	p, path = s.heldNode(l)
+	if path != "" {
+		p.expireAt(start.Add(l.TTL), true)
+	}
+	return p, path
+}
+
+// heldNode is holds without a change of the lease.
+func (s *zkStore) heldNode(l holdfast.Lease) (p *place, path string) {
 	s.mu.Lock()
 	if p = s.places[placeKey{l.Key, l.Owner}]; p != nil && p.held && s.link.lives(p.session) {
 		path = p.path
 	}
 	s.mu.Unlock()
-	if path != "" {
-		p.expireAt(start.Add(l.TTL), true)
-	}
 	return p, path
 }
 

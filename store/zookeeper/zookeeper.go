@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/group"
+	"github.com/holdfast-go/holdfast/store/queue"
 )
 
 const (
@@ -86,10 +87,12 @@ type dialer interface {
 // zkStore is the holdfast.Store on an ensemble.
 //
 // The files, from the top down: acquire, await, renew, release, kinds and tick have the methods of a Store; queue
-// lists and makes the nodes of a lock; entries reads and changes their data;
+// lists and makes the nodes of a lock; entries reads and changes their data; backend and notes have the calls of the Operator;
 // place remembers one owner's node; session proves that the
 // session lives; link, heartbeat and connection keep it connected.
 type zkStore struct {
+	*queue.Operator
+
 	servers []string
 	root    string
 	longest time.Duration // TTL
@@ -118,6 +121,9 @@ var (
 	_ store.KindAware     = (*zkStore)(nil)
 	_ store.Sharer        = (*zkStore)(nil)
 	_ store.LeaderReader  = (*zkStore)(nil)
+	_ store.WaitRecorder  = (*zkStore)(nil)
+	_ store.Describer     = (*zkStore)(nil)
+	_ store.SessionBound  = (*zkStore)(nil)
 	_ store.TickStore     = (*zkStore)(nil)
 	_ store.TickLister    = (*zkStore)(nil)
 	_ store.TickForgetter = (*zkStore)(nil)
@@ -168,12 +174,13 @@ func (s *zkStore) Configure(set holdfast.StoreSettings) error {
 	}
 	l.asked = l.timeoutFor(min(s.longest, maxSession))
 	s.link, s.verify = l, set.Doubt
+	s.Operator = queue.NewOperator(backend{s}, set, &s.group)
 	return nil
 }
 
 // CheckCall refuses what the ensemble cannot keep.
 func (s *zkStore) CheckCall(c holdfast.CallSettings) error {
-	if err := c.Allow("ZooKeeper", "WithFencing", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared"); err != nil {
+	if err := c.Allow("ZooKeeper", "WithFencing", "WithMaxWaiters", "WithLimit", "WithPlaces", "Shared", "WithInspect"); err != nil {
 		return err
 	}
 	if c.TTL > s.longest {
@@ -181,6 +188,9 @@ func (s *zkStore) CheckCall(c holdfast.CallSettings) error {
 	}
 	return nil // whether the ensemble grants such a session is seen when it has
 }
+
+// EndsWithSession implements [store.SessionBound].
+func (s *zkStore) EndsWithSession() {}
 
 // Guarantees tells what an ensemble promises.
 func (s *zkStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
@@ -190,6 +200,7 @@ func (s *zkStore) Guarantees(holdfast.CallSettings) holdfast.Guarantees {
 // Drain ends the session, unless locks are left to those who still clean up under them: these
 // stay until the session's timeout.
 func (s *zkStore) Drain(limit time.Duration) {
+	s.StopWatching()
 	s.mu.Lock()
 	s.ended = true
 	leave := false

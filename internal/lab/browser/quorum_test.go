@@ -79,6 +79,8 @@ func TestQuorumIsLostAndComesBack(t *testing.T) {
 			b.open(page.URL)
 			b.await("h1", "1 failing job")
 
+			showsADeadlock(t, b, p.locker)
+
 			p.stop()
 			b.await("h1", "The store cannot be read")
 			b.await("#verdict", "Last read")
@@ -90,4 +92,27 @@ func TestQuorumIsLostAndComesBack(t *testing.T) {
 			b.saveScreenshots(name + "-back-")
 		})
 	}
+}
+
+// showsADeadlock lets two flows wait for each other until the page shows their locks and the cycle.
+func showsADeadlock(t *testing.T, b *tab, locker *holdfast.Locker) {
+	var holding, flows sync.WaitGroup
+	defer flows.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	keys := []string{"order:1", "stock:7"}
+	holding.Add(len(keys))
+	for i, key := range keys {
+		flows.Go(func() {
+			holds := sync.OnceFunc(holding.Done)
+			defer holds()
+			_ = locker.Do(ctx, key, func(ctx context.Context) error {
+				holds()
+				holding.Wait()
+				return locker.Do(ctx, keys[1-i], context.Cause, holdfast.WithDeadlockAfter(holdfast.Unlimited))
+			})
+		})
+	}
+	b.await("h1", "1 deadlock")
+	b.await("#locks", "stock:7")
 }

@@ -24,8 +24,8 @@ const gone = time.Duration(-2) // the PTTL of a key that does not exist
 
 func aboutKey(key string) (string, bool) { return keyspace.Companion(key, "about") }
 
-// Describe implements [contract.Describer].
-func (s *Store) Describe(ctx context.Context, all []contract.Described) {
+// Describe implements [store.Describer].
+func (s *Store) Describe(ctx context.Context, all []store.Described) {
 	var cmds []wire.Command
 	for _, d := range all {
 		sc := describeScript

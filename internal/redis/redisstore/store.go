@@ -89,8 +89,8 @@ var (
 	_ store.RenewMeasurer = (*Store)(nil)
 	_ store.ContextAware  = (*Store)(nil)
 
-	_ contract.Describer = (*Store)(nil)
-	_ deadlock.Store     = (*Store)(nil)
+	_ store.Describer = (*Store)(nil)
+	_ deadlock.Store  = (*Store)(nil)
 )
 
 // New returns a Store. It asks the server nothing. Subscriptions and heartbeats end with ctx, and

@@ -1,0 +1,126 @@
+package etcd
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store/queue"
+)
+
+// backend is the [queue.Backend] of a store.
+type backend struct{ *etcdStore }
+
+// Keys implements [queue.Backend].
+func (b backend) Keys(ctx context.Context, prefix, cursor string) (locks []string, next string, err error) {
+	keys, next, err := b.page(ctx, escape(prefix), cursor)
+	for _, key := range keys {
+		if name, ok := lockOf(key); ok {
+			locks = append(locks, name)
+		}
+	}
+	if next != "" && len(locks) > 0 { // skip the remaining entries of the last lock
+		last := namesOf(holdfast.Lease{Key: locks[len(locks)-1]})
+		next = max(next, clientv3.GetPrefixRangeEnd(last.lock))
+	}
+	return slices.Compact(locks), next, b.classify(err)
+}
+
+// Read implements [queue.Backend].
+func (b backend) Read(ctx context.Context, keys []string, detail queue.Detail) ([]queue.Queue, error) {
+	ops := make([]clientv3.Op, len(keys))
+	for i, key := range keys {
+		n := namesOf(holdfast.Lease{Key: key})
+		ops[i] = n.all()
+		if detail == queue.WithHolders { // mostly there is one
+			ops[i] = clientv3.OpGet(n.lock, clientv3.WithFirstCreate()...)
+		}
+	}
+	resp, err := b.read(ctx, 0, ops...)
+	if err != nil {
+		return nil, b.classify(err)
+	}
+	queues := make([]queue.Queue, len(keys))
+	var holders []leasedEntry
+	for i := range keys {
+		kvs := resp.Responses[i].GetResponseRange().GetKvs()
+		for _, kv := range kvs {
+			queues[i] = append(queues[i], entryOf(kv))
+		}
+		for at := range queues[i].Holders() {
+			holders = append(holders, leasedEntry{&queues[i][at], clientv3.LeaseID(kvs[at].Lease)})
+		}
+	}
+	switch {
+	case detail == queue.WithTTLs:
+		err = b.readTTLs(ctx, holders)
+	case detail == queue.WithHolders && slices.ContainsFunc(holders, func(h leasedEntry) bool { return !h.Exclusive() }):
+		return b.Read(ctx, keys, queue.WithWaiters)
+	}
+	return queues, b.classify(err)
+}
+
+// leasedEntry is an entry, and the lease of its key.
+type leasedEntry struct {
+	*queue.Entry
+	lease clientv3.LeaseID
+}
+
+// readTTLs sets the TTL of each entry. etcd has no request for several leases.
+func (b backend) readTTLs(ctx context.Context, entries []leasedEntry) error {
+	for batch := range slices.Chunk(entries, maxConcurrent) {
+		errs := make([]error, len(batch))
+		var wg sync.WaitGroup
+		for i, e := range batch {
+			wg.Go(func() { e.TTL, errs[i] = b.timeToLive(ctx, e.lease) }) // ends with ctx, at the latest
+		}
+		wg.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// timeToLive returns what is left of a lease, rounded up to seconds, or -1 for none.
+func (b backend) timeToLive(ctx context.Context, id clientv3.LeaseID) (time.Duration, error) {
+	if id == clientv3.NoLease {
+		return -1, nil
+	}
+	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+		return b.client.TimeToLive(ctx, id)
+	})
+	if err != nil {
+		return 0, err
+	}
+	return time.Duration(max(1, min(resp.TTL+1, resp.GrantedTTL))) * time.Second, nil
+}
+
+// Rewrite implements [queue.Backend].
+func (b backend) Rewrite(ctx context.Context, e queue.Entry) (bool, error) {
+	put := clientv3.OpPut(e.Name, e.Text(), clientv3.WithIgnoreLease())
+	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return b.client.Txn(ctx).If(unchanged(e)).Then(put).Commit()
+	})
+	return err == nil && resp.Succeeded, b.classify(err)
+}
+
+// Delete implements [queue.Backend]. It leaves the lease alone, which its process may use for another lock.
+func (b backend) Delete(ctx context.Context, e queue.Entry) (bool, error) {
+	var tries atomic.Int32
+	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		tries.Add(1)
+		return b.client.Txn(ctx).If(unchanged(e)).Then(clientv3.OpDelete(e.Name)).Else(clientv3.OpGet(e.Name)).Commit()
+	})
+	if err != nil {
+		return false, b.classify(err)
+	}
+	byAnotherTry := tries.Load() > 1 && firstKey(resp, 0) == nil
+	return resp.Succeeded || byAnotherTry, nil
+}

@@ -1,0 +1,99 @@
+package etcd
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/holdfast-go/holdfast/store"
+)
+
+const notesPerWrite = 64
+
+// noteLeases remembers the leases of the notes that are written. The notes of one wait share a lease, so keeping them costs
+// no write.
+type noteLeases struct {
+	mu    sync.Mutex
+	byKey map[string]clientv3.LeaseID
+}
+
+// take forgets notes, and returns their distinct leases: NoLease for those that have none.
+func (n *noteLeases) take(notes []store.WaitNote) (ids []clientv3.LeaseID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, note := range notes {
+		ids = append(ids, n.byKey[noteKey(note)])
+		delete(n.byKey, noteKey(note))
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+func (n *noteLeases) set(notes []store.WaitNote, id clientv3.LeaseID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, note := range notes {
+		n.byKey[noteKey(note)] = id
+	}
+}
+
+// NoteWaits implements [store.WaitRecorder].
+func (s *etcdStore) NoteWaits(ctx context.Context, notes []store.WaitNote, ttl time.Duration) error {
+	if len(notes) == 0 {
+		return nil
+	}
+	ids := s.notes.take(notes)
+	if len(ids) == 1 && ids[0] != clientv3.NoLease {
+		renewed := s.renewers.renew(ctx, ids)[0]
+		if renewed.err != nil || renewed.ttl >= seconds(ttl) {
+			s.notes.set(notes, ids[0])
+			return s.classify(renewed.err)
+		}
+	}
+	return s.classify(s.putNotes(ctx, notes, ttl))
+}
+
+func (s *etcdStore) putNotes(ctx context.Context, notes []store.WaitNote, ttl time.Duration) error {
+	l, err := s.grant(ctx, seconds(ttl))
+	if err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(notes, notesPerWrite) {
+		ops := make([]clientv3.Op, len(batch))
+		for i, note := range batch {
+			ops[i] = clientv3.OpPut(noteKey(note), note.Text, clientv3.WithLease(l.id))
+		}
+		_, err := retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+			return s.client.Txn(ctx).Then(ops...).Commit()
+		})
+		if err != nil {
+			s.revoke(l.id)
+			return err
+		}
+	}
+	s.notes.set(notes, l.id)
+	return nil
+}
+
+// ForgetWaits implements [store.WaitRecorder], in the background.
+func (s *etcdStore) ForgetWaits(_ context.Context, notes []store.WaitNote) error {
+	for _, id := range s.notes.take(notes) {
+		s.revoke(id)
+	}
+	return nil
+}
+
+// Notes implements [queue.Backend].
+func (b backend) Notes(ctx context.Context, key string) (texts []string, err error) {
+	resp, err := b.read(ctx, 0, clientv3.OpGet(notesOf(key), clientv3.WithPrefix()))
+	if err != nil {
+		return nil, b.classify(err)
+	}
+	for _, kv := range resp.Responses[0].GetResponseRange().GetKvs() {
+		texts = append(texts, string(kv.Value))
+	}
+	return texts, nil
+}
