@@ -140,7 +140,7 @@ func (l *Locker) ExtendDetached(ctx context.Context, key, holder string, ttl tim
 	if err := checkTTL(ttl); err != nil {
 		return err
 	}
-	return l.changeDetached(ctx, "ExtendDetached", key, holder, func(ctx context.Context, s contract.Detacher, lease Lease) error {
+	return l.changeDetached(ctx, "ExtendDetached", key, holder, holder, func(ctx context.Context, s contract.Detacher, lease Lease) error {
 		lease.TTL = ttl
 		return s.ExtendDetached(ctx, lease)
 	})
@@ -148,16 +148,17 @@ func (l *Locker) ExtendDetached(ctx context.Context, key, holder string, ttl tim
 
 // ReleaseDetached releases a detached lock, and hands it to the next waiter. Its arguments and errors are those of
 // [Locker.ExtendDetached], except that after ErrUnavailable the lock may have been released. A retry then returns ErrNotHeld.
+// After a failover it waits out the grace period: the new primary may have missed an Attach.
 func (l *Locker) ReleaseDetached(ctx context.Context, key, holder string) error {
-	return l.changeDetached(ctx, "ReleaseDetached", key, holder, func(ctx context.Context, s contract.Detacher, lease Lease) error {
+	return l.changeDetached(ctx, "ReleaseDetached", key, holder, "", func(ctx context.Context, s contract.Detacher, lease Lease) error {
 		defer l.turns.Wake(lease.Key)
 		return s.ReleaseDetached(ctx, lease)
 	})
 }
 
 // changeDetached looks up the owner value of holder's detached lock, and calls change with it. That value is unique, so a
-// command that arrives late cannot affect a later lock of the same holder.
-func (l *Locker) changeDetached(ctx context.Context, method, key, holder string, change func(context.Context, contract.Detacher, Lease) error) error {
+// command that arrives late cannot affect a later lock of the same holder. For expected, see [contract.Detacher.HolderOf].
+func (l *Locker) changeDetached(ctx context.Context, method, key, holder, expected string, change func(context.Context, contract.Detacher, Lease) error) error {
 	s, err := need[contract.Detacher](ctx, l, method)
 	if err != nil {
 		return err
@@ -178,7 +179,7 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder string,
 	defer l.group.Done()
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {
 		for {
-			found, err := s.HolderOf(ctx, full, holder)
+			found, err := s.HolderOf(ctx, full, expected)
 			if err != nil {
 				return err
 			}

@@ -214,6 +214,18 @@ func TestExtendDetachedWaitsUntilANewPrimaryHasCaughtUp(t *testing.T) {
 	})
 }
 
+func TestReleaseDetachedOnAPrimaryThatHasMissedAnAttach(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		a, b := e.process(), e.newcomer()
+		k, replica := reserveForAnn(t, b.Locker, "k"), e.lag()
+		k = attach(t.Context(), a.Locker, "k", k.Owner()).lock(t)
+		time.AfterFunc(time.Second, a.cutOff())
+		e.crashTo(replica)
+		require.ErrorIs(t, b.ReleaseDetached(t.Context(), "k", "ann"), ErrNotHeld)
+		staysHeld(t, defaultTTL, k)
+	})
+}
+
 func TestAttachedLockThatIsNeverPutBackOutlastsAFailover(t *testing.T) {
 	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
 		l := e.process().Locker

@@ -107,17 +107,25 @@ func (s *Store) releaseFormerValues(ctx context.Context, l store.Lease, changes 
 	return err
 }
 
-// repeatAttaches gives locks that were recently attached their values on a new primary. If it fails, so does their restoration.
-func (s *Store) repeatAttaches(ctx context.Context, leases []store.Lease) {
+// repeatAttaches gives locks that were recently attached their values on a new primary. It returns, by owner, the errors of
+// those for which that is still open.
+func (s *Store) repeatAttaches(ctx context.Context, leases []store.Lease) map[string]error {
 	var moves []failover.Write
 	for _, l := range leases {
 		if from := s.attachedFrom(l.Owner); from != "" {
 			moves = append(moves, failover.Write{Key: l.Key, From: from, Next: l.Owner})
 		}
 	}
-	if len(moves) > 0 {
-		s.moveAll(ctx, moves)
+	if len(moves) == 0 {
+		return nil
 	}
+	open := make(map[string]error)
+	for i, err := range s.moveAll(ctx, s.renewals, moves) {
+		if err != nil && !errors.Is(err, store.ErrLost) {
+			open[moves[i].Next] = err
+		}
+	}
+	return open
 }
 
 // UndoAttach implements [contract.Detacher].
@@ -185,17 +193,17 @@ func (s *Store) moveAndRemember(ctx context.Context, w failover.Write) error {
 
 // move makes one move. The results are those of Renew.
 func (s *Store) move(ctx context.Context, w failover.Write) error {
-	return s.moveAll(ctx, []failover.Write{w})[0]
+	return s.moveAll(ctx, s.ordinary, []failover.Write{w})[0]
 }
 
 // moveAll makes moves in their order, and returns the result of each.
-func (s *Store) moveAll(ctx context.Context, moves []failover.Write) []error {
+func (s *Store) moveAll(ctx context.Context, to wire.Sender, moves []failover.Write) []error {
 	runs, errs := make([]*invocation, len(moves)), make([]error, len(moves))
 	for i, w := range moves {
 		keys := append([]any{w.Key}, lastingKeys(w.Key)...)
 		runs[i] = &invocation{keys: len(keys), args: appendMoveArgs(keys, w)}
 	}
-	s.runEach(ctx, s.ordinary, moveScript, repeatable, runs)
+	s.runEach(ctx, to, moveScript, repeatable, runs)
 	for i, run := range runs {
 		if isSplit(run.Err) {
 			run.Value, run.Err = s.moveKeyByKey(ctx, moves[i])
@@ -247,7 +255,7 @@ func (s *Store) repeatMoves(ctx context.Context, writes []failover.Write, indexe
 	for j, i := range indexes {
 		moves[j] = writes[i]
 	}
-	for j, err := range s.moveAll(ctx, moves) {
+	for j, err := range s.moveAll(ctx, s.ordinary, moves) {
 		switch lost, isLost := errors.AsType[*store.LostError](err); {
 		case !isLost:
 			errs[indexes[j]] = err

@@ -1,6 +1,7 @@
 package redisstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,7 +86,7 @@ func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Re
 	for i, lock := range locks {
 		leases[i] = lock.Lease
 	}
-	s.repeatAttaches(ctx, leases)
+	unattached := s.repeatAttaches(ctx, leases)
 	s.runBatch(ctx, batch{
 		to:   s.renewals,
 		args: func(items []int) (*script.Script, int, []any) { return s.restoreArgs(runID, locks, items) },
@@ -98,6 +99,11 @@ func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Re
 			return shared && (reply == otherServer || errors.Is(errs[i], store.ErrLost)) // as for a renewal
 		},
 	}, s.renewalGroups(leases), first)
+	for i, lease := range leases {
+		if errors.Is(errs[i], store.ErrLost) { // it may only have its value from before the Attach
+			errs[i] = cmp.Or(unattached[lease.Owner], errs[i])
+		}
+	}
 	return errs
 }
 
