@@ -176,6 +176,9 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 	}
 	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.
 	request.doubtful = known != nil && !p.sameAs(known) && (conn.WasIdentified() || g.siblingLeadsTo(ctx, conn, p))
+	if latest := g.primary.Load(); !p.sameAs(latest) && latest.supersedes(p, conn) { // another connection has found it meanwhile
+		return errStray
+	}
 	if err := p.readRecord(ctx, conn, request); err != nil {
 		return err
 	}
