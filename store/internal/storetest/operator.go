@@ -63,7 +63,7 @@ func Outage(t *testing.T, open Open, fault func()) {
 	broken, err := open(holdfast.WithHolder("stuck")).ReleaseHolder(ctx, "stuck")
 	require.NoError(t, err)
 	require.Equal(t, 1, broken)
-	AwaitLoss(t, stuck)
+	require.NotEqual(t, holdfast.LostExpired, AwaitLoss(t, stuck).Reason)
 	require.NoError(t, <-next)
 }
 
@@ -80,7 +80,7 @@ func BreakOneOfSeveral(t *testing.T, open Open) {
 		})
 		require.ErrorIs(t, operator.Break(ctx, key, info.Waiters[0].Owner), holdfast.ErrNotHeld)
 		require.NoError(t, operator.Break(ctx, key, goes.Owner()))
-		AwaitLoss(t, goes)
+		require.NotEqual(t, holdfast.LostExpired, AwaitLoss(t, goes).Reason)
 
 		info, err := operator.Inspect(ctx, key)
 		require.NoError(t, err)
