@@ -100,9 +100,11 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	cfg := defaults()
 	cfg.holder, cfg.prefix, cfg.logger = l.config.holder, l.config.prefix, l.config.logger
 	cfg.ttl, cfg.wait, cfg.maxHold, cfg.internal = holderTTL, holderWait, Unlimited, true
+	if l.checkStore(&cfg, cfg.ttl) != nil { // a majority and ZooKeeper have a longest TTL
+		cfg.ttl = min(holderTTL, l.config.ttl)
+	}
 	if supports[store.SessionBound](l) {
-		cfg.ttl = min(holderTTL, l.config.ttl) // the session carries no longer one
-		_ = WithInspect().apply(&cfg)          // only labels can be refused
+		_ = WithInspect().apply(&cfg) // only labels can be refused
 		l.expireName(ctx, holderKey+holder)
 	}
 	if err := l.checkStore(&cfg, cfg.ttl); err != nil {
