@@ -227,3 +227,17 @@ func TestOneShardBehindAProxyFailsOver(t *testing.T) {
 		staysHeld(t, 2*defaultTTL, here, there)
 	})
 }
+
+func TestReleaseDetachedOutlastsAnOldSnapshot(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		l := e.process().Locker
+		hold(t, l, "other")
+		reserveForAnn(t, l, "k")
+		snapshot := e.lag()
+		require.NoError(t, l.ReleaseDetached(t.Context(), "k", "ann"))
+		time.Sleep(2 * time.Minute)
+		e.crashTo(snapshot)
+		time.Sleep(afterGrace)
+		require.NotContains(t, snapshot.Data(), "k")
+	})
+}

@@ -54,10 +54,12 @@ type Write struct {
 // neededUntil returns until when a server that restarts from a snapshot may have the lease which a write has changed at a moment.
 func (w Write) neededUntil(at clock.Instant) clock.Instant {
 	keep := w.Keep
-	switch w.Kind {
-	case RecordedTick:
+	switch {
+	case w.Kind == RecordedTick:
 		keep = 0
-	case Moved:
+	case w.deletesDetached(): // nothing reverses it, and its lease is not known
+		keep = maxSnapshotAge
+	case w.Kind == Moved:
 		keep = moveTime
 	}
 	return at.Add(min(keep, maxSnapshotAge))

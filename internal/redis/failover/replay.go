@@ -60,6 +60,7 @@ func sortByUrgency(writes []Write, held map[string]bool) []Write {
 			}
 		case w.isToken():
 			tokens[w.Key] = max(tokens[w.Key], w.Value)
+		case w.deletesDetached() && !held[w.Key]: // there may be those of an hour, so they go with the releases
 		case w.Kind == Moved:
 			moves = append(moves, w)
 		case !w.isPlainRelease():
@@ -73,7 +74,9 @@ func sortByUrgency(writes []Write, held map[string]bool) []Write {
 			delete(tokens, w.Key)
 		case w.isPlainRelease() && (held[w.Key] || kept[w.Key]) && len(inTheWay) < 4*batchSize:
 			inTheWay = append(inTheWay, w)
-		case w.isPlainRelease():
+		case w.deletesDetached() && !held[w.Key] && kept[w.Key]:
+			inTheWay = append(inTheWay, w)
+		case w.isPlainRelease(), w.deletesDetached() && !held[w.Key]:
 			rest = append(rest, w)
 		}
 	}
@@ -102,6 +105,8 @@ func mergeMoves(moves []Write) (merged []Write) {
 	}
 	return merged
 }
+
+func (w Write) deletesDetached() bool { return w.Kind == Moved && w.From != "" && w.Next == "" }
 
 func (w Write) isToken() bool { return w.Kind == DrewToken || w.Kind == DrewExpiring }
 

@@ -53,8 +53,9 @@ func (t *Tracker) CatchUp(ctx context.Context, changes uint32) error {
 		<-t.catchingUp
 	case <-ctx.Done():
 	}
-	now := clock.Now()
-	replaced := t.changes.Load() != changes && now >= g.primary.Load().graceLastsUntil
+	now, p, found := clock.Now(), g.primary.Load(), t.changes.Load()-changes
+	noGrantYet := found == 1 && p.isDirectSuccessor && now < p.graceLastsUntil
+	replaced := found > 0 && !noGrantYet
 	if replaced || g.deposed.open.Load() || t.Overdue(now) {
 		return errFormerPrimary
 	}
