@@ -84,9 +84,11 @@ func (a *acquisition) waitForLock() (err error) {
 			outage.lastFailure = clock.Early()
 			l.warnOfSilence(a.k.config, key, outage.since, a.lastSeen.Failure)
 		} else if kind == noQueue && a.othersQueue() {
-			p.Leave()
-			kind = handOverQueue
-			p = a.joinQueue(kind, held)
+			queued := a.joinQueue(handOverQueue, held)
+			if queued != nil {
+				p.Leave()
+				p, kind = queued, handOverQueue
+			}
 		}
 	}
 	prober.Stop(err)

@@ -126,6 +126,9 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	key := w.Key
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if l := q.byKey[key]; l != nil && w.MaxWaiters > 0 && len(l.waiters) >= w.MaxWaiters {
+		return nil // the instances may admit two that come at once
+	}
 	if len(q.byOwner) == 0 {
 		q.stop = q.s.subscribe(q.channel, q.receive)
 	}

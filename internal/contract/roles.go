@@ -64,6 +64,7 @@ type Queue interface {
 
 	// Join begins a wait for a key that has a queue. Nothing is sent until Call. Leave must follow, and unless the lock was
 	// granted, a Release for the owner. A [store.SelfCleaner] needs no such Release.
+	// It may return nil if the waiters of this process alone fill the queue.
 	Join(w Waiter) QueuePlace
 
 	// Recheck makes the waiters for key ask now, because the message of a hand-over may have been lost.

@@ -57,6 +57,7 @@ func TestReleasesShareKeys(t *testing.T) {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
+						t.Parallel()
 						var sockets []string
 						for range servers {
 							sockets = append(sockets, serve(t))
