@@ -67,12 +67,16 @@ func (g *guard) checkIfOverdue(caller context.Context) {
 	if !g.t.Overdue(began) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(caller, catchUpLimit)
+	limit := catchUpLimit
+	if g.watch.hadAllReplicasSince(began.Add(-troubleEvery)) { // a dial that hangs, as at a dead Sentinel, is then no sign of a successor
+		limit /= 2
+	}
+	ctx, cancel := context.WithTimeout(caller, limit)
 	defer cancel()
 	_ = g.checkOpenConnBriefly() // which shows a change behind a proxy; a new connection follows either way
 	g.checkNewConn(ctx)
 	if caller.Err() == nil && !g.watch.replicaHasLeft() {
-		g.trust(min(clock.Now(), began.Add(catchUpLimit))) // not later, if the process was paused again
+		g.trust(min(clock.Now(), began.Add(limit))) // not later, if the process was paused again
 	}
 }
 

@@ -128,6 +128,13 @@ func (w *watch) replicaHasLeft() bool {
 	return w.replicaLeftAt != 0 && clock.Now().Sub(w.replicaLeftAt) < demotionTime
 }
 
+// hadAllReplicasSince reports whether the known primary has shown after t that it has replicas, and lacks none.
+func (w *watch) hadAllReplicasSince(t clock.Instant) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.confirmedAt > t && w.replicas > 0 && !w.lacksReplica
+}
+
 func (w *watch) isSuspect() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
