@@ -224,7 +224,9 @@ func compareWithClient(t *testing.T, client redis.UniversalClient, prefix string
 			return left > longTTL.Milliseconds()/2
 		})
 		if first.Guarantees().Fair {
-			redistest.Eventually(t, time.Minute, "a waiter", func() bool { return client.Exists(ctx, "{"+prefix+key+"}:queue").Val() == 1 })
+			redistest.Eventually(t, time.Minute, "a waiter", func() bool {
+				return client.Exists(ctx, "{"+prefix+key+"}:queue", "{"+prefix+key+"}:entries").Val() == 1 // the second on a majority
+			})
 		}
 		require.NoError(t, lock.Release())
 		require.NoError(t, <-handedOver)
