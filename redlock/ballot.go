@@ -200,7 +200,9 @@ func (b *ballot) blameContention(q *QuorumError, lastSeen *holdfast.HeldError) {
 }
 
 // passingFaults counts the instances that work, and may vote in the next round.
-func (b *ballot) passingFaults() int { return b.matching(errLeftFree) + b.matching(errToken) }
+func (b *ballot) passingFaults() int {
+	return b.matching(errLeftFree) + b.matching(errToken) + b.matching(errOwn)
+}
 
 // replies counts the instances that work.
 func (b *ballot) replies() int { return b.count.Yes + b.count.No + b.passingFaults() }

@@ -19,7 +19,8 @@ const firstSweep = 1024
 type hold struct {
 	s *quorumStore
 	lockArgs
-	won atomic.Bool // a quorum had agreed, or it is not known
+	won   atomic.Bool // a quorum had agreed, or it is not known
+	stray bool        // it only cleans up one instance; see dropStray
 
 	mu        sync.Mutex
 	instances []instanceState

@@ -41,10 +41,11 @@ type lines struct {
 
 // line is the waiters of this process for one key. Only the first polls, which keeps the entries of all alive.
 type line struct {
-	waiters  []*waiter     // in the order of the instances
-	stops    []func()      // of subscriptions
-	polledAt clock.Instant // when the latest attempt of a first waiter has failed
-	lastSeen contract.LastSeen
+	waiters     []*waiter     // in the order of the instances
+	stops       []func()      // of subscriptions
+	polledAt    clock.Instant // when the latest attempt of a first waiter has failed
+	refreshedAt clock.Instant // when the latest round of any waiter was sent that a quorum has answered
+	lastSeen    contract.LastSeen
 }
 
 func newLines(s *quorumStore) *lines {
@@ -149,6 +150,9 @@ func (q *lines) remove(w *waiter) {
 		return
 	}
 	l := w.line
+	if l.waiters[0] == w && w.round != nil && w.round.taken { // the queue moves, so any round serves as a heartbeat
+		l.polledAt = max(l.polledAt, l.refreshedAt)
+	}
 	l.remove(w)
 	delete(q.byOwner, w.Owner)
 	if len(l.waiters) == 0 {
@@ -226,10 +230,14 @@ func (q *lines) hearsVotes() bool {
 // other waiters of the process would keep it alive. q.mu is held.
 func (q *lines) dropStray(i int, key, value string) {
 	owner, ok := quorum.WaiterOf(value)
-	if !ok || q.byOwner[owner] != nil || !keyspace.HasCompanions(key) || q.s.lookUp(key, value) != nil {
+	if !ok || q.byOwner[owner] != nil || !keyspace.HasCompanions(key) {
+		return
+	}
+	known := q.s.lookUp(key, value)
+	if known != nil && !known.stray {
 		return
 	}
 	h := q.s.newHold(key, value, 0)
-	h.instances[i].Touched = true
+	h.stray, h.instances[i].Touched = true, true
 	h.release(0, byQuorum)
 }

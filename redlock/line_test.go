@@ -152,6 +152,7 @@ func TestStrayEntryIsDropped(t *testing.T) {
 			s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
 				[]string{"a/b.001", "30000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", "0", "0"})
 		}
+		x.proxies.slow(2 * time.Millisecond) // so all votes arrive before the first is given back
 		last, start := queueUp(t, []*holdfast.Locker{l}), time.Now()
 		require.NoError(t, k.Release())
 		first()
@@ -192,6 +193,27 @@ func TestHandOverCostsOneCommand(t *testing.T) {
 				x.clean(time.Second)
 			})
 		}
+	}
+}
+
+// A second round is needed only if the instances have drawn different tickets.
+func TestJoiningCostsOneRound(t *testing.T) {
+	for offset, rounds := range map[time.Duration]int{0: 1, 5 * time.Minute: 2} {
+		virtualCase(t, offset, 3, func(t *testing.T, x *fleet) {
+			x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: offset + time.Millisecond})
+			x.proxies[:1].slow(30 * time.Millisecond)
+			l, k := x.warm(x.locker()), x.hold(x.direct(), "k")
+			first := startWaiter(t, l, "k")
+			time.Sleep(time.Second)
+			second := startWaiter(t, l, "k")
+			time.Sleep(100 * time.Millisecond)
+			q := storeOf(l).lines
+			q.mu.Lock()
+			assert.Equal(t, rounds, q.byKey["k"].waiters[1].round.number)
+			q.mu.Unlock()
+			require.NoError(t, k.Release())
+			handOver(t, <-first, second)
+		})
 	}
 }
 

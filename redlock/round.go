@@ -3,6 +3,7 @@ package redlock
 import (
 	"errors"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -82,17 +83,18 @@ type round struct {
 	instances  []standing
 	finished   bool  // the waiter has read the ballot
 	drawn      int64 // the greatest ticket in the replies
+	disagreed  bool  // the instances have drawn different tickets
 	full       int   // instances whose queue has no room
 	refusals   quorum.Refusals
-	pause      quorum.Pause
 	giveBackAt clock.Instant // when the next round gives back what is no majority; 0: there is nothing
 }
 
 // standing is what a round has got from one instance.
 type standing struct {
-	turn   bool   // the waiter is the first there
-	vote   bool   // and has its vote
-	holder string // the value that was in the way
+	turn   bool         // the waiter is the first there
+	vote   bool         // and has its vote
+	holder string       // the value that was in the way
+	pause  quorum.Pause // that the instance asks of the release
 }
 
 // startRound ends the waiter's latest round, and sends the next.
@@ -126,6 +128,7 @@ func (w *waiter) startRound() *round {
 	r.inherit(last)
 	w.round, w.urgent = r, false
 	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
+	proposal := time.Now().UnixMicro() // of a ticket
 	for i, n := range s.nodes {
 		// A vote beside a holder's majority is of no use, and would keep the holder from restoring its lock there.
 		spare := 0
@@ -133,7 +136,7 @@ func (w *waiter) startRound() *round {
 			spare = 1
 		}
 		stand := r.h.request(opStand, ttl, r)
-		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare}}
+		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare, proposal}}
 		n.enqueue(stand)
 	}
 	return r
@@ -197,11 +200,22 @@ func (r *round) onQuorum(has func(standing) bool) bool {
 // hasTurn reports whether the waiter is the first on a quorum, with or without votes.
 func (r *round) hasTurn() bool { return r.onQuorum(func(s standing) bool { return s.turn }) }
 
+// pause returns the longest pause that most of the votes ask for. A single instance may lag, and never see the key idle.
+func (r *round) pause() quorum.Pause {
+	var asked []quorum.Pause
+	for _, state := range r.instances {
+		if state.vote {
+			asked = append(asked, state.pause)
+		}
+	}
+	slices.Sort(asked)
+	return asked[len(asked)/2]
+}
+
 // count takes in that it is the waiter's turn on instance i; lines.mu is held.
 func (r *round) count(i int, n quorum.Notice) {
 	w := r.w
-	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote}
-	r.pause = max(r.pause, n.Pause)
+	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote, pause: n.Pause}
 	r.refusals.Low(n.Counter)
 	if r.giveBackAt == 0 && !w.asksItself() {
 		patience := 2 * max(minSplitPause, w.q.s.roundTrips(1, 1))
@@ -235,7 +249,7 @@ func (r *round) answered(i int, reply *request) {
 
 // vote reads the reply of instance i; lines.mu is held.
 func (r *round) vote(i int, reply standReply) answer {
-	r.drawn = max(r.drawn, reply.ticket)
+	r.noteTicket(reply.ticket)
 	switch seen := reply.seen; reply.code {
 	case standVote:
 		r.count(i, quorum.Notice{Vote: true, Pause: reply.pause})
@@ -274,6 +288,18 @@ func (r *round) vote(i int, reply standReply) answer {
 		held.Taken, held.Limit = before.Taken, before.Limit
 	}
 	return answer{vote: quorum.No, err: held, value: holder}
+}
+
+// noteTicket records the ticket in a reply, or 0 for none; lines.mu is held.
+func (r *round) noteTicket(ticket int64) {
+	if ticket == 0 {
+		return
+	}
+	r.disagreed = r.disagreed || (r.drawn != 0 && ticket != r.drawn)
+	r.drawn = max(r.drawn, ticket)
+	if r.w.ticket != 0 && ticket != r.w.ticket { // the reply has come after those of a quorum
+		r.w.hurry()
+	}
 }
 
 // repairEntries acts on what instance i has said of the other entries of this process; lines.mu is held.

@@ -147,7 +147,7 @@ func (w *waiter) take(r *round) holdfast.Grant {
 	r.taken, w.urgent = true, false
 	h.mu.Lock()
 	h.lasts(w.TTL)
-	h.pause = r.pause
+	h.pause = r.pause()
 	for i, state := range r.instances {
 		h.instances[i].refused = h.instances[i].refused && !state.vote
 	}
@@ -258,6 +258,7 @@ func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
 		return holdfast.Grant{}, held
 	}
 	if w.placed {
+		w.line.refreshedAt = max(w.line.refreshedAt, r.sent)
 		w.adoptTicket(r)
 	}
 	if r.won.Load() {
@@ -280,7 +281,7 @@ func (w *waiter) adoptTicket(r *round) {
 	if w.ticket == 0 && r.drawn > 0 {
 		w.ticket = r.drawn
 		w.line.sortIn(w)
-		w.urgent = true // the next round gives all instances the same
+		w.urgent = w.urgent || r.disagreed || r.full > 0 || w.asksItself() // the next round gives all instances the same
 	}
 	if w.line.waiters[0] != w {
 		return

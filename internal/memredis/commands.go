@@ -96,7 +96,11 @@ func (s *Server) do(name string, args ...string) any {
 	case "PUBLISH":
 		return s.publish(args[0], args[1])
 	case "PUBSUB":
-		return []any{args[1], s.listening(args[1])}
+		var counts []any
+		for _, channel := range args[1:] {
+			counts = append(counts, channel, s.listening(channel))
+		}
+		return counts
 	case "DBSIZE":
 		return int64(len(s.live()))
 	case "FLUSHALL", "FLUSHDB":

@@ -14,6 +14,9 @@ local VOTE, NO_VOTE = 1, -1
 local clock = redis.call('TIME')
 local micros = clock[1] * 1000000 + clock[2]
 local now = math.floor(micros / 1000)
+local waiters, runStart = redis.pcall('ZCARD', Q), redis.pcall('HGET', W, '')
+local refused = type(waiters) == 'table' or type(runStart) == 'table'
+runStart = not refused and tonumber(runStart or '')
 
 local function digits(n) return string.format('%.0f', n) end
 local function roundOf(value) -- the owner and the round in the value of a waiter
@@ -34,14 +37,12 @@ local function processOf(channel)
 end
 local function remove(owner, entry)
   redis.call('ZREM', Q, owner)
+  if not entry then return redis.call('HDEL', W, owner) end
+  local deadline, entries = entry.deadline, entry.entries
+  if not deadline then deadline, entries = processOf(entry.channel) end
+  if entries <= 1 then return redis.call('HDEL', W, owner, entry.channel) end
   redis.call('HDEL', W, owner)
-  if not entry then return end
-  local deadline, entries = processOf(entry.channel)
-  if entries > 1 then
-    redis.call('HSET', W, entry.channel, digits(deadline) .. ' ' .. (entries - 1))
-  else
-    redis.call('HDEL', W, entry.channel)
-  end
+  redis.call('HSET', W, entry.channel, digits(deadline) .. ' ' .. (entries - 1))
 end
 local function purge(from, to) -- drops the dead waiters between two ranks
   for _, owner in ipairs(redis.call('ZRANGE', Q, from, to)) do
@@ -51,22 +52,23 @@ local function purge(from, to) -- drops the dead waiters between two ranks
 end
 local function first() -- the entry of the first live waiter; dead ones before it are dropped
   for _ = 1, MAX_DROPS do
-    local owner = redis.call('ZRANGE', Q, 0, 0)[1]
+    local owner = redis.call('ZRANGE', Q, '0', '0')[1]
     if not owner then return nil end
     local entry = entryOf(owner)
-    if entry then entry.deadline = processOf(entry.channel) end
+    if entry then entry.deadline, entry.entries = processOf(entry.channel) end
     if entry and entry.deadline >= now then return entry end
     remove(owner, entry)
   end
 end
 local function listeners(channel) return redis.pcall('PUBSUB', 'NUMSUB', channel)[2] or 0 end
-local function runStart() return tonumber(redis.call('HGET', W, '') or '') end
 
 -- pauseAfter tells the next holder which pause its release owes to those outside the queue: 2 a long one, for any that
 -- poll; 1 a short one, for some that listen for releases; 0 none.
 local function pauseAfter(run)
   if run >= LONG_RUN then return 2 end
-  return run >= SHORT_RUN and listeners('holdfast:free:' .. K) > listeners('holdfast:queued:' .. K) and 1 or 0
+  if run < SHORT_RUN then return 0 end
+  local counts = redis.pcall('PUBSUB', 'NUMSUB', 'holdfast:free:' .. K, 'holdfast:queued:' .. K)
+  return (counts[2] or 0) > (counts[4] or 0) and 1 or 0
 end
 
 -- give sets the free lock to the value of an entry. That is a vote only with the full lease, and a token that is new here.
@@ -91,11 +93,10 @@ local function advance(free, caller)
   if not entry then return nil end
   local got, counter, pause = VOTE, 0, 0
   if entry.ttl > 0 then
-    local start = free and runStart()
-    if not free or (start and start > now) or VETTED < entry.vetted then return entry end
-    if not start and entry.owner ~= caller then redis.call('HSET', W, '', digits(now)) end
+    if not free or (runStart and runStart > now) or VETTED < entry.vetted then return entry end
+    if not runStart and entry.owner ~= caller then redis.call('HSET', W, '', digits(now)) end
     got, counter = give(entry, entry.owner == caller or (entry.deadline - now >= WINDOW / 2 and listeners(entry.channel) > 0))
-    pause = pauseAfter(now - (start or now))
+    pause = pauseAfter(now - (runStart or now))
   end
   if entry.owner ~= caller and (entry.ttl > 0 or not caller) then notify(entry, got, counter, pause) end
   return entry, got, counter, pause

@@ -23,6 +23,6 @@ if ARGV[3] ~= '0' then
   return 1
 end
 redis.call('DEL', KEYS[1])
-local heard = redis.pcall('PUBSUB', 'NUMSUB', ARGV[2])[2]
+local heard = ARGV[2] ~= '' and redis.pcall('PUBSUB', 'NUMSUB', ARGV[2])[2]
 if heard and heard ~= 0 then redis.pcall('PUBLISH', ARGV[2], ARGV[2]) end
 return 1

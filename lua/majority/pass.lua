@@ -3,10 +3,11 @@
 -- ARGV[1] value; ARGV[2] channel of those who listen for releases; ARGV[3], ARGV[4] and ARGV[5] as in giveup.lua
 -- ARGV[6] ms for which the lock stays free for those outside the queue, or '0', or absent
 -- Returns what step does, but 2 in place of 1 if somebody waits.
-if type(redis.pcall('ZCARD', Q)) == 'table' or type(redis.pcall('HGET', W, '')) == 'table' then return step(stepKeys, ARGV) end
+if refused then return step(stepKeys, ARGV) end
 local reply = step(stepKeys, {ARGV[1], ARGV[3] == '0' and '' or ARGV[2], ARGV[3], ARGV[4], ARGV[5]})
 if type(reply) == 'table' then return reply end
-local value = read(K)
+local deleted = reply == 1 and ARGV[3] == '0'
+local value = not deleted and read(K)
 local owner, round = roundOf(ARGV[1])
 if owner then
   local own, holder, heldRound = entryOf(owner), roundOf(value)
@@ -17,7 +18,10 @@ if owner then
   end
 end
 local pauses = reply == 1 and not value and (ARGV[6] or '0') ~= '0' and redis.call('ZCARD', Q) > 0
-if pauses then redis.call('HSET', W, '', digits(now + ARGV[6])) end
+if pauses then
+  runStart = now + ARGV[6]
+  redis.call('HSET', W, '', digits(runStart))
+end
 local entry, got = advance(not value)
 if not entry and not value and redis.call('ZCARD', Q) == 0 then redis.call('DEL', W) end
 local handed = got and entry.ttl > 0

@@ -4,14 +4,15 @@
 -- ARGV[1] value; ARGV[2] TTL in ms, or '0'; ARGV[3] token, or '0'; ARGV[4] how far that may be ahead of TIME, in us
 -- ARGV[5] ticket, or '0' to draw one; ARGV[6] ms waited; ARGV[7] most waiters, or '0'; ARGV[8] channel; ARGV[9] 'limit holds'
 -- ARGV[10] the number of this instance; ARGV[11] '1' leaves a free lock to a holder that will restore it here
+-- ARGV[12] the ticket that the waiter proposes: its time in us. It is ignored if that is far from TIME.
 -- Returns {code, holder's value, ms left, ticket, counter or TIME, pause, 1 if the process was unknown, value of the first
 --         entry if it is this process's}. Codes: 1 vote; 0 queued; -1 token too low; -2 too far ahead; 2 this round has
 --         run, or a later one; 3 the queue is full; 4 left free; 5 the user may not use a queue.
+local MAX_SKEW, QUEUE_TTL = 100000, '3000'
 local value = read(K)
 if type(value) == 'table' then return value end
-local waiters = redis.pcall('ZCARD', Q)
 if type(waiters) == 'table' and string.find(waiters.err, 'WRONGTYPE', 1, true) then return waiters end
-if type(waiters) == 'table' or type(redis.pcall('HGET', W, '')) == 'table' then return {5, ''} end
+if refused then return {5, ''} end
 
 local owner, round = roundOf(ARGV[1])
 local holder, heldRound = roundOf(value)
@@ -38,14 +39,16 @@ if ticket == '0' then
   if most > 0 and not old and holder ~= owner and redis.call('ZCARD', Q) >= most then
     return {3, value or '', value and redis.call('PTTL', K) or 0}
   end
-  ticket = digits(math.max((redis.call('ZRANGE', Q, -1, -1, 'WITHSCORES')[2] or 0) + 1, micros))
+  local last = waiters > 0 and redis.call('ZRANGE', Q, '-1', '-1', 'WITHSCORES')[2] or 0
+  local proposed = tonumber(ARGV[12] or 0)
+  ticket = digits(math.max(last + 1, math.abs(proposed - micros) <= MAX_SKEW and proposed or micros))
 end
 local deadline, entries = processOf(ARGV[8])
 redis.call('ZADD', Q, ticket, owner)
-redis.call('PEXPIRE', Q, WINDOW * 1.5)
+redis.call('PEXPIRE', Q, QUEUE_TTL)
 redis.call('HSET', W, ARGV[8], digits(now + WINDOW) .. ' ' .. (old and entries or entries + 1), owner, table.concat({
   round, ticket, digits(now - ARGV[6]), digits(VETTED), digits(token), ARGV[10], ARGV[2], ARGV[8], ARGV[9], ARGV[1]}, ' '))
-redis.call('PEXPIRE', W, WINDOW * 1.5)
+redis.call('PEXPIRE', W, QUEUE_TTL)
 if round % 4 == 0 and waiters > 1 and deadline >= now then purge(2 * round % waiters, 2 * round % waiters + 7) end -- all, in turn
 if holder == owner then
   redis.call('DEL', K)
@@ -74,7 +77,7 @@ if called or (got and entry.owner == owner) then
   return {got == VOTE and 1 or refusal, '', 0, ticket, digits(math.max(counter, bound)), pause, unknown}
 end
 value = value or read(K)
-local left = value and redis.call('PTTL', K) or math.max((runStart() or 0) - now, 0)
+local left = value and redis.call('PTTL', K) or math.max((runStart or 0) - now, 0)
 if not entry and not value then left = 1 end -- more dead waiters are to be dropped
 local own = entry and entry.channel == ARGV[8] and entry.value or ''
 return {spared and 4 or 0, string.sub(value or '', 1, 256), left, ticket, '0', 0, unknown, own}
