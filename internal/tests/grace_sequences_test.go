@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -201,7 +202,7 @@ func TestReleaseOutlastsAnOldSnapshot(t *testing.T) {
 
 // A proxy runs each script on the shard of its first key, and asks the first shard for INFO. That one fails over.
 func TestOneShardBehindAProxyFailsOver(t *testing.T) {
-	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+	scene := func(t *testing.T, e *endpoint) {
 		proxy, other := e.server(), e.startPrimary()
 		var first atomic.Pointer[memredis.Server]
 		first.Store(e.startPrimary())
@@ -224,7 +225,16 @@ func TestOneShardBehindAProxyFailsOver(t *testing.T) {
 		next := e.start()
 		next.Succeed(first.Load())
 		first.Store(next)
+		time.Sleep(2 * afterGrace)
+		require.NoError(t, holder.Do(t.Context(), "there too", func(context.Context) error { return nil }, WithWait(time.Second)))
 		staysHeld(t, 2*defaultTTL, here, there)
+	}
+	ownConnectionsBubble(t, scene)
+	t.Run("wrapped", func(t *testing.T) {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			e.adapt = func(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} }
+			scene(t, e)
+		})
 	})
 }
 

@@ -226,7 +226,7 @@ func (g *guard) loseUnreplicated() {
 	}
 	for _, lock := range locks {
 		h, live := lock.Holding()
-		if !live || isReplicated(h, h.Since, replicatedAt, now.Add(2*refusedEvery)) || !t.isOn(g.link, h.Key) {
+		if !live || isReplicated(h, h.Since, replicatedAt, now.Add(2*refusedEvery)) || !t.isOn(h.Key, g.link) {
 			continue
 		}
 		g.setGap(GapClientLags, true)

@@ -38,6 +38,7 @@ type guard struct {
 	unidentified atomic.Pointer[unidentified]        // nil: the server identifies itself, as far as is known
 	infoFailures atomic.Int32                        // connections in a row that have broken at INFO
 	spreads      atomic.Int32                        // identifications in a row whose commands have reached several servers
+	hasShards    atomic.Bool                         // the address is that of a proxy which spreads keys, see [guard.findShards]
 	gaps         sync.Map                            // the Gaps that the server has
 	trustedAt    atomic.Int64                        // a clock.Instant, see [guard.trust]
 	watch        watch

@@ -26,6 +26,7 @@ const recordTTL = 40 * 24 * time.Hour
 
 var (
 	primaryScript = script.New(lua.Primary)
+	restoreScript = script.New(lua.Restore)
 	stampScript   = script.New(lua.Stamp)
 
 	errUnidentified = errors.New("the server does not identify itself")

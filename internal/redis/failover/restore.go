@@ -21,6 +21,9 @@ import (
 // restoreLimit is how long after the grace a server that does not reply is still asked. Then renewals take over.
 const restoreLimit = 5 * time.Second
 
+// firstPoolLimit bounds the first attempt through a wrapper, whose pool may hand out a dead connection. Later ones get longer.
+const firstPoolLimit = 400 * time.Millisecond
+
 // ErrOtherServer is the result of [Store.Restore] on a server that it was not meant for.
 var ErrOtherServer = errors.New("the reply is not from the new primary")
 
@@ -42,10 +45,11 @@ type Restoring struct {
 
 // restoration is the work for one new primary.
 type restoration struct {
-	t        *Tracker
-	primary  *primary
-	previous record // of the Locker's former primary
-	link     wire.Link
+	t          *Tracker
+	primary    *primary
+	previous   record // of the Locker's former primary
+	link       wire.Link
+	formerLink wire.Link // on a Cluster, that of the member which it has replaced; else link
 
 	ctx    context.Context // canceled when the restoration on a later primary takes over
 	cancel context.CancelFunc
@@ -88,8 +92,13 @@ func (r *restoration) mayPutBack(h contract.Holding) bool {
 // beginRestoration starts to restore the Locker's locks, and to repeat its recent writes; mu is held.
 func (t *Tracker) beginRestoration(p, former *primary, previous record, l wire.Link) {
 	r := &restoration{
-		t: t, primary: p, previous: previous, link: l, locks: make(map[string]lockState),
+		t: t, primary: p, previous: previous, link: l, formerLink: l, locks: make(map[string]lockState),
 		report: contract.PrimaryChange{Server: p.addr, Grace: p.graceLeft},
+	}
+	for _, g := range t.guards {
+		if g.primary.Load().sameAs(former) {
+			r.formerLink = g.link
+		}
 	}
 	r.ctx, r.cancel = context.WithCancel(t.ctx)
 	t.changes.Add(1)
@@ -149,6 +158,10 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 	t := r.t
 	ctx, cancel := context.WithTimeout(r.ctx, end.Sub(clock.Now()))
 	defer cancel()
+	limit := end.Sub(clock.Now())
+	if t.traits.Kind == wire.Wrapper {
+		limit = firstPoolLimit
+	}
 	for first := true; len(pending) > 0 && ctx.Err() == nil; {
 		var again []Restoring
 		var writes []Write
@@ -157,7 +170,12 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 				again = append(again, locks...)
 				continue
 			}
-			unsettled, kept := r.attempt(ctx, locks, first)
+			limited, cancel := context.WithTimeout(ctx, limit)
+			unsettled, kept := r.attempt(limited, locks, first)
+			if limited.Err() != nil {
+				limit += limit / 2
+			}
+			cancel()
 			again, writes, first = append(again, unsettled...), append(writes, kept...), false
 		}
 		if len(writes) > 0 {
@@ -177,7 +195,7 @@ func (r *restoration) loseUnlessSaved(pending []Restoring) []Restoring {
 		return pending
 	}
 	return slices.DeleteFunc(pending, func(c Restoring) bool {
-		if r.isSaved(c.Holding, max(r.primary.graceOverAt, clock.Now())) || !r.t.isOn(r.link, c.Key) {
+		if r.isSaved(c.Holding, max(r.primary.graceOverAt, clock.Now())) || !r.t.isOn(c.Key, r.link, r.formerLink) {
 			return false
 		}
 		r.lose(c, &store.LostError{Reason: store.LostExpired, Err: errNotInTime})
@@ -185,13 +203,13 @@ func (r *restoration) loseUnlessSaved(pending []Restoring) []Restoring {
 	})
 }
 
-// isOn reports whether key belongs to the server of a Link.
-func (t *Tracker) isOn(l wire.Link, key string) bool {
+// isOn reports whether key belongs to the server of one of the Links, by a layout that may be out of date.
+func (t *Tracker) isOn(key string, links ...wire.Link) bool {
 	if t.hasOnePrimary() {
 		return true
 	}
 	owner, _ := t.router.ServerOf(t.ctx, key)
-	return owner == l
+	return slices.Contains(links, owner)
 }
 
 func (r *restoration) lose(c Restoring, lost *store.LostError) {
@@ -258,8 +276,10 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 		}
 		all = append(all, c)
 	}
-	hasOtherShards := sync.OnceValue(func() bool { return r.hasOtherShards(ctx) })
-	for i, err := range r.t.store.Restore(ctx, p.runID, all, first) {
+	results := r.t.store.Restore(ctx, p.runID, all, first)
+	elsewhere := slices.Index(results, ErrOtherServer)
+	hasOtherShards := elsewhere >= 0 && r.hasOtherShards(ctx, all[elsewhere].Key)
+	for i, err := range results {
 		c := all[i]
 		lost, isLost := errors.AsType[*store.LostError](err)
 		mayWait := c.PutBackUntil != 0 && clock.Now().Add(2*retryPause) < p.graceLastsUntil
@@ -276,7 +296,7 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 				lost.Err = errNoGrace
 			}
 			r.lose(c, lost)
-		case errors.Is(err, ErrOtherServer) && hasOtherShards():
+		case errors.Is(err, ErrOtherServer) && hasOtherShards:
 			r.settle(c.Owner, lockUnknown)
 		default:
 			if !isLost && refusal.MayHaveRun(err) {
@@ -290,10 +310,13 @@ func (r *restoration) attempt(ctx context.Context, locks []Restoring, first bool
 
 // hasOtherShards reports whether a script that has run on another server was meant to: in a Cluster or Ring, or behind a proxy
 // that spreads keys. Otherwise the primary has changed again, or a pool has a connection to the former one.
-func (r *restoration) hasOtherShards(ctx context.Context) bool {
+func (r *restoration) hasOtherShards(ctx context.Context, key string) bool {
 	t := r.t
 	if !t.hasOnePrimary() {
 		return true
+	}
+	if t.poolMayStray() {
+		return t.only.Load().findShards(ctx, key)
 	}
 	usesPool := t.traits.Kind == wire.Wrapper || t.traits.NoConns
 	return !usesPool && r.link.Check(ctx, false) == nil && r.ctx.Err() == nil

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -107,7 +109,7 @@ func (t *Tracker) poolMayBeMixed() bool {
 		return false
 	}
 	g := t.only.Load()
-	return g.watch.isSuspect() && !g.isUnidentified(clock.Now())
+	return g.watch.isSuspect() && !g.hasShards.Load() && !g.isUnidentified(clock.Now())
 }
 
 // ConfirmRelease returns result, that of releasing l, unless the known primary may still have the lock.
@@ -117,7 +119,7 @@ func (t *Tracker) ConfirmRelease(ctx context.Context, l store.Lease, result erro
 	}
 	l.TTL = time.Millisecond // which only asks
 	err := t.ConfirmLease(ctx, l, result)
-	if errors.Is(err, store.ErrLost) {
+	if errors.Is(err, store.ErrLost) || t.only.Load().hasShards.Load() {
 		return result
 	}
 	return cmp.Or(err, errFormerPrimary)
@@ -148,13 +150,38 @@ func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, resul
 	ctx, cancel := context.WithTimeout(ctx, callLimit)
 	defer cancel()
 	g := t.only.Load()
-	for j, err := range t.store.Restore(ctx, g.primary.Load().runID, locks, false) {
-		if errors.Is(err, ErrOtherServer) {
-			g.setGap(GapClientLags, true)
+	confirmations := t.store.Restore(ctx, g.primary.Load().runID, locks, false)
+	elsewhere := slices.Index(confirmations, ErrOtherServer)
+	if elsewhere >= 0 {
+		g.setGap(GapClientLags, true)
+		hasShards := g.findShards(ctx, locks[elsewhere].Key)
+		if hasShards { // so nothing can be confirmed
+			return
 		}
+	}
+	for j, err := range confirmations {
 		if err != nil && !errors.Is(err, store.ErrLost) {
 			err = fmt.Errorf("%w: %v", errFormerPrimary, err) //nolint:errorlint // not the command's own
 		}
 		results[asked[j]] = err
 	}
+}
+
+// findShards reports whether a proxy spreads the keys over servers: a script for key runs on another server than INFO, on
+// one new connection.
+func (g *guard) findShards(ctx context.Context, key string) bool {
+	const otherServer = 3
+	if g.hasShards.Load() {
+		return true
+	}
+	p, info := g.primary.Load(), wire.New("info", "replication")
+	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error { // an error shows no shards
+		replies := conn.SendAll(ctx, []wire.Command{info, restoreScript.Command(true, 1, key, p.runID, "-", 1, 0), info})
+		sameServer := isNew && primaryID(replies[0]) == p.id && primaryID(replies[2]) == p.id
+		if sameServer && script.Field[int64](replies[1].Value, 0) == otherServer {
+			g.hasShards.Store(true)
+		}
+		return nil
+	})
+	return g.hasShards.Load()
 }

@@ -108,7 +108,7 @@ func (p *pool) guarded(ctx context.Context, through wire.Sender, cmds []wire.Com
 	return n.sendAdmitted(cmds, func(cmds []wire.Command) []wire.Reply {
 		replies := through.SendAll(ctx, cmds)
 		if countsDials {
-			verify(replies, func(int) bool { return true }, func() error { return p.identifyIfChanged(ctx) })
+			verify(replies, func(int) bool { return true }, func() error { return p.identifyPastReplicas(ctx) })
 			return replies
 		}
 		doubtful := func(i int) bool {
@@ -132,6 +132,17 @@ func (p *pool) identifyIfChanged(ctx context.Context) error {
 		return nil
 	}
 	return p.identify(ctx)
+}
+
+// identifyPastReplicas is identifyIfChanged for a pool that may still have a few connections to a demoted primary. Each
+// attempt on one of those makes the pool drop it.
+func (p *pool) identifyPastReplicas(ctx context.Context) error {
+	const maxRetries = 4
+	err := p.identifyIfChanged(ctx)
+	for n := 0; n < maxRetries && errors.Is(err, wire.ErrReplica) && p.node == p.node.router.only; n++ {
+		err = p.identify(ctx)
+	}
+	return err
 }
 
 // identify shows the pool to the Guard, and returns the Guard's error.
@@ -161,6 +172,9 @@ func (n *node) sendThroughWrapper(ctx context.Context, cmds []wire.Command) []wi
 	replies := n.pool.guarded(ctx, r.wrapper, cmds)
 	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !gotReply(reply.Err) || isDemoted(reply.Err) }) {
 		r.Reload()
+	}
+	if r.adapter.Inner == wire.Cluster {
+		n.verifyMember(ctx, cmds, replies)
 	}
 	return replies
 }

@@ -23,11 +23,13 @@ type chronicle struct {
 	grants  []grant
 	uses    map[use][]time.Time    // when it has run scripts
 	latest  map[*world.Host]*reign // whose record it has read last
+	records map[use]string         // the key of the record that it has read last
 	strayed []world.Span           // a process had taken a former primary for the present one
 
 	outages         []world.Span                 // a shard had no primary that could be found
 	silences        map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
 	byTurns         []world.Span                 // the balancer led to a former primary
+	hangs           []world.Span                 // a primary was frozen or had vanished
 	frozenSentinels []world.Span
 	thawedAt        time.Time    // a former primary then runs the commands that have waited for it
 	slow            []world.Span // the network was
@@ -62,6 +64,8 @@ type reign struct {
 	grace    world.Span  // empty if there was none
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
+
+	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
 }
 
 // grant says that a primary has written an owner value into a lock.
@@ -75,7 +79,7 @@ func (h *history) beginReign(sh *shard, s *servers.Server, o origin) {
 	h.Logf("%v is a primary, by %s", s, o)
 	h.reigns = append(h.reigns, &reign{
 		shard: sh, server: s, runID: s.RunID(), replaced: sh.primary, origin: o, began: time.Now(), inherited: s.Snapshot(),
-		arrivals: map[*world.Host]time.Time{}, renewals: map[*world.Host][]time.Time{},
+		arrivals: map[*world.Host]time.Time{}, renewals: map[*world.Host][]time.Time{}, movedRecord: map[*world.Host]bool{},
 	})
 	if o != byComeback {
 		sh.primary = s
@@ -94,7 +98,7 @@ func (c *chronicle) reignOf(s *servers.Server) *reign {
 	return nil
 }
 
-func (h *history) noteScript(s *servers.Server, from *world.Host, text string, reply any) {
+func (h *history) noteScript(s *servers.Server, from *world.Host, text string, keys []string, reply any) {
 	r := h.reignOf(s)
 	if r == nil { // a replica
 		return
@@ -104,6 +108,11 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, r
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}
 	if text == lua.Primary && script.Field[string](reply, 0) != "" {
+		before := h.records[use{from, r.shard}]
+		h.records[use{from, r.shard}] = keys[0]
+		if r.arrivals[from].IsZero() && before != "" && before != keys[0] {
+			r.movedRecord[from] = true
+		}
 		h.noteArrival(r, from, time.Duration(script.Field[int64](reply, 3))*ms)
 	}
 }

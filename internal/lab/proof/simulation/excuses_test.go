@@ -31,6 +31,7 @@ var excuses = []excuse{
 	{"Its lease ends during the outage", lost, incident.leaseEndsInOutage},
 	{"A holder is late", told, incident.holderIsLate},
 	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
+	{"A wrapped client waits", told, incident.poolWaits},
 	{"Connections outlast the change", told, incident.connectionsStay},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
@@ -40,6 +41,8 @@ var excuses = []excuse{
 	{"Its copy has expired", lost, incident.copyHasExpired},
 	{"A wrapped client stays", lost, incident.poolStaysBehind},
 	{"Its release is in doubt", lost, incident.releaseIsInDoubt},
+	{"Its holder is cut off", lost, incident.isCutOffOnArrival},
+	{"The primary's record has just moved", lost, incident.recordHasMoved},
 	{"It is detached", lost, incident.isDetached},
 	{"Its holder has missed a primary", lost, incident.primaryIsMissed},
 	{"An earlier holder's key is in the way", lost, incident.keyIsInTheWay},
@@ -109,7 +112,10 @@ func (h *history) process(owner string) *fleet.Process {
 // leaseEndsInOutage holds if the holder has had no chance in the last half of its validity: finding a server takes up to a second.
 func (i incident) leaseEndsInOutage() bool {
 	hold := i.Holds[0]
-	end, obstacles := hold.Lock.ValidUntil(), i.obstacles(hold.Host)
+	end, obstacles := hold.Lock.ValidUntil(), slices.Concat(i.obstacles(hold.Host), i.frozenSentinels)
+	if len(i.successors) > 0 { // which takes a dozen round trips to get to
+		obstacles = append(obstacles, i.slow...)
+	}
 	return !i.At.Before(end) && world.Before(end, hold.TTL).Meets(obstacles...) && world.Before(end, hold.TTL/2).LongestGap(obstacles...) < 1500*ms
 }
 
@@ -123,6 +129,28 @@ func (i incident) holderIsLate() bool {
 		}
 		return i.isLate(s.hold.Host, s.reign)
 	})
+}
+
+// isCutOffOnArrival holds if a holder was away from a few round trips after it had found a primary until the end of the grace.
+func (i incident) isCutOffOnArrival() bool {
+	return i.anySuccessor(func(s successor) bool {
+		rest := world.Span{From: s.arrivals[s.hold.Host], To: s.grace.To}
+		obstacles := i.obstacles(s.hold.Host)
+		return s.isInTime() && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*i.replyTime(s.reign, rest.From)
+	})
+}
+
+// poolWaits holds for a wrapped client that was late after a server, or the network, had gone silent on its connections.
+func (i incident) poolWaits() bool {
+	return i.wrapped && i.anySuccessor(func(s successor) bool {
+		const timeouts = 10 * sec // of go-redis, for a dial and a reply
+		return !s.isInTime() && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
+	})
+}
+
+// recordHasMoved holds if a holder has found the record of a new primary under another key than the last one of that shard.
+func (i incident) recordHasMoved() bool {
+	return i.anySuccessor(func(s successor) bool { return s.movedRecord[s.hold.Host] })
 }
 
 func (i incident) newcomerIsFirst() bool {
@@ -153,9 +181,21 @@ func (i incident) sentinelIsFrozen() bool {
 }
 
 func (i incident) primaryIsMissed() bool {
-	return len(i.successors) > 1 && i.anySuccessor(func(s successor) bool {
-		return s != i.successors[len(i.successors)-1] && s.arrivals[s.hold.Host].IsZero()
+	granting := slices.Index(i.reigns, i.grantOf(i.Holds[0]).reign)
+	return i.anySuccessor(func(s successor) bool {
+		return slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
+			arrival := between.arrivals[s.hold.Host]
+			if !arrival.IsZero() { // it must have failed before the lock could be confirmed there
+				return between.shard == s.shard && i.outageBegins(world.Span{From: arrival, To: arrival.Add(8 * i.replyTime(between, arrival))})
+			}
+			// On a Cluster even one that nobody has seen hides which member the last one has replaced.
+			return between.shard == s.shard && (between.first != nil || (i.topology == cluster && between.origin != byComeback))
+		})
 	})
+}
+
+func (h *history) outageBegins(within world.Span) bool {
+	return slices.ContainsFunc(h.outages, func(outage world.Span) bool { return within.Meets(world.Before(outage.From, 0)) })
 }
 
 func (i incident) keyIsInTheWay() bool {
@@ -204,11 +244,21 @@ func (i incident) addressLeadsToTwo() bool {
 	if len(i.Holds) > 0 {
 		concerned.From = i.Holds[0].From
 	}
+	if i.Kind == judge.HiddenLoss && i.releasedOnFormerPrimary() {
+		return true
+	}
 	if i.wrapped { // its pool may dial at any time, and keeps the connection
 		return world.Span{From: concerned.From.Add(-refusalTime), To: i.At}.Meets(i.byTurns...)
 	}
 	strayed := slices.ContainsFunc(i.strayed, func(s world.Span) bool { return concerned.Meets(s) && world.Before(s.From, 5*sec).Meets(i.byTurns...) })
 	return strayed || i.anySuccessor(func(s successor) bool { return s.grace.Meets(i.byTurns...) && !s.isInTime() })
+}
+
+// releasedOnFormerPrimary holds if a late holder has released its lock while the balancer led to a former primary.
+func (i incident) releasedOnFormerPrimary() bool {
+	return i.anySuccessor(func(s successor) bool {
+		return !s.isInTime() && world.Span{From: s.hold.To, To: s.hold.ReleasedAt}.Meets(i.byTurns...)
+	})
 }
 
 func (s successor) isInTime() bool {
@@ -259,18 +309,23 @@ func (i incident) copyHasExpired() bool {
 		has := func(at time.Time) bool { return slices.Contains(ownersIn(s.inherited, i.Key, at), s.hold.Lock.Owner()) }
 		var missed []time.Time
 		for _, r := range i.reigns[:slices.Index(i.reigns, s.reign)] {
-			missed = append(missed, slices.DeleteFunc(slices.Clone(r.renewals[s.hold.Host]), s.inherited.At.Add(1).After)...)
+			missed = append(missed, slices.DeleteFunc(slices.Clone(r.renewals[s.hold.Host]), func(at time.Time) bool {
+				return !at.After(s.inherited.At) || at.After(s.arrivals[s.hold.Host])
+			})...)
 		}
 		return has(s.inherited.At) && !has(i.At) && len(missed) > 0 && missed[len(missed)-1].Sub(missed[0]) < 1500*ms
 	})
 }
 
-// oldPrimaryShowsNoSign holds for a process whose first server had restarted without its replicas, and was replaced later.
+// oldPrimaryShowsNoSign holds for a process whose first server had restarted without its replicas, and was replaced later. It also
+// holds if the successor of such a server has restarted too, and so could be a former primary.
 func (i incident) oldPrimaryShowsNoSign() bool {
 	return i.topology != sentinel && i.anySuccessor(func(s successor) bool {
 		old, host := i.grantOf(s.hold).reign, s.hold.Host
 		sawGrace := old.grace.To.After(old.grace.From) && old.arrivals[host].Before(s.began)
-		return old.origin == byRestart && s.origin == byPromotion && !s.isInTime() && !sawGrace && !i.knewAnother(host, old)
+		unaware := s.origin == byPromotion && !sawGrace && !i.knewAnother(host, old)
+		looksFormer := s.origin == byRestart && s.server != old.server
+		return old.origin == byRestart && !s.isInTime() && (unaware || looksFormer)
 	})
 }
 
@@ -288,6 +343,7 @@ func (i incident) releaseIsInDoubt() bool {
 func (h *history) knewAnother(host *world.Host, r *reign) bool {
 	return slices.ContainsFunc(h.reigns, func(other *reign) bool {
 		arrival := other.arrivals[host]
-		return other.shard == r.shard && !arrival.IsZero() && arrival.Before(r.arrivals[host])
+		related := h.topology != cluster || r.origin != byRestart || other.server == r.server // an empty member names no predecessor
+		return other.shard == r.shard && related && !arrival.IsZero() && arrival.Before(r.arrivals[host])
 	})
 }
