@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/lua"
 )
 
@@ -387,6 +388,7 @@ func waitAtP99(t *testing.T, rate int, length time.Duration, open func() *holdfa
 }
 
 func TestBusyService(t *testing.T) {
+	redistest.Long(t)
 	rates, distances, length := []int{100, 200, 260}, []time.Duration{2, 30}, *serviceTime
 	if length == 0 {
 		rates, distances, length = rates[2:], distances[1:], 3*time.Second

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // scenario is one run at random: some Lockers compete for one key, on instances whose
@@ -214,6 +215,8 @@ const schedules = 50
 
 // What keeps the holders apart is needed: without it schedules find two.
 func TestSchedulesFindFaults(t *testing.T) {
+	redistest.Long(t)
+	redistest.NoServer(t)
 	for _, set := range []setup{
 		{nodes: 3, drift: 0.01, restarts: true, durable: true}, // instances that forget vote at once
 		{nodes: 3, drift: 0.01, restarts: true, durable: true, limits: true},
@@ -232,6 +235,7 @@ func TestSchedulesFindFaults(t *testing.T) {
 }
 
 func TestSchedules(t *testing.T) {
+	redistest.NoServer(t)
 	for _, set := range []setup{
 		{nodes: 3, drift: 0.01}, {nodes: 5, drift: 0.01},
 		{nodes: 3, drift: 0.01, restarts: true}, {nodes: 5, drift: 0.01, restarts: true},

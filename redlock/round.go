@@ -209,7 +209,7 @@ func (r *round) pause() quorum.Pause {
 		}
 	}
 	slices.Sort(asked)
-	return asked[len(asked)/2]
+	return asked[(len(asked)-1)/2]
 }
 
 // count takes in that it is the waiter's turn on instance i; lines.mu is held.
@@ -269,6 +269,9 @@ func (r *round) vote(i int, reply standReply) answer {
 		return answer{vote: quorum.Fault, err: errNoQueue}
 	case standFull:
 		r.full++
+		if r.w.ticket != 0 { // a quorum has admitted it
+			r.w.hurry()
+		}
 	case standQueued:
 	default:
 		return answer{vote: quorum.Fault, err: errMalformed}

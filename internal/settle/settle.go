@@ -260,7 +260,9 @@ func (s *Settler) release(e *Entry) error {
 	if e.Undo != nil {
 		return e.Undo()
 	}
-	return s.config.Release(store.Lease{Key: e.Lease.Key, Owner: e.Lease.Owner, Kind: e.Lease.Kind, Keep: max(0, e.KeepUntil.Sub(clock.Now()))}, e.Deleted)
+	lease := e.Lease // its TTL says for how long a new primary may need the release
+	lease.Keep = max(0, e.KeepUntil.Sub(clock.Now()))
+	return s.config.Release(lease, e.Deleted)
 }
 
 // goesOn takes in the result of a try, and reports whether there is to be another one; mu is held.

@@ -116,6 +116,21 @@ func TestGraceOnCluster(t *testing.T) {
 	}
 }
 
+// The client follows the redirect of the former primary by itself, and the Locker's next check is 20 s away.
+func TestWrappedClusterClientGetsNoLockInTheGrace(t *testing.T) {
+	t.Parallel()
+	set, ctx := redistest.StartCluster(t, 1), t.Context()
+	next := set.AddReplica(0)
+	l := newTestLocker(t, opaqueClient{set.Client()}, longGrace, WithTTL(time.Hour))
+	hold(t, l, "warm")
+	replicated(t, next, "warm")
+	require.NoError(t, next.Admin().Do(ctx, "cluster", "failover", "takeover").Err())
+	redistest.Eventually(t, patience, "the old primary is a replica", func() bool {
+		return strings.Contains(set.Nodes[0].Admin().Info(ctx, "replication").Val(), "role:slave")
+	})
+	require.ErrorIs(t, acquire(ctx, l, "k", WithWait(time.Second)).err, ErrUnavailable)
+}
+
 // The former primary never hears of the takeover and still has the key, while a rival has the lock on the new one.
 func TestFormerPrimaryOfAClusterHidesNoLoss(t *testing.T) {
 	t.Parallel()

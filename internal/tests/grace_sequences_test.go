@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
@@ -249,5 +251,24 @@ func TestReleaseDetachedOutlastsAnOldSnapshot(t *testing.T) {
 		e.crashTo(snapshot)
 		time.Sleep(afterGrace)
 		require.NotContains(t, snapshot.Data(), "k")
+	})
+}
+
+// Connections that break together at their first INFO show a crash, and no proxy that refuses the command.
+func TestCrashAtTheFirstCallsTurnsNoProtectionOff(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		var off atomic.Bool
+		proxy := e.network.NewProxy(t, e.server().Addr())
+		client := memredis.Client(t, e.network, proxy.Addr(), func(o *redis.Options) { o.MaxRetries = -1 })
+		l := newTestLocker(t, struct{ redis.UniversalClient }{client}, AddObserver(Observer{ProtectionChanged: func(ProtectionChange) { off.Store(true) }}))
+		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: faultproxy.Hang()})
+		var calls sync.WaitGroup
+		for _, key := range []string{"a", "b", "c", "d"} {
+			calls.Go(func() { _, _ = l.TryAcquire(t.Context(), key) })
+		}
+		time.Sleep(50 * time.Millisecond)
+		proxy.Down()
+		calls.Wait()
+		require.False(t, off.Load())
 	})
 }

@@ -131,8 +131,10 @@ func (g *guard) readReplication(ctx context.Context, conn wire.Conn) (replicatio
 		g.infoFailures.Store(0)
 		return parseReplication(info, askedAt)
 	case refusal.IsReply(err), g.primary.Load() != nil, ctx.Err() != nil, !refusal.MayHaveRun(err), refusal.IsTimeout(err):
-	case g.infoFailures.Add(1) > 2:
+	case failures >= 2:
 		return replication{}, fmt.Errorf("%w: %w", errInfoBreaks, err)
+	default:
+		g.infoFailures.CompareAndSwap(failures, failures+1) // connections that break together, as in a crash, count once
 	}
 	return replication{}, err
 }

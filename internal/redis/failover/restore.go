@@ -21,8 +21,15 @@ import (
 // restoreLimit is how long after the grace a server that does not reply is still asked. Then renewals take over.
 const restoreLimit = 5 * time.Second
 
-// firstPoolLimit bounds the first attempt through a wrapper, whose pool may hand out a dead connection. Later ones get longer.
-const firstPoolLimit = 400 * time.Millisecond
+// The pool behind a wrapper may hand out dead connections. So up to poolTimeouts attempts are canceled after poolLimit. The
+// rest of the grace is for a pool that is merely slow.
+const (
+	poolLimit    = 400 * time.Millisecond
+	poolTimeouts = 3
+)
+
+// OtherServerReply is the reply of restore.lua on a server that it was not meant for.
+const OtherServerReply = int64(3)
 
 // ErrOtherServer is the result of [Store.Restore] on a server that it was not meant for.
 var ErrOtherServer = errors.New("the reply is not from the new primary")
@@ -158,10 +165,7 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 	t := r.t
 	ctx, cancel := context.WithTimeout(r.ctx, end.Sub(clock.Now()))
 	defer cancel()
-	limit := end.Sub(clock.Now())
-	if t.traits.Kind == wire.Wrapper {
-		limit = firstPoolLimit
-	}
+	timeouts := 0
 	for first := true; len(pending) > 0 && ctx.Err() == nil; {
 		var again []Restoring
 		var writes []Write
@@ -170,10 +174,14 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 				again = append(again, locks...)
 				continue
 			}
+			limit := end.Sub(clock.Now())
+			if t.traits.Kind == wire.Wrapper && timeouts < poolTimeouts {
+				limit = poolLimit
+			}
 			limited, cancel := context.WithTimeout(ctx, limit)
 			unsettled, kept := r.attempt(limited, locks, first)
 			if limited.Err() != nil {
-				limit += limit / 2
+				timeouts++
 			}
 			cancel()
 			again, writes, first = append(again, unsettled...), append(writes, kept...), false

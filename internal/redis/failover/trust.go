@@ -70,7 +70,8 @@ func (g *guard) checkIfOverdue(caller context.Context) {
 		return
 	}
 	limit := catchUpLimit
-	if g.watch.hadAllReplicasSince(began.Add(-troubleEvery)) { // a dial that hangs, as at a dead Sentinel, is then no sign of a successor
+	asksSentinels := g.t.traits.MayHaveSentinels || g.t.traits.Inner == wire.Sentinel
+	if asksSentinels && g.watch.hadAllReplicasSince(began.Add(-troubleEvery)) { // a dial that hangs at a dead one is no sign of a successor
 		limit /= 2
 	}
 	ctx, cancel := context.WithTimeout(caller, limit)
@@ -109,7 +110,7 @@ func (t *Tracker) poolMayBeMixed() bool {
 		return false
 	}
 	g := t.only.Load()
-	return g.watch.isSuspect() && !g.hasShards.Load() && !g.isUnidentified(clock.Now())
+	return g.watch.isSuspect() && !g.isUnidentified(clock.Now())
 }
 
 // ConfirmRelease returns result, that of releasing l, unless the known primary may still have the lock.
@@ -152,14 +153,15 @@ func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, resul
 	g := t.only.Load()
 	confirmations := t.store.Restore(ctx, g.primary.Load().runID, locks, false)
 	elsewhere := slices.Index(confirmations, ErrOtherServer)
+	hasShards := false
 	if elsewhere >= 0 {
 		g.setGap(GapClientLags, true)
-		hasShards := g.findShards(ctx, locks[elsewhere].Key)
-		if hasShards { // so nothing can be confirmed
-			return
-		}
+		hasShards = g.findShards(ctx, locks[elsewhere].Key)
 	}
 	for j, err := range confirmations {
+		if hasShards && errors.Is(err, ErrOtherServer) { // it cannot be confirmed
+			continue
+		}
 		if err != nil && !errors.Is(err, store.ErrLost) {
 			err = fmt.Errorf("%w: %v", errFormerPrimary, err) //nolint:errorlint // not the command's own
 		}
@@ -170,7 +172,6 @@ func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, resul
 // findShards reports whether a proxy spreads the keys over servers: a script for key runs on another server than INFO, on
 // one new connection.
 func (g *guard) findShards(ctx context.Context, key string) bool {
-	const otherServer = 3
 	if g.hasShards.Load() {
 		return true
 	}
@@ -178,7 +179,7 @@ func (g *guard) findShards(ctx context.Context, key string) bool {
 	_ = g.link.WithNewConn(ctx, func(conn wire.Sender, isNew bool) error { // an error shows no shards
 		replies := conn.SendAll(ctx, []wire.Command{info, restoreScript.Command(true, 1, key, p.runID, "-", 1, 0), info})
 		sameServer := isNew && primaryID(replies[0]) == p.id && primaryID(replies[2]) == p.id
-		if sameServer && script.Field[int64](replies[1].Value, 0) == otherServer {
+		if sameServer && script.Field[int64](replies[1].Value, 0) == OtherServerReply {
 			g.hasShards.Store(true)
 		}
 		return nil

@@ -260,6 +260,10 @@ func (g *guard) nextStep() step {
 	}
 	pause, next := t.timerEvery(), stepCheck
 	keepsUp := w.health == healthy && w.inFlight.Load() == 0 // more checks would only slow down a busy server or process
+	lastCheck := max(w.checkedAt, w.confirmedAt)
+	if t.traits.Kind == wire.Wrapper && t.traits.Inner == wire.Cluster { // its commands confirm the primary, but write no stamp
+		lastCheck = w.checkedAt
+	}
 	switch suspect := now < w.suspectUntil; {
 	case w.health == refusing:
 		next = stepRedial
@@ -273,7 +277,7 @@ func (g *guard) nextStep() step {
 		next = stepSkip
 	case w.health == failing, suspect, t.Overdue(now):
 		next = stepCheckAndRedial
-	case now.Sub(max(w.checkedAt, w.confirmedAt)) < t.checkEvery()-pause/2:
+	case now.Sub(lastCheck) < t.checkEvery()-pause/2:
 		next = stepSkip
 	case now.Sub(w.redialedAt) >= redialChecks*t.checkEvery() && (w.lacksReplica || !t.traits.KeepsConns):
 		next = stepCheckAndRedial

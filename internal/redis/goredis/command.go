@@ -74,8 +74,8 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 		r.Err = err
 	}
 	once := t.cmd.NoRetry()
-	r.Rewritten = t.owner != nil && t.owner.writes.Load() > t.writesBefore+1
-	r.Resent = !once && (t.owner == nil || r.Rewritten)
+	r.WrittenAgain = t.owner != nil && t.owner.writes.Load() > t.writesBefore+1
+	r.Resent = !once && (t.owner == nil || r.WrittenAgain)
 	unwritten := once && t.owner != nil && t.owner.writes.Load() == t.writesBefore
 	if r.Err != nil && unwritten && ctx.Err() == nil && !refusal.IsFinal(err) {
 		r.Err = refusal.Unsent(err)

@@ -46,6 +46,8 @@ func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal)
 	}
 	if err == nil {
 		err = s.giveBackIfPrimaryChanged(ctx, r.Lease, changes)
+	} else if errors.Is(err, contract.ErrPrimaryChanged) {
+		err = s.giveBackToNewPrimary(ctx, r.Lease)
 	}
 	return g, err
 }
@@ -57,6 +59,11 @@ func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, cha
 	if s.failover.Changes() == changes {
 		return nil
 	}
+	return s.giveBackToNewPrimary(ctx, l)
+}
+
+// giveBackToNewPrimary releases a grant that cannot be believed, and returns the error for its attempt.
+func (s *Store) giveBackToNewPrimary(ctx context.Context, l store.Lease) error {
 	err := s.releaseWithoutHandOver(ctx, l)
 	s.Queue.DistrustBefore(clock.Now())                                          // a message about this grant may still come
 	if err != nil && !errors.Is(err, store.ErrLost) && refusal.MayHaveRun(err) { // it may run late, so the owner must not try again

@@ -20,12 +20,7 @@ import (
 
 // This file has the scripts that package failover needs to restore locks on a new primary.
 
-const (
-	callLimit = 2 * time.Second // for one round trip in the background
-
-	// otherServer is the reply of restore.lua on a server that it was not meant for.
-	otherServer = int64(3)
-)
+const callLimit = 2 * time.Second // for one round trip in the background
 
 // SetOptions sets the grace period of a new primary, the prefix of the key that records it, and the Locker's TTL. It must be
 // called before the Store is used.
@@ -91,12 +86,12 @@ func (r restorer) Restore(ctx context.Context, runID string, locks []failover.Re
 		to:   s.renewals,
 		args: func(items []int) (*script.Script, int, []any) { return s.restoreArgs(runID, locks, items) },
 		answer: func(i int, reply any, err error, shared bool) bool {
-			if reply == otherServer {
+			if reply == failover.OtherServerReply {
 				errs[i] = failover.ErrOtherServer
 			} else {
 				errs[i] = s.ownership(reply, err)
 			}
-			return shared && (reply == otherServer || errors.Is(errs[i], store.ErrLost)) // as for a renewal
+			return shared && (reply == failover.OtherServerReply || errors.Is(errs[i], store.ErrLost)) // as for a renewal
 		},
 	}, s.renewalGroups(leases), first)
 	for i, lease := range leases {

@@ -2,6 +2,7 @@ package route
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // A Cluster client behind a [Wrapper] follows redirects without telling, and asks other members when one fails. So a reply
@@ -17,7 +19,10 @@ import (
 const (
 	// relocateLimit is how long a reply is held back until the client has reloaded the layout.
 	relocateLimit = 500 * time.Millisecond
-	relocateEvery = 10 * time.Millisecond
+	relocateEvery = 20 * time.Millisecond
+
+	// identifyLimit is for the five round trips to a new primary, and ends the wait for a member that is frozen.
+	identifyLimit = 2 * time.Second
 )
 
 var errUnknownMember = fmt.Errorf("%w: the reply is from a member of the Cluster that is not known yet", contract.ErrPrimaryChanged)
@@ -34,7 +39,7 @@ func (n *node) verifyMember(ctx context.Context, cmds []wire.Command, replies []
 	}
 	key := cmds[first].FirstKey()
 	located, _ := n.router.nodeFor(ctx, key) // nil counts as another
-	resent := slices.ContainsFunc(replies, func(reply wire.Reply) bool { return reply.Resent || reply.Rewritten })
+	resent := slices.ContainsFunc(replies, func(reply wire.Reply) bool { return reply.Resent || reply.WrittenAgain })
 	if located == n && !resent && n.pool.isIdentified() {
 		return
 	}
@@ -45,7 +50,10 @@ func (n *node) verifyMember(ctx context.Context, cmds []wire.Command, replies []
 		case member == nil && n.router.owner.MayGrant(cmd):
 			replies[i].Value, replies[i].Err = nil, errUnknownMember
 		case member != nil && member != n && cmd.Owner == "": // the Locker itself gives back a lock that straddles a change
-			replies[i].Err = member.admit(cmd)
+			refused := member.admit(cmd)
+			if refused != nil {
+				replies[i].Value, replies[i].Err = nil, refusal.Uncertain(refused)
+			}
 		}
 	}
 }
@@ -64,11 +72,15 @@ func (r *Router) identifyPrimaryOf(ctx context.Context, key string) *node {
 	for {
 		n, err := r.nodeFor(search, key)
 		if err == nil && n != former {
-			err = n.pool.identify(ctx)
+			limited, cancel := context.WithTimeout(ctx, identifyLimit)
+			err = n.pool.identify(limited)
+			cancel()
 			if err == nil {
 				return n
 			}
-			former = n
+			if errors.Is(err, wire.ErrReplica) {
+				former = n
+			}
 			r.Reload()
 		}
 		if !bound.Sleep(search, relocateEvery) {

@@ -19,8 +19,8 @@ type Reply struct {
 	// Resent says that the command may have been sent before, so that another copy may have run, or may yet.
 	Resent bool
 
-	// Rewritten says that the client has written the command more than once, if only to follow a redirect.
-	Rewritten bool
+	// WrittenAgain says that the client has written the command more than once, if only to follow a redirect.
+	WrittenAgain bool
 
 	// Retries is how many attempts have failed before this one, for metrics.
 	Retries int32

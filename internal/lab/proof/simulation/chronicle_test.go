@@ -30,6 +30,7 @@ type chronicle struct {
 	silences        map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
 	byTurns         []world.Span                 // the balancer led to a former primary
 	hangs           []world.Span                 // a primary was frozen or had vanished
+	moves           map[int][]world.Span         // by hash slot
 	frozenSentinels []world.Span
 	thawedAt        time.Time    // a former primary then runs the commands that have waited for it
 	slow            []world.Span // the network was

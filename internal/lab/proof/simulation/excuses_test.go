@@ -8,6 +8,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 )
 
 // excuse is an exception that docs/failover.md makes. As far as possible it goes by what was done to a process, and not by how
@@ -33,6 +34,7 @@ var excuses = []excuse{
 	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
 	{"A wrapped client waits", told, incident.poolWaits},
 	{"Connections outlast the change", told, incident.connectionsStay},
+	{"A hash slot moves away", untold, incident.slotLeavesInGrace},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
@@ -112,11 +114,21 @@ func (h *history) process(owner string) *fleet.Process {
 // leaseEndsInOutage holds if the holder has had no chance in the last half of its validity: finding a server takes up to a second.
 func (i incident) leaseEndsInOutage() bool {
 	hold := i.Holds[0]
-	end, obstacles := hold.Lock.ValidUntil(), slices.Concat(i.obstacles(hold.Host), i.frozenSentinels)
-	if len(i.successors) > 0 { // which takes a dozen round trips to get to
-		obstacles = append(obstacles, i.slow...)
+	end, obstacles := hold.Lock.ValidUntil(), i.obstacles(hold.Host)
+	if i.changedWithin(world.Before(end, 15*sec)) { // to find the new primary takes a Sentinel, and a dozen round trips
+		obstacles = slices.Concat(obstacles, i.frozenSentinels, i.slow)
 	}
 	return !i.At.Before(end) && world.Before(end, hold.TTL).Meets(obstacles...) && world.Before(end, hold.TTL/2).LongestGap(obstacles...) < 1500*ms
+}
+
+// changedWithin reports whether a new primary has begun in a time.
+func (h *history) changedWithin(span world.Span) bool {
+	return slices.ContainsFunc(h.reigns, func(r *reign) bool { return r.origin != atStart && span.Meets(world.Before(r.began, 0)) })
+}
+
+// lacksLock reports whether a successor has not inherited the hold, or its copy had expired by a moment.
+func (s successor) lacksLock(at time.Time) bool {
+	return !slices.Contains(ownersIn(s.inherited, s.hold.Lock.Key(), at), s.hold.Lock.Owner())
 }
 
 func (i incident) holderIsLate() bool {
@@ -144,13 +156,20 @@ func (i incident) isCutOffOnArrival() bool {
 func (i incident) poolWaits() bool {
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
 		const timeouts = 10 * sec // of go-redis, for a dial and a reply
-		return !s.isInTime() && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
+		return s.grace.To.After(s.grace.From) && !s.isInTime() && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
 	})
 }
 
 // recordHasMoved holds if a holder has found the record of a new primary under another key than the last one of that shard.
 func (i incident) recordHasMoved() bool {
-	return i.anySuccessor(func(s successor) bool { return s.movedRecord[s.hold.Host] })
+	return i.anySuccessor(func(s successor) bool { return s.movedRecord[s.hold.Host] && s.lacksLock(i.At) })
+}
+
+// slotLeavesInGrace holds if the key's slot has left a new primary that lacked the lock, before the end of its grace.
+func (i incident) slotLeavesInGrace() bool {
+	return i.anySuccessor(func(s successor) bool {
+		return s.lacksLock(i.At) && world.Span{From: s.began, To: s.grace.To}.Meets(i.moves[keyspace.Slot(i.Key)]...)
+	})
 }
 
 func (i incident) newcomerIsFirst() bool {
@@ -183,7 +202,8 @@ func (i incident) sentinelIsFrozen() bool {
 func (i incident) primaryIsMissed() bool {
 	granting := slices.Index(i.reigns, i.grantOf(i.Holds[0]).reign)
 	return i.anySuccessor(func(s successor) bool {
-		return slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
+		inDoubt := s.lacksLock(i.At) || strings.Contains(i.Detail, "may have lacked")
+		return inDoubt && slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
 			arrival := between.arrivals[s.hold.Host]
 			if !arrival.IsZero() { // it must have failed before the lock could be confirmed there
 				return between.shard == s.shard && i.outageBegins(world.Span{From: arrival, To: arrival.Add(8 * i.replyTime(between, arrival))})
@@ -269,11 +289,20 @@ func (s successor) isInTime() bool {
 // poolStaysBehind holds for as long after a change as a former primary can accept writes here.
 func (i incident) poolStaysBehind() bool {
 	hold := i.Holds[0]
-	changed := slices.ContainsFunc(i.reigns, func(r *reign) bool {
-		return r.origin != atStart && world.Before(i.At, 40*sec).Meets(world.Before(r.began, 0))
-	})
+	changed := i.changedWithin(world.Before(i.At, 40*sec))
 	saysSo := strings.Contains(i.Detail, "has not moved there") || strings.Contains(i.Detail, "former primary")
-	return i.wrapped && changed && saysSo && i.warned[hold.Host]
+	releasedThere := hold.Err == nil && i.changedWithin(world.Span{From: hold.From, To: i.At}) && i.isBehind(hold.Host, i.At)
+	return i.wrapped && changed && ((saysSo && i.warned[hold.Host]) || releasedThere)
+}
+
+// isBehind reports whether a host had not found the present primary of an address at a moment.
+func (h *history) isBehind(host *world.Host, at time.Time) bool {
+	for _, r := range slices.Backward(h.reigns) {
+		if r.began.Before(at) && r.origin != byComeback {
+			return h.topology != cluster && (r.arrivals[host].IsZero() || r.arrivals[host].After(at))
+		}
+	}
+	return false
 }
 
 func (i incident) poolLeadsBack() bool {
@@ -324,7 +353,7 @@ func (i incident) oldPrimaryShowsNoSign() bool {
 		old, host := i.grantOf(s.hold).reign, s.hold.Host
 		sawGrace := old.grace.To.After(old.grace.From) && old.arrivals[host].Before(s.began)
 		unaware := s.origin == byPromotion && !sawGrace && !i.knewAnother(host, old)
-		looksFormer := s.origin == byRestart && s.server != old.server
+		looksFormer := s.origin == byRestart && s.server != old.server && i.At.Sub(s.began) < 5*grace+refusalTime
 		return old.origin == byRestart && !s.isInTime() && (unaware || looksFormer)
 	})
 }
