@@ -92,7 +92,7 @@ func (s *quorumStore) eachHeld(ctx context.Context, match string, page func([]st
 				failure = err
 				break
 			}
-			held, err := s.heldAmong(ctx, slices.DeleteFunc(keys, func(key string) bool { return listed[key] }))
+			held, err := s.heldAmong(ctx, slices.DeleteFunc(keys, func(key string) bool { return listed[key] || key == floorKey }))
 			if err != nil {
 				return err
 			}

@@ -27,7 +27,7 @@ func breakLock(ctx context.Context, i *invocation) error {
 		i.warnf("warning: no majority answers, so the holder may restore the lock: check with inspect")
 	}
 	onMajority := err == nil
-	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
+	err = i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
 		err := s.locker.Break(limited, key, i.owner)
@@ -48,6 +48,10 @@ func breakLock(ctx context.Context, i *invocation) error {
 		}
 		return err
 	})
+	if onMajority && err != nil {
+		i.warnf("the lock is broken: a majority of the servers was enough")
+	}
+	return err
 }
 
 // breakOnMajority breaks a lock that most servers have on all at once. One after the other, its holder could restore it.

@@ -88,15 +88,16 @@ has the permissions that locks need under --prefix. For that it takes and releas
 It also detects an address that leads to several servers, a proxy that spreads keys over servers, and
 Active-Active replication. If the user may not make a check, doctor names the missing permission.
 
-The exit code is 1 if a finding is bad. Warnings do not change it.
+The exit code is 1 if a finding is bad. Warnings do not change it, but a silent server makes it 69.
 `
 
 const fieldsDoctor = `server, check, level ("ok", "warning" or "bad"), text`
 
 const helpRun = `Waits for the lock, runs the command while renewing the lock, and releases it when the command exits,
-even if the command leaves other processes running. The command gets holdfast's stdin, stdout, stderr,
-environment and signals, and holdfast returns its exit status. Several keys are taken all or none, in
-an order that cannot deadlock. On a terminal, holdfast says for whom it waits.
+even if the command leaves other processes running. After a signal it waits for those too.
+The command gets holdfast's stdin, stdout, stderr, environment and signals, and holdfast returns its
+exit status. Several keys are taken all or none, in an order that cannot deadlock. On a terminal,
+holdfast says for whom it waits.
 
 The command gets these variables:
   HOLDFAST_KEY, HOLDFAST_OWNER

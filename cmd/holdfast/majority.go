@@ -103,7 +103,7 @@ func (i *invocation) printMajority(ctx context.Context, read readLocks, show fun
 		agreed, err := read(ctx, all)
 		if err != nil {
 			if !errors.Is(err, holdfast.ErrInvalid) {
-				i.warnf("no majority answers, so each server is shown alone")
+				i.warnf("no majority can be read, so each server is shown alone")
 			}
 			return errNoMajority
 		}

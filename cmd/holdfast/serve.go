@@ -78,7 +78,7 @@ func serveFlags() []flagSpec {
 		name: "job", value: "KEY=AGE", summary: "flag this job unless it has succeeded within AGE, such as 25h (repeatable)",
 		details: "The page finds jobs and their failures by itself, but not their schedules.",
 		set:     func(i *invocation, text string) error { return i.serve.addJob(text) },
-	}, durableFlag()}
+	}, durableFlag(), longestTTLFlag()}
 }
 
 func (o *serveOptions) addJob(text string) error {
@@ -168,6 +168,9 @@ func (i *invocation) pageLocker(clients []redis.UniversalClient) (*holdfast.Lock
 	opts := []holdfast.Option{holdfast.WithPrefix(i.prefix)}
 	if i.durable { // which matters to the server checks
 		opts = append(opts, redlock.WithDurableInstances())
+	}
+	if i.longest != 0 {
+		opts = append(opts, holdfast.WithTTL(i.longest))
 	}
 	return redlock.New(clients, opts...)
 }

@@ -28,6 +28,9 @@ type newPrimary struct {
 	Lost    int    `json:"lost"`
 }
 
+// checkMajority is the check of all servers as one.
+const checkMajority = "majority"
+
 // seenPrimaries has the servers of the latest diagnosis, and when the page noticed that each is new. That is zero for one
 // that was there from the start.
 type seenPrimaries map[string]time.Time
@@ -37,6 +40,9 @@ func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
 	hadAddress := slices.ContainsFunc(slices.Collect(maps.Keys(seen)), isAddress)
 	next := make(seenPrimaries)
 	for _, f := range d.value.Findings {
+		if f.Check == checkMajority {
+			continue
+		}
 		noticed, known := seen[f.Server]
 		moved := !known && hadAddress && isAddress(f.Server)
 		if noticed.IsZero() && (moved || f.Takeover.Pending) {

@@ -32,7 +32,9 @@ function checksView({ findings, checkedAgo }) {
   if (findings.length === 0) return null;
   const byLevel = Map.groupBy(findings, (finding) => finding.level);
   const groups = [["bad", "failed"], ["warning", "with a warning"], ["ok", "passed"]].filter(([level]) => byLevel.has(level));
+  const votes = findings.filter((finding) => finding.check === "majority" && finding.level !== "ok");
   return panel("checks", "Server checks", formatAgo(checkedAgo),
+    votes.map(({ text }) => html("p", {}, text)),
     groups.map(([level, words]) =>
       html("details", { class: level },
         html("summary", {}, `${byLevel.get(level).length} ${words}`),

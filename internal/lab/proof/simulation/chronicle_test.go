@@ -66,7 +66,8 @@ type reign struct {
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
 
-	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
+	besideFormer map[*world.Host]bool // a former primary still accepted writes when the host came
+	movedRecord  map[*world.Host]bool // the host had read the shard's record under another key
 }
 
 // grant says that a primary has written an owner value into a lock.
@@ -80,7 +81,8 @@ func (h *history) beginReign(sh *shard, s *servers.Server, o origin) {
 	h.Logf("%v is a primary, by %s", s, o)
 	h.reigns = append(h.reigns, &reign{
 		shard: sh, server: s, runID: s.RunID(), replaced: sh.primary, origin: o, began: time.Now(), inherited: s.Snapshot(),
-		arrivals: map[*world.Host]time.Time{}, renewals: map[*world.Host][]time.Time{}, movedRecord: map[*world.Host]bool{},
+		arrivals: map[*world.Host]time.Time{}, renewals: map[*world.Host][]time.Time{},
+		movedRecord: map[*world.Host]bool{}, besideFormer: map[*world.Host]bool{},
 	})
 	if o != byComeback {
 		sh.primary = s
@@ -139,6 +141,9 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 	if r.arrivals[from].IsZero() {
 		h.Logf("%s finds %v, with %v of grace left", from.Name, s, graceLeft)
 		r.arrivals[from] = time.Now()
+		r.besideFormer[from] = slices.ContainsFunc(r.shard.servers, func(other *servers.Server) bool {
+			return other != s && other.Primary() == nil && !other.IsDown()
+		})
 		if step := h.onArrival[from]; step != nil {
 			delete(h.onArrival, from)
 			h.later(h.replyTime(r, time.Now())+1, step)

@@ -313,7 +313,12 @@ func (i incident) poolLeadsBack() bool {
 }
 
 func (i incident) releaseWentAstray() bool {
-	return i.wrapped && slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool { return i.warned[i.process(owner).Host] })
+	return i.wrapped && slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool {
+		host := i.process(owner).Host
+		return i.warned[host] || slices.ContainsFunc(i.reigns, func(r *reign) bool {
+			return r.besideFormer[host] && slices.Contains(ownersIn(r.inherited, i.Key, r.began), owner)
+		})
+	})
 }
 
 func (i incident) isDetached() bool {
