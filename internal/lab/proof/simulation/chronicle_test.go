@@ -21,10 +21,11 @@ const refusalTime = 13 * sec
 type chronicle struct {
 	reigns  []*reign
 	grants  []grant
-	uses    map[use][]time.Time    // when it has run scripts
-	latest  map[*world.Host]*reign // whose record it has read last
-	records map[use]string         // the key of the record that it has read last
-	strayed []world.Span           // a process had taken a former primary for the present one
+	uses    map[use][]time.Time          // when it has run scripts
+	latest  map[*world.Host]*reign       // whose record it has read last
+	records map[use]string               // the key of the record that it has read last
+	astray  map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
+	strayed []world.Span                 // a process had taken a former primary for the present one
 
 	outages         []world.Span                 // a shard had no primary that could be found
 	silences        map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
@@ -34,6 +35,13 @@ type chronicle struct {
 	frozenSentinels []world.Span
 	thawedAt        time.Time    // a former primary then runs the commands that have waited for it
 	slow            []world.Span // the network was
+}
+
+func newChronicle() chronicle {
+	return chronicle{
+		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{},
+		astray: map[*world.Host][]world.Span{}, silences: map[*world.Host][]world.Span{}, moves: map[int][]world.Span{},
+	}
 }
 
 type use struct {
@@ -66,8 +74,7 @@ type reign struct {
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
 
-	besideFormer map[*world.Host]bool // a former primary still accepted writes when the host came
-	movedRecord  map[*world.Host]bool // the host had read the shard's record under another key
+	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
 }
 
 // grant says that a primary has written an owner value into a lock.
@@ -82,7 +89,7 @@ func (h *history) beginReign(sh *shard, s *servers.Server, o origin) {
 	h.reigns = append(h.reigns, &reign{
 		shard: sh, server: s, runID: s.RunID(), replaced: sh.primary, origin: o, began: time.Now(), inherited: s.Snapshot(),
 		arrivals: map[*world.Host]time.Time{}, renewals: map[*world.Host][]time.Time{},
-		movedRecord: map[*world.Host]bool{}, besideFormer: map[*world.Host]bool{},
+		movedRecord: map[*world.Host]bool{},
 	})
 	if o != byComeback {
 		sh.primary = s
@@ -107,6 +114,9 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 		return
 	}
 	h.uses[use{from, r.shard}] = append(h.uses[use{from, r.shard}], time.Now())
+	if s != r.shard.primary && s.Primary() == nil && h.latest[from] == h.reignOf(r.shard.primary) {
+		h.astray[from] = append(h.astray[from], world.FromNow(0))
+	}
 	if text == lua.Renew || text == lua.Prolong || text == lua.Extend {
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}
@@ -141,9 +151,6 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 	if r.arrivals[from].IsZero() {
 		h.Logf("%s finds %v, with %v of grace left", from.Name, s, graceLeft)
 		r.arrivals[from] = time.Now()
-		r.besideFormer[from] = slices.ContainsFunc(r.shard.servers, func(other *servers.Server) bool {
-			return other != s && other.Primary() == nil && !other.IsDown()
-		})
 		if step := h.onArrival[from]; step != nil {
 			delete(h.onArrival, from)
 			h.later(h.replyTime(r, time.Now())+1, step)

@@ -48,7 +48,7 @@ var excuses = []excuse{
 	{"It is detached", lost, incident.isDetached},
 	{"Its holder has missed a primary", lost, incident.primaryIsMissed},
 	{"An earlier holder's key is in the way", lost, incident.keyIsInTheWay},
-	{"A wrapped client stays", []judge.Kind{judge.Stuck}, incident.releaseWentAstray},
+	{"A wrapped client stays", []judge.Kind{judge.Stuck, judge.StaleToken, judge.TickRepeats}, incident.writeWentAstray},
 	{"A process that is idle", []judge.Kind{judge.Stuck}, incident.writerIsIdle},
 	{"A process that has ended", []judge.Kind{judge.Stuck, judge.StaleToken, judge.TickRepeats}, incident.writerHasEnded},
 }
@@ -133,10 +133,10 @@ func (s successor) lacksLock(at time.Time) bool {
 
 func (i incident) holderIsLate() bool {
 	return i.anySuccessor(func(s successor) bool {
-		// One that has found the primary, and runs, is told before the grace ends.
+		// One that has found the primary, and runs, is told before the grace ends if the lock is missing then.
 		arrival := s.arrivals[s.hold.Host]
 		knew := s.isInTime() && !(world.Span{From: arrival, To: arrival.Add(i.replyTime(s.reign, arrival))}).Meets(slices.Concat(s.hold.Host.Away, i.silences[s.hold.Host])...)
-		if i.Kind == judge.TwoHolders && knew && !world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...) {
+		if i.Kind == judge.TwoHolders && knew && s.lacksLock(s.grace.To) && !world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...) {
 			return false
 		}
 		return i.isLate(s.hold.Host, s.reign)
@@ -156,13 +156,18 @@ func (i incident) isCutOffOnArrival() bool {
 func (i incident) poolWaits() bool {
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
 		const timeouts = 10 * sec // of go-redis, for a dial and a reply
-		return s.grace.To.After(s.grace.From) && !s.isInTime() && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
+		late := !s.isInTime() || s.arrivals[s.hold.Host].After(i.At)
+		return s.grace.To.After(s.grace.From) && late && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
 	})
 }
 
-// recordHasMoved holds if a holder has found the record of a new primary under another key than the last one of that shard.
+// recordHasMoved holds if a holder has found the record of a new primary under another key than the last one of that shard,
+// or its lock has moved to a shard whose record it has never read.
 func (i incident) recordHasMoved() bool {
-	return i.anySuccessor(func(s successor) bool { return s.movedRecord[s.hold.Host] && s.lacksLock(i.At) })
+	return i.anySuccessor(func(s successor) bool {
+		movedLock := s.shard != i.grantOf(s.hold).reign.shard && !i.knewAnother(s.hold.Host, s.reign)
+		return (s.movedRecord[s.hold.Host] || movedLock) && s.lacksLock(i.At)
+	})
 }
 
 // slotLeavesInGrace holds if the key's slot has left a new primary that lacked the lock, before the end of its grace.
@@ -186,7 +191,7 @@ func (h *history) lookedNew(r *reign) bool {
 func (i incident) connectionsStay() bool {
 	promotedAgain := func(r *reign) bool {
 		before := i.reigns[:slices.Index(i.reigns, r)]
-		return r.origin == byPromotion && slices.ContainsFunc(before, func(old *reign) bool { return old.runID == r.runID && old.first != nil })
+		return r.origin == byPromotion && slices.ContainsFunc(before, func(old *reign) bool { return old.runID == r.runID && (old.first != nil || i.wrapped) })
 	}
 	grantedUnaware := slices.ContainsFunc(i.Holds, func(hold *judge.Hold) bool {
 		r := i.grantOf(hold).reign
@@ -308,16 +313,18 @@ func (h *history) isBehind(host *world.Host, at time.Time) bool {
 func (i incident) poolLeadsBack() bool {
 	return i.wrapped && slices.ContainsFunc(i.strayed, func(s world.Span) bool {
 		restarted := slices.ContainsFunc(i.reigns, func(r *reign) bool { return r.origin == byRestart && r.began.Sub(s.From).Abs() < 6*sec })
-		return restarted && s.Meets(world.Span{From: i.Holds[0].From, To: i.At})
+		return (restarted || world.Before(s.From, 0).Meets(i.outages...)) && s.Meets(world.Span{From: i.Holds[0].From, To: i.At})
 	})
 }
 
-func (i incident) releaseWentAstray() bool {
+// writeWentAstray holds if a pool has taken writes of the earlier holder to a former primary.
+func (i incident) writeWentAstray() bool {
+	if i.Kind != judge.Stuck {
+		return i.wrapped && world.Span{From: i.Holds[0].From, To: i.At}.Meets(i.astray[i.Holds[0].Host]...)
+	}
 	return i.wrapped && slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool {
 		host := i.process(owner).Host
-		return i.warned[host] || slices.ContainsFunc(i.reigns, func(r *reign) bool {
-			return r.besideFormer[host] && slices.Contains(ownersIn(r.inherited, i.Key, r.began), owner)
-		})
+		return i.warned[host] || world.Before(i.At, fleet.LongestTTL).Meets(i.astray[host]...)
 	})
 }
 
@@ -363,14 +370,15 @@ func (i incident) oldPrimaryShowsNoSign() bool {
 	})
 }
 
-// releaseIsInDoubt holds if a release was held up while its process found a new primary for another shard.
+// releaseIsInDoubt holds if a release was held up while its process found a new primary for another shard. Through a wrapper,
+// whose release takes several round trips then, it may be the same shard.
 func (i incident) releaseIsInDoubt() bool {
 	hold := i.Holds[0]
 	changed := slices.ContainsFunc(i.reigns, func(r *reign) bool {
 		arrival := r.arrivals[hold.Host]
-		return r.origin != atStart && r.shard != i.shardOf(i.Key) && arrival.After(hold.From) && arrival.Before(i.At)
+		return r.origin != atStart && (i.wrapped || r.shard != i.shardOf(i.Key)) && arrival.After(hold.From) && arrival.Before(i.At)
 	})
-	return hold.Err == nil && changed && world.Span{From: hold.To, To: i.At}.Meets(i.obstacles(hold.Host)...)
+	return hold.Err == nil && changed && world.Span{From: hold.To, To: i.At}.Meets(slices.Concat(i.obstacles(hold.Host), i.slow)...)
 }
 
 // knewAnother reports whether a host has been on another primary before r.
