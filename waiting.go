@@ -121,6 +121,16 @@ func (a *acquisition) waitForAnswer() error {
 	}
 }
 
+// givesUpAt returns the end of the wait or the caller's deadline, whichever comes first, or 0.
+func (a *acquisition) givesUpAt() clock.Instant {
+	deadline, limited := a.ctx.Deadline()
+	if !limited || time.Until(deadline) > 24*time.Hour { // a distant one could overflow
+		return a.end
+	}
+	at := clock.Now().Add(time.Until(deadline))
+	return min(at, cmp.Or(a.end, at))
+}
+
 // joinQueue takes a place, or returns nil if the queue of this process is full.
 func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	l, cfg := a.l, a.k.config
@@ -132,7 +142,8 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 	case handOverQueue:
 		a.queued = !supports[store.SelfCleaner](l)
 		return l.roles.Queue.Join(contract.Waiter{
-			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
+			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, End: a.givesUpAt(),
+			RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
 		})
 	case leaderFeed:
 		return a.place

@@ -190,14 +190,17 @@ func (b *ballot) failure(op string) *QuorumError {
 	return q
 }
 
-// blameContention makes the failure of a ballot say that the lock is held, if it was closed early while the lock
-// was changing hands. That is no outage. lastSeen is the holder that was known before, or nil.
+// blameContention makes the failure of a ballot say that the lock is held, if a quorum has replied. It is for a lock that
+// was changing hands, which is no outage. lastSeen is the holder that was known before, or nil.
 func (b *ballot) blameContention(q *QuorumError, lastSeen *holdfast.HeldError) {
-	if q.held == nil && b.replies() >= q.Needed && b.matching(errNotAwaited)+b.passingFaults() > 0 {
+	if q.held == nil && b.replies() >= q.Needed {
 		held, _, _ := b.rivals()
 		q.held = cmp.Or(held, lastSeen, &holdfast.HeldError{})
 	}
 }
+
+// isInconclusive reports whether a ballot was closed early, or has replies that the next round may not get.
+func (b *ballot) isInconclusive() bool { return b.matching(errNotAwaited)+b.passingFaults() > 0 }
 
 // passingFaults counts the instances that work, and may vote in the next round.
 func (b *ballot) passingFaults() int {

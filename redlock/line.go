@@ -45,6 +45,8 @@ type line struct {
 	stops       []func()      // of subscriptions
 	polledAt    clock.Instant // when the latest attempt of a first waiter has failed
 	refreshedAt clock.Instant // when the latest round of any waiter was sent that a quorum has answered
+	holders     []string      // the value that was last in the way, by instance
+	movedAt     clock.Instant // when one of them has changed
 	lastSeen    contract.LastSeen
 }
 
@@ -135,7 +137,7 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	}
 	if q.byKey[key] == nil {
 		// Nothing is published on the first channel. Instances count its subscribers, to tell who else waits for releases.
-		q.byKey[key] = &line{stops: []func(){
+		q.byKey[key] = &line{holders: make([]string, len(q.s.nodes)), stops: []func(){
 			q.s.subscribe("holdfast:queued:"+key, func(int, string) {}), q.s.Watch(key, func() { q.Recheck(key) }),
 		}}
 	}
@@ -179,6 +181,17 @@ func (l *line) remove(w *waiter) {
 		next.urgent = next.urgent || w.urgent || stale || (next.round != nil && next.round.won.Load())
 		notify.Wake(next.wake)
 	}
+}
+
+// noteHolder records the value that is in the way on instance i, or "".
+func (l *line) noteHolder(i int, value string) {
+	if value == "" {
+		return
+	}
+	if l.holders[i] != "" && l.holders[i] != value {
+		l.movedAt = clock.Now()
+	}
+	l.holders[i] = value
 }
 
 // sortIn moves a waiter to the place of its new ticket. Those without one come last.

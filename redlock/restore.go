@@ -20,7 +20,7 @@ const (
 // repair restores a new lock on the instances that have refused it. Mostly a rival of the same moment was first there, and
 // is about to give up. Until then one crash could lose the lock, and the first renewal is far off.
 type repair struct {
-	start clock.Instant // of the acquisition
+	start clock.Instant // of the acquisition or Extend
 	ttl   time.Duration // 0: the lock is not granted yet, or its lease has been changed or ended
 	tries int
 	timer *time.Timer // of the next try; nil: none
@@ -31,6 +31,11 @@ func (h *hold) granted(start clock.Instant, ttl time.Duration) {
 	h.won.Store(true)
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.beginRepair(start, ttl)
+}
+
+// beginRepair starts the tries for a lease. h.mu is held here and in all functions below.
+func (h *hold) beginRepair(start clock.Instant, ttl time.Duration) {
 	h.repair = repair{start: start, ttl: ttl}
 	if h.queued() {
 		h.repair.tries = skippedTries
@@ -38,7 +43,7 @@ func (h *hold) granted(start clock.Instant, ttl time.Duration) {
 	h.planRepair()
 }
 
-// planRepair schedules the next try, if one is needed. h.mu is held here and in all functions below.
+// planRepair schedules the next try, if one is needed.
 func (h *hold) planRepair() {
 	r := &h.repair
 	needed := r.ttl > 0 && slices.ContainsFunc(h.instances, func(p instanceState) bool { return p.refused })

@@ -69,15 +69,16 @@ var (
 // round is one request of a waiter to all instances, with a value of its own; see [quorum.RoundValue]. An instance
 // that cannot vote at once keeps the request, and votes by a message when it is the waiter's turn.
 type round struct {
-	w      *waiter
-	h      *hold
-	number int
-	ticket int64 // that was sent
-	sent   clock.Instant
-	quick  bool    // see quickRounds
-	ballot *ballot // of the replies
-	won    atomic.Bool
-	taken  bool // it is a lock now, or was given up; only for the waiter's goroutine
+	w        *waiter
+	h        *hold
+	number   int
+	ticket   int64 // that was sent
+	sent     clock.Instant
+	quick    bool    // see quickRounds
+	lastCall bool    // it leaves no entry, see [waiter.lastCallCallAt]
+	ballot   *ballot // of the replies
+	won      atomic.Bool
+	taken    bool // it is a lock now, or was given up; only for the waiter's goroutine
 
 	// What follows is guarded by lines.mu.
 	instances  []standing
@@ -124,7 +125,8 @@ func (w *waiter) startRound() *round {
 		value = fencedValue(value, token)
 	}
 	r.h, r.quick = s.newHold(w.Key, value, token), w.splits < quickRounds
-	r.ballot = s.newBallot(func(b *ballot) bool { return r.won.Load() || byKnownReason(b) || (r.quick && byFirstReplies(b)) })
+	r.ballot = s.newBallot(r.isDecided)
+	r.lastCall = w.needsLastCall() && clock.Now() >= w.lastCallAt
 	r.inherit(last)
 	w.round, w.urgent = r, false
 	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
@@ -136,10 +138,21 @@ func (w *waiter) startRound() *round {
 			spare = 1
 		}
 		stand := r.h.request(opStand, ttl, r)
-		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare, proposal}}
+		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare, proposal, r.lastCall}}
 		n.enqueue(stand)
 	}
 	return r
+}
+
+// isDecided reports whether the round needs no more replies.
+func (r *round) isDecided(b *ballot) bool {
+	switch {
+	case r.won.Load(), r.quick && byFirstReplies(b):
+		return true
+	case b.passingFaults() > 0: // without the other replies they would look like an outage
+		return byQuorum(b) || byAllReachable(b)
+	}
+	return byKnownReason(b)
 }
 
 // inherit makes the release of this round clean up after the earlier ones too.
@@ -218,7 +231,7 @@ func (r *round) count(i int, n quorum.Notice) {
 	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote, pause: n.Pause}
 	r.refusals.Low(n.Counter)
 	if r.giveBackAt == 0 && !w.asksItself() {
-		patience := 2 * max(minSplitPause, w.q.s.roundTrips(1, 1))
+		patience := 2 * max(minSplitPause, w.q.s.quorumTrip())
 		r.giveBackAt = clock.Now().Add(schedule.Backoff(w.splits+1, patience, max(patience, heartbeat)))
 		notify.Wake(w.wake)
 	}
@@ -277,6 +290,7 @@ func (r *round) vote(i int, reply standReply) answer {
 		return answer{vote: quorum.Fault, err: errMalformed}
 	}
 	holder, left := reply.holder, reply.left
+	r.w.line.noteHolder(i, holder)
 	if isTryOf(r.w.Owner, holder) {
 		return answer{vote: quorum.Fault, err: errOwn}
 	}
@@ -310,6 +324,10 @@ func (r *round) repairEntries(i int, reply standReply) {
 	w := r.w
 	if r.sent.Sub(w.since) >= heartbeat {
 		w.q.dropStray(i, w.Key, reply.first)
+	}
+	owner, _ := quorum.WaiterOf(reply.holder)
+	if other := w.q.byOwner[owner]; other != nil && other.round != nil && r.sent.Sub(other.round.sent) >= heartbeat {
+		other.hurry() // it has not heard of its vote, or it would have used it or given it back
 	}
 	if !reply.unknown {
 		return

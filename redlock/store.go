@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -195,4 +196,20 @@ func (s *quorumStore) measure(d time.Duration) {
 func (s *quorumStore) roundTrips(least, most float64) time.Duration {
 	trip := min(max(time.Duration(s.roundTrip.Load()), 100*time.Microsecond), s.timeout)
 	return time.Duration(float64(trip) * (least + (most-least)*rand.Float64()))
+}
+
+// quorumTrip returns how long the votes of a quorum take. The measured time lags when a near instance has just failed.
+func (s *quorumStore) quorumTrip() time.Duration {
+	distances := make([]time.Duration, 0, 8)
+	for _, n := range s.nodes {
+		if n.down() == nil && n.young() == nil {
+			distances = append(distances, time.Duration(n.fastest.Load()))
+		}
+	}
+	measured, needed := s.roundTrips(1, 1), quorum.Needed(len(s.nodes))
+	if len(distances) < needed {
+		return measured
+	}
+	slices.Sort(distances)
+	return max(measured, distances[needed-1])
 }

@@ -50,6 +50,30 @@ type waiter struct {
 	urgent bool   // its next round is due now
 	polls  int    // pauses as the first of its line
 	splits int    // rounds in a row in which it had the turn on some instances
+
+	// lastCallAt is a few round trips before the end of the wait; 0: that has none. From then on a round takes the lock if it
+	// is the waiter's turn, and leaves no entry. Otherwise, under overload, each vote would go to one that is giving up.
+	lastCallAt clock.Instant
+}
+
+// seesProgress reports whether the lock has changed hands during the wait; q.mu is held.
+func (w *waiter) seesProgress() bool { return w.line.movedAt >= w.since }
+
+// needsLastCall reports whether lastCallAt applies; q.mu is held.
+func (w *waiter) needsLastCall() bool {
+	return w.lastCallAt != 0 && w.ticket != 0 && !w.asksItself() && w.seesProgress()
+}
+
+// planLastCall sets lastCallAt, and returns a channel that is ready then, or nil if that has passed.
+func (w *waiter) planLastCall() <-chan time.Time {
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	now := clock.Now()
+	if w.End == 0 || (w.lastCallAt != 0 && now >= w.lastCallAt) {
+		return nil
+	}
+	w.lastCallAt = w.End.Add(-min(minSplitPause+3*w.q.s.quorumTrip(), w.End.Sub(w.since)/4))
+	return time.After(w.lastCallAt.Sub(now))
 }
 
 // asksItself reports whether the queue only tells the waiter when to ask. A place needs a slot, and a leader its announcement.
@@ -66,7 +90,7 @@ func (w *waiter) Await(ctx context.Context, last error) error {
 	if w.turn != nil {
 		return w.turn.Await(ctx, last)
 	}
-	pause := w.pollPause(ctx, last)
+	pause, lastCall := w.pollPause(ctx, last), w.planLastCall()
 	for ctx.Err() == nil {
 		var due <-chan time.Time
 		if at, planned := w.nextRound(pause); planned {
@@ -80,6 +104,7 @@ func (w *waiter) Await(ctx context.Context, last error) error {
 		case <-due:
 			return nil
 		case <-w.wake:
+		case <-lastCall:
 		case <-ctx.Done():
 		}
 	}
@@ -114,7 +139,7 @@ func (w *waiter) nextRound(pause time.Duration) (at clock.Instant, planned bool)
 	w.q.mu.Lock()
 	defer w.q.mu.Unlock()
 	switch r := w.round; {
-	case w.urgent:
+	case w.urgent, w.needsLastCall() && !r.lastCall && clock.Now() >= w.lastCallAt:
 		return clock.Now(), true
 	case r != nil && r.giveBackAt != 0:
 		return r.giveBackAt, true
@@ -265,7 +290,7 @@ func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
 		return holdfast.Grant{}, nil
 	}
 	failure := b.failure("acquire")
-	if r.quick {
+	if (r.quick && b.isInconclusive()) || w.seesProgress() {
 		b.blameContention(failure, w.line.lastSeen.Held)
 	}
 	holderHasGone := b.matching(errLeftFree) > 0 && !b.count.Refused()

@@ -85,7 +85,8 @@ type Queue interface {
 type Waiter struct {
 	store.Request
 	Terms lease.Terms
-	Holds []string // the keys of the locks that its flow holds
+	Holds []string      // the keys of the locks that its flow holds
+	End   clock.Instant // when it will give up; 0: not known
 
 	RenewsAfterHandOver bool // so a short lease will do
 }

@@ -5,6 +5,7 @@
 -- ARGV[5] ticket, or '0' to draw one; ARGV[6] ms waited; ARGV[7] most waiters, or '0'; ARGV[8] channel; ARGV[9] 'limit holds'
 -- ARGV[10] the number of this instance; ARGV[11] '1' leaves a free lock to a holder that will restore it here
 -- ARGV[12] the ticket that the waiter proposes: its time in us. It is ignored if that is far from TIME.
+-- ARGV[13] '1' leaves no entry: the waiter is about to give up
 -- Returns {code, holder's value, ms left, ticket, counter or TIME, pause, 1 if the process was unknown, value of the first
 --         entry if it is this process's}. Codes: 1 vote; 0 queued; -1 token too low; -2 too far ahead; 2 this round has
 --         run, or a later one; 3 the queue is full; 4 left free; 5 the user may not use a queue.
@@ -76,6 +77,7 @@ local called = ARGV[2] == '0' and KEYS[5] and got and entry.limit > 0 and callPl
 if called or (got and entry.owner == owner) then
   return {got == VOTE and 1 or refusal, '', 0, ticket, digits(math.max(counter, bound)), pause, unknown}
 end
+if ARGV[13] == '1' then remove(owner, entryOf(owner)) end
 value = value or read(K)
 local left = value and redis.call('PTTL', K) or math.max((runStart or 0) - now, 0)
 if not entry and not value then left = 1 end -- more dead waiters are to be dropped

@@ -1,0 +1,84 @@
+package redlock
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// The tests in this file run on virtual time.
+
+// nearAndFar puts three servers 2 ms away and two 30 ms, and returns three Lockers.
+func nearAndFar(x *fleet, opts ...holdfast.Option) (lockers []*holdfast.Locker) {
+	x.proxies.slow(2 * time.Millisecond)
+	x.proxies[3:].slow(30 * time.Millisecond)
+	for range 3 {
+		lockers = append(lockers, x.warm(x.locker(opts...)))
+	}
+	return lockers
+}
+
+// Waiters give up more often than once in a round trip. About 100 could be served.
+func TestOverloadedKeyKeepsServing(t *testing.T) {
+	redistest.Long(t)
+	for _, opts := range plainAndFenced {
+		virtualCase(t, len(opts), 5, func(t *testing.T, x *fleet) {
+			lockers := nearAndFar(x, opts...)
+			x.servers[0].Kill()
+			var served atomic.Int32
+			var all sync.WaitGroup
+			for n := range 170 {
+				all.Go(func() {
+					err := lockers[n%3].Do(t.Context(), "k", working(10*time.Millisecond), holdfast.WithWait(500*time.Millisecond))
+					if err == nil {
+						served.Add(1)
+						return
+					}
+					assert.ErrorIs(t, err, holdfast.ErrNotAcquired)
+				})
+				time.Sleep(23 * time.Millisecond)
+			}
+			all.Wait()
+			t.Log(served.Load(), "were served")
+			require.Greater(t, served.Load(), int32(40))
+		})
+	}
+}
+
+func TestLockOutOfABurstGetsToAllServers(t *testing.T) {
+	for _, opts := range plainAndFenced {
+		for _, extends := range []bool{false, true} {
+			virtualCase(t, fmt.Sprint(len(opts), extends), 5, func(t *testing.T, x *fleet) {
+				lockers := nearAndFar(x)
+				var holders atomic.Int32
+				thirdStays := func(ctx context.Context) error {
+					time.Sleep(10 * time.Millisecond)
+					if holders.Add(1) != 3 {
+						return nil
+					}
+					k := holdfast.LockFrom(ctx)
+					if extends {
+						assert.NoError(t, k.Extend(ctx, 30*time.Second))
+					}
+					time.Sleep(5 * time.Second)
+					assert.Len(t, x.having("k", k.Owner()), 5)
+					return nil
+				}
+				var all sync.WaitGroup
+				for n := range 9 {
+					all.Go(func() { assert.NoError(t, lockers[n%3].Do(t.Context(), "k", thirdStays, opts...)) })
+				}
+				all.Wait()
+			})
+		}
+	}
+}
