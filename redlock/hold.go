@@ -72,6 +72,8 @@ func (h *hold) request(op operation, ttl time.Duration, to receiver) *request {
 func (h *hold) answered(i int, r *request) {
 	if r.awaited {
 		h.s.lines.noteContention(h.key)
+	} else if r.op == opRelease && r.code == codeYes && h.won.Load() && h.queued() {
+		h.s.lines.noteEmptyQueue(h.key)
 	}
 	h.mu.Lock()
 	defer h.unlock()

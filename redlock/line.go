@@ -23,6 +23,16 @@ import (
 // contendedFor is how long after a release that found waiters new calls join the queue without a first attempt.
 const contendedFor = time.Second
 
+// maxBurst is how long after its queue has run empty a key gets no pause for waiters that poll. It is likely to run empty
+// again, and near saturation a pause takes seconds to make up for.
+const maxBurst = 8 * time.Second
+
+// contention is what the releases of this process have found of a busy key.
+type contention struct {
+	until      clock.Instant // see contendedFor
+	burstUntil clock.Instant // see maxBurst
+}
+
 // lines is the [contract.Queue] of a majority: the waiters of one Locker, by key. Each waiter (waiter.go) has an entry
 // on all instances, which it writes in rounds (round.go). The instances' side is lua/include/line.lua.
 type lines struct {
@@ -35,7 +45,7 @@ type lines struct {
 	byKey     map[string]*line
 	byOwner   map[string]*waiter
 	stop      func() // ends the subscription to channel
-	contended map[string]clock.Instant
+	contended map[string]contention
 	sweepAt   int
 }
 
@@ -53,7 +63,7 @@ type line struct {
 func newLines(s *quorumStore) *lines {
 	return &lines{
 		s: s, channel: "holdfast:votes:" + identity.Random(12), polling: turns.Turns{Watch: s.Watch},
-		byKey: make(map[string]*line), byOwner: make(map[string]*waiter), contended: make(map[string]clock.Instant),
+		byKey: make(map[string]*line), byOwner: make(map[string]*waiter), contended: make(map[string]contention),
 	}
 }
 
@@ -76,8 +86,8 @@ func (q *lines) HandsOver(key string) bool {
 func (q *lines) Contended(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	until, known := q.contended[key]
-	return q.byKey[key] != nil || (known && clock.Now() < until)
+	c, known := q.contended[key]
+	return q.byKey[key] != nil || (known && clock.Now() < c.until)
 }
 
 // noteContention makes the next calls for key queue, so that they do not overtake those who wait while it is free.
@@ -86,10 +96,31 @@ func (q *lines) noteContention(key string) {
 	defer q.mu.Unlock()
 	now := clock.Now()
 	if len(q.contended) >= q.sweepAt {
-		maps.DeleteFunc(q.contended, func(_ string, until clock.Instant) bool { return until <= now })
+		maps.DeleteFunc(q.contended, func(_ string, c contention) bool { return c.until <= now })
 		q.sweepAt = max(firstSweep, 2*len(q.contended))
 	}
-	q.contended[key] = now.Add(contendedFor)
+	q.contended[key] = contention{until: now.Add(contendedFor), burstUntil: q.contended[key].burstUntil}
+}
+
+// noteEmptyQueue follows the release of a lock from the queue that has found no waiter.
+func (q *lines) noteEmptyQueue(key string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.beginBurst(key)
+}
+
+// beginBurst says that the queue of a busy key is empty; q.mu is held.
+func (q *lines) beginBurst(key string) {
+	if c, known := q.contended[key]; known {
+		c.burstUntil = clock.Now().Add(maxBurst)
+		q.contended[key] = c
+	}
+}
+
+// inBurst reports whether the queue of key has run empty within maxBurst; q.mu is held.
+func (q *lines) inBurst(key string) bool {
+	until := q.contended[key].burstUntil
+	return until != 0 && clock.Now() < until
 }
 
 // AcquireBeforeJoin implements [contract.Queue].
@@ -187,6 +218,9 @@ func (l *line) remove(w *waiter) {
 func (l *line) noteHolder(i int, value string) {
 	if value == "" {
 		return
+	}
+	if owner, queued := quorum.WaiterOf(value); queued { // its next round is no change
+		value = owner
 	}
 	if l.holders[i] != "" && l.holders[i] != value {
 		l.movedAt = clock.Now()

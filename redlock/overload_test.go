@@ -82,3 +82,28 @@ func TestLockOutOfABurstGetsToAllServers(t *testing.T) {
 		}
 	}
 }
+
+// A queue that has run empty lately gets no pause for pollers, unless its next burst does not end.
+func TestBurstIsNotPaused(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const work = 100 * time.Millisecond
+		l := x.warm(x.locker())
+		idleTime := func(length time.Duration) time.Duration {
+			start := time.Now()
+			var all sync.WaitGroup
+			for range 4 {
+				all.Go(func() {
+					for range length / work / 4 {
+						assert.NoError(t, l.Do(t.Context(), "k", working(work)))
+					}
+				})
+				time.Sleep(work / 10)
+			}
+			all.Wait()
+			return time.Since(start) - length
+		}
+		require.GreaterOrEqual(t, idleTime(4*time.Second), heartbeat)
+		require.Less(t, idleTime(6*time.Second), heartbeat)
+		require.GreaterOrEqual(t, idleTime(10*time.Second), heartbeat)
+	})
+}

@@ -155,8 +155,8 @@ type extension struct {
 func (s *quorumStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	e := &extension{s.find(l), l.TTL, s.newBallot(byQuorum)}
 	e.h.mu.Lock()
-	repairing := 0 < e.h.repair.ttl && e.h.repair.ttl <= l.TTL
-	e.h.endRepair() // it would restore the old lease, which may be longer
+	mayRepair := 0 < e.h.repair.ttl && e.h.repair.ttl <= l.TTL // a shorter lease is renewed soon, which restores it
+	e.h.endRepair()                                            // it would restore the old lease, which may be longer
 	e.h.mu.Unlock()
 	e.h.eachReady(l.TTL, e.ballot, e.send)
 	err := e.h.confirmed(ctx, e.ballot, "extend")
@@ -164,8 +164,9 @@ func (s *quorumStore) Extend(ctx context.Context, l holdfast.Lease) error {
 		e.h.mu.Lock()
 		defer e.h.mu.Unlock()
 		e.h.longest = l.TTL
-		if repairing && !e.h.over {
-			e.h.beginRepair(e.ballot.start, l.TTL)
+		if mayRepair && !e.h.over {
+			e.h.repair = repair{start: e.ballot.start, ttl: l.TTL}
+			e.h.planRepair()
 		}
 	}
 	return err

@@ -31,11 +31,6 @@ func (h *hold) granted(start clock.Instant, ttl time.Duration) {
 	h.won.Store(true)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.beginRepair(start, ttl)
-}
-
-// beginRepair starts the tries for a lease. h.mu is held here and in all functions below.
-func (h *hold) beginRepair(start clock.Instant, ttl time.Duration) {
 	h.repair = repair{start: start, ttl: ttl}
 	if h.queued() {
 		h.repair.tries = skippedTries
@@ -43,7 +38,7 @@ func (h *hold) beginRepair(start clock.Instant, ttl time.Duration) {
 	h.planRepair()
 }
 
-// planRepair schedules the next try, if one is needed.
+// planRepair schedules the next try, if one is needed. h.mu is held here and in all functions below.
 func (h *hold) planRepair() {
 	r := &h.repair
 	needed := r.ttl > 0 && slices.ContainsFunc(h.instances, func(p instanceState) bool { return p.refused })

@@ -75,7 +75,7 @@ type round struct {
 	ticket   int64 // that was sent
 	sent     clock.Instant
 	quick    bool    // see quickRounds
-	lastCall bool    // it leaves no entry, see [waiter.lastCallCallAt]
+	lastCall bool    // it leaves no entry, see [waiter.lastCallAt]
 	ballot   *ballot // of the replies
 	won      atomic.Bool
 	taken    bool // it is a lock now, or was given up; only for the waiter's goroutine

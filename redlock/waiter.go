@@ -51,17 +51,19 @@ type waiter struct {
 	polls  int    // pauses as the first of its line
 	splits int    // rounds in a row in which it had the turn on some instances
 
-	// lastCallAt is a few round trips before the end of the wait; 0: that has none. From then on a round takes the lock if it
+	// lastCallAt is a few round trips before the end of the wait; 0: there is no end. From then on a round takes the lock if it
 	// is the waiter's turn, and leaves no entry. Otherwise, under overload, each vote would go to one that is giving up.
 	lastCallAt clock.Instant
 }
 
-// seesProgress reports whether the lock has changed hands during the wait; q.mu is held.
-func (w *waiter) seesProgress() bool { return w.line.movedAt >= w.since }
+// seesProgress reports whether the lock has changed hands lately, and during the wait; q.mu is held.
+func (w *waiter) seesProgress() bool {
+	return w.line.movedAt >= w.since && clock.Now().Sub(w.line.movedAt) < contendedFor
+}
 
 // needsLastCall reports whether lastCallAt applies; q.mu is held.
 func (w *waiter) needsLastCall() bool {
-	return w.lastCallAt != 0 && w.ticket != 0 && !w.asksItself() && w.seesProgress()
+	return w.lastCallAt != 0 && w.placed && w.ticket != 0 && !w.asksItself() && w.seesProgress()
 }
 
 // planLastCall sets lastCallAt, and returns a channel that is ready then, or nil if that has passed.
@@ -173,6 +175,9 @@ func (w *waiter) take(r *round) holdfast.Grant {
 	h.mu.Lock()
 	h.lasts(w.TTL)
 	h.pause = r.pause()
+	if h.pause == quorum.LongPause && w.q.inBurst(w.Key) {
+		h.pause = quorum.NoPause
+	}
 	for i, state := range r.instances {
 		h.instances[i].refused = h.instances[i].refused && !state.vote
 	}
@@ -273,6 +278,9 @@ func (w *waiter) finishRound(r *round) (holdfast.Grant, error) {
 	b := r.ballot
 	r.finished = true
 	if r.won.Load() && !w.asksItself() {
+		if r.number == 1 && b.count.Won() {
+			w.q.beginBurst(w.Key)
+		}
 		return w.take(r), nil
 	}
 	answered := b.replies()

@@ -65,10 +65,10 @@ local function listeners(channel) return redis.pcall('PUBSUB', 'NUMSUB', channel
 -- pauseAfter tells the next holder which pause its release owes to those outside the queue: 2 a long one, for any that
 -- poll; 1 a short one, for some that listen for releases; 0 none.
 local function pauseAfter(run)
-  if run >= LONG_RUN then return 2 end
   if run < SHORT_RUN then return 0 end
   local counts = redis.pcall('PUBSUB', 'NUMSUB', 'holdfast:free:' .. K, 'holdfast:queued:' .. K)
-  return (counts[2] or 0) > (counts[4] or 0) and 1 or 0
+  if (counts[2] or 0) > (counts[4] or 0) then return 1 end
+  return run >= LONG_RUN and 2 or 0
 end
 
 -- give sets the free lock to the value of an entry. That is a vote only with the full lease, and a token that is new here.
