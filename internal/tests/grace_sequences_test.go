@@ -267,6 +267,7 @@ func TestCrashAtTheFirstCallsTurnsNoProtectionOff(t *testing.T) {
 			calls.Go(func() { _, _ = l.TryAcquire(t.Context(), key) })
 		}
 		time.Sleep(50 * time.Millisecond)
+		require.GreaterOrEqual(t, proxy.Count(faultproxy.Command("INFO")), 3)
 		proxy.Down()
 		calls.Wait()
 		require.False(t, off.Load())

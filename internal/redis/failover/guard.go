@@ -79,6 +79,9 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 		return nil
 	}
 	err := g.identify(ctx, conn)
+	if refusal.Has(err, "CLUSTERDOWN") { // as a member says for two seconds after a restart
+		g.t.sawOutage.Store(true)
+	}
 	if mayBeOutage(err) {
 		if isOutage(ctx, conn, keyspace.Record(g.t.prefix)) {
 			g.t.sawOutage.Store(true)

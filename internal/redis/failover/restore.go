@@ -21,8 +21,8 @@ import (
 // restoreLimit is how long after the grace a server that does not reply is still asked. Then renewals take over.
 const restoreLimit = 5 * time.Second
 
-// The pool behind a wrapper may hand out dead connections. So up to poolTimeouts attempts are canceled after poolLimit. The
-// rest of the grace is for a pool that is merely slow.
+// The pool behind a wrapper may hand out dead connections. So up to poolTimeouts attempts are canceled after poolLimit. Later
+// ones get longer, for a pool that is merely slow.
 const (
 	poolLimit    = 400 * time.Millisecond
 	poolTimeouts = 3
@@ -175,8 +175,11 @@ func (r *restoration) tryUntil(end clock.Instant, pending []Restoring) []Restori
 				continue
 			}
 			limit := end.Sub(clock.Now())
-			if t.traits.Kind == wire.Wrapper && timeouts < poolTimeouts {
+			if t.traits.Kind == wire.Wrapper {
 				limit = poolLimit
+				if timeouts >= poolTimeouts {
+					limit = callLimit << (timeouts - poolTimeouts)
+				}
 			}
 			limited, cancel := context.WithTimeout(ctx, limit)
 			unsettled, kept := r.attempt(limited, locks, first)
@@ -260,12 +263,17 @@ func (r *restoration) verify() {
 	for reply.Err != nil && clock.Now() < end && bound.Sleep(r.t.ctx, troubleEvery) {
 		reply = r.tellRecord(request)
 	}
-	if script.Field[string](reply.Value, 0) != r.primary.name || script.Field[int64](reply.Value, 4) == 1 {
+	if !r.showsDoubt(reply) {
 		return
 	}
 	for _, lock := range r.putBack {
 		lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
 	}
+}
+
+// showsDoubt reports whether the record in a reply says that others may have had locks since the Locker's former primary.
+func (r *restoration) showsDoubt(record wire.Reply) bool {
+	return script.Field[string](record.Value, 0) == r.primary.name && script.Field[int64](record.Value, 4) != 1
 }
 
 // attempt asks the server once for some locks. It returns those that need another attempt, and what else the server must
@@ -421,6 +429,11 @@ func (r *restoration) state(owner string) (state lockState, known bool) {
 func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) bool {
 	return slices.ContainsFunc(t.recentRestorations(), func(r *restoration) bool {
 		state, _ := r.state(l.Owner)
-		return r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent) && t.runIDOf(ctx, l.Key) == r.primary.runID
+		early := r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent)
+		if !early || t.runIDOf(ctx, l.Key) != r.primary.runID {
+			return false
+		}
+		record := r.link.SendHere(ctx, r.primary.recordCommand(recordRequest{previous: r.previous})) // others may have added to it
+		return !r.showsDoubt(record)
 	})
 }

@@ -153,13 +153,13 @@ func (t *Tracker) ConfirmLeases(ctx context.Context, leases []store.Lease, resul
 	g := t.only.Load()
 	confirmations := t.store.Restore(ctx, g.primary.Load().runID, locks, false)
 	elsewhere := slices.Index(confirmations, ErrOtherServer)
-	hasShards := false
+	hasShards := g.hasShards.Load()
 	if elsewhere >= 0 {
 		g.setGap(GapClientLags, true)
 		hasShards = g.findShards(ctx, locks[elsewhere].Key)
 	}
 	for j, err := range confirmations {
-		if hasShards && errors.Is(err, ErrOtherServer) { // it cannot be confirmed
+		if hasShards && err != nil && !errors.Is(err, store.ErrLost) { // it cannot be confirmed
 			continue
 		}
 		if err != nil && !errors.Is(err, store.ErrLost) {

@@ -44,26 +44,17 @@ func (s *Store) acquire(ctx context.Context, r store.Request, refused onRefusal)
 	} else {
 		g, err = s.take(ctx, s.ordinary, r, refused)
 	}
-	if err == nil {
-		err = s.giveBackIfPrimaryChanged(ctx, r.Lease, changes)
-	} else if errors.Is(err, contract.ErrPrimaryChanged) {
-		err = s.giveBackToNewPrimary(ctx, r.Lease)
-	}
-	return g, err
+	return g, s.giveBackIfPrimaryChanged(ctx, r.Lease, changes, err)
 }
 
 // giveBackIfPrimaryChanged releases a lock that has just been granted, if a new primary was found since s.failover.Changes was read.
 // The Locker would not accept it. And if that primary has granted it, on a connection that could not be identified
-// beforehand, it is in the way of its holder.
-func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, changes uint32) error {
-	if s.failover.Changes() == changes {
-		return nil
+// beforehand, it is in the way of its holder. Otherwise it returns result, that of the attempt.
+func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, changes uint32, result error) error {
+	changed := errors.Is(result, contract.ErrPrimaryChanged) || (result == nil && s.failover.Changes() != changes)
+	if !changed {
+		return result
 	}
-	return s.giveBackToNewPrimary(ctx, l)
-}
-
-// giveBackToNewPrimary releases a grant that cannot be believed, and returns the error for its attempt.
-func (s *Store) giveBackToNewPrimary(ctx context.Context, l store.Lease) error {
 	err := s.releaseWithoutHandOver(ctx, l)
 	s.Queue.DistrustBefore(clock.Now())                                          // a message about this grant may still come
 	if err != nil && !errors.Is(err, store.ErrLost) && refusal.MayHaveRun(err) { // it may run late, so the owner must not try again

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
@@ -41,7 +42,7 @@ func (s *Store) AcquireAll(ctx context.Context, r store.Request, leases []store.
 	}
 	changes := s.failover.Changes()
 	tokens, repeated, err = s.takeAll(ctx, r, leases, groups)
-	if tokens != nil && s.failover.Changes() != changes { // see giveBackIfPrimaryChanged
+	if errors.Is(err, contract.ErrPrimaryChanged) || (tokens != nil && s.failover.Changes() != changes) { // see giveBackIfPrimaryChanged
 		s.ReleaseAll(ctx, leases)
 		return nil, true, nil
 	}

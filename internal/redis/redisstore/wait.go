@@ -59,9 +59,7 @@ func (s *Store) Wait(ctx context.Context, c queue.Call) (a queue.Answer) {
 		a.First, a.Grant.Repeated = a.Queued && script.Field[int64](reply, 3) == 0, result.Resent
 		a.Foreign = a.First && !identity.IsOwner(script.Field[string](reply, 1))
 	}
-	if a.Err == nil {
-		a.Err = s.giveBackIfPrimaryChanged(ctx, c.Lease, changes)
-	}
+	a.Err = s.giveBackIfPrimaryChanged(ctx, c.Lease, changes, a.Err)
 	return a
 }
 

@@ -227,7 +227,9 @@ func (i incident) keyIsInTheWay() bool {
 	return i.anySuccessor(func(s successor) bool {
 		return slices.ContainsFunc(ownersIn(s.inherited, i.Key, s.began), func(owner string) bool {
 			p := i.process(owner)
-			return owner != s.hold.Lock.Owner() && (p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
+			arrival := s.arrivals[p.Host]
+			heldUp := (arrival.IsZero() || arrival.After(i.At.Add(-100*ms))) && (i.wrapped || s.grace.Meets(slices.Concat(i.byTurns, i.frozenSentinels)...))
+			return owner != s.hold.Lock.Owner() && (heldUp || p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
 		})
 	})
 }
