@@ -264,10 +264,10 @@ func TestCrashAtTheFirstCallsTurnsNoProtectionOff(t *testing.T) {
 		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: faultproxy.Hang()})
 		var calls sync.WaitGroup
 		for _, key := range []string{"a", "b", "c", "d"} {
-			calls.Go(func() { _, _ = l.TryAcquire(t.Context(), key) })
+			calls.Go(func() { _ = l.ExtendDetached(t.Context(), key, "user", time.Minute) })
 		}
 		time.Sleep(50 * time.Millisecond)
-		require.GreaterOrEqual(t, proxy.Count(faultproxy.Command("INFO")), 3)
+		require.GreaterOrEqual(t, proxy.Count("INFO"), 3)
 		proxy.Down()
 		calls.Wait()
 		require.False(t, off.Load())
