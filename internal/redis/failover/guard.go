@@ -291,6 +291,10 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 	if t.hasOnePrimary() && !t.traits.NoConns && !t.traits.KeepsConns && !t.traits.HearsSentinels {
 		t.only.Store(g)
 	}
+	if conn.IsPool() { // which is identified after its command, and no other may follow
+		g.watch.used.Store(true)
+		g.startChecks()
+	}
 	return nil
 }
 

@@ -334,6 +334,10 @@ func (r *restoration) hasOtherShards(ctx context.Context, key string) bool {
 	if t.poolMayStray() {
 		return t.only.Load().findShards(ctx, key)
 	}
+	// At first it may be a connection to a demoted server, behind a balancer. The next attempt has another.
+	if clock.Now() < min(r.primary.foundAt.Add(troubleEvery), r.primary.graceLastsUntil.Add(-troubleEvery)) {
+		return false
+	}
 	usesPool := t.traits.Kind == wire.Wrapper || t.traits.NoConns
 	return !usesPool && r.link.Check(ctx, false) == nil && r.ctx.Err() == nil
 }

@@ -19,22 +19,24 @@ const refusalTime = 13 * sec
 
 // chronicle is what has really happened to the servers and the network, for the excuses.
 type chronicle struct {
-	reigns  []*reign
-	grants  []grant
-	uses    map[use][]time.Time          // when it has run scripts
-	latest  map[*world.Host]*reign       // whose record it has read last
-	records map[use]string               // the key of the record that it has read last
-	astray  map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
-	strayed []world.Span                 // a process had taken a former primary for the present one
+	reigns    []*reign
+	grants    []grant
+	uses      map[use][]time.Time          // when it has run scripts
+	latest    map[*world.Host]*reign       // whose record it has read last
+	records   map[use]string               // the key of the record that it has read last
+	astray    map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
+	strayed   []world.Span                 // a process had taken a former primary for the present one
+	lateDials []world.Span                 // as strayed, for a process that had just been away
 
-	outages         []world.Span                 // a shard had no primary that could be found
-	silences        map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
-	byTurns         []world.Span                 // the balancer led to a former primary
-	hangs           []world.Span                 // a primary was frozen or had vanished
-	moves           map[int][]world.Span         // by hash slot
-	frozenSentinels []world.Span
-	thawedAt        time.Time    // a former primary then runs the commands that have waited for it
-	slow            []world.Span // the network was
+	outages          []world.Span                 // a shard had no primary that could be found
+	silences         map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
+	byTurns          []world.Span                 // the balancer led to a former primary
+	hangs            []world.Span                 // a primary was frozen or had vanished
+	moves            map[int][]world.Span         // by hash slot
+	stoppedSentinels []world.Span                 // in any way
+	frozenSentinels  []world.Span
+	thawedAt         time.Time    // a former primary then runs the commands that have waited for it
+	slow             []world.Span // the network was
 }
 
 func newChronicle() chronicle {
@@ -141,6 +143,9 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 	}
 	if primary := r.shard.primary; s != primary {
 		h.strayed = append(h.strayed, world.FromNow(refusalTime))
+		if world.Before(time.Now(), 5*sec).Meets(from.Away...) {
+			h.lateDials = append(h.lateDials, world.FromNow(refusalTime))
+		}
 		undisturbed := !world.Before(time.Now(), sec).Meets(h.obstacles(from)...) && time.Since(h.thawedAt) > ms
 		present := h.reignOf(primary)
 		if h.latest[from] == present && present.replaced == s && primary.Serves(from) && undisturbed && !h.wrapped {

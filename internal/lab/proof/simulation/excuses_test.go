@@ -34,11 +34,12 @@ var excuses = []excuse{
 	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
 	{"A wrapped client waits", told, incident.poolWaits},
 	{"Connections outlast the change", told, incident.connectionsStay},
-	{"A hash slot moves away", untold, incident.slotLeavesInGrace},
+	{"A hash slot moves away", anything, incident.slotLeavesInGrace},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
 	{"A client stays on the old primary", untold, incident.poolLeadsBack},
+	{"A late connection reaches a former primary", untold, incident.dialIsLate},
 	{"A lease is shorter than the grace", untold, incident.leaseIsShort},
 	{"Its copy has expired", lost, incident.copyHasExpired},
 	{"A wrapped client stays", lost, incident.poolStaysBehind},
@@ -139,13 +140,15 @@ func (i incident) holderIsLate() bool {
 		if i.Kind == judge.TwoHolders && knew && s.lacksLock(s.grace.To) && !world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...) {
 			return false
 		}
-		return i.isLate(s.hold.Host, s.reign)
+		pausedAtTheEnd := s.lacksLock(s.grace.To) && world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...)
+		return i.isLate(s.hold.Host, s.reign) || (pausedAtTheEnd && i.keyIsInTheWay())
 	})
 }
 
 // isCutOffOnArrival holds if a holder was away from a few round trips after it had found a primary until the end of the grace.
 func (i incident) isCutOffOnArrival() bool {
-	return i.anySuccessor(func(s successor) bool {
+	granting := successor{i.grantOf(i.Holds[0]).reign, i.Holds[0]} // a wrapped client may follow a slot there unnoticed
+	return slices.ContainsFunc(append(slices.Clip(i.successors), granting), func(s successor) bool {
 		rest := world.Span{From: s.arrivals[s.hold.Host], To: s.grace.To}
 		obstacles := i.obstacles(s.hold.Host)
 		return s.isInTime() && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*i.replyTime(s.reign, rest.From)
@@ -154,8 +157,12 @@ func (i incident) isCutOffOnArrival() bool {
 
 // poolWaits holds for a wrapped client that was late after a server, or the network, had gone silent on its connections.
 func (i incident) poolWaits() bool {
+	const timeouts = 10 * sec // of go-redis, for a dial and a reply
+	hold := i.Holds[0]
+	if i.wrapped && i.Kind == judge.Lost && !i.At.Before(hold.Lock.ValidUntil()) && strings.Contains(i.Detail, "no answer") {
+		return world.Before(i.At, timeouts).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
+	}
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
-		const timeouts = 10 * sec // of go-redis, for a dial and a reply
 		late := !s.isInTime() || s.arrivals[s.hold.Host].After(i.At)
 		return s.grace.To.After(s.grace.From) && late && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
 	})
@@ -172,9 +179,24 @@ func (i incident) recordHasMoved() bool {
 
 // slotLeavesInGrace holds if the key's slot has left a new primary that lacked the lock, before the end of its grace.
 func (i incident) slotLeavesInGrace() bool {
+	if i.Kind == judge.Stuck { // it lacked the release
+		return slices.ContainsFunc(i.reigns, func(r *reign) bool {
+			inherited := slices.ContainsFunc(ownersIn(r.inherited, i.Key, r.began), func(owner string) bool { return strings.Contains(i.Detail, owner) })
+			return inherited && world.Span{From: r.began, To: r.grace.To}.Meets(i.moves[keyspace.Slot(i.Key)]...)
+		})
+	}
 	return i.anySuccessor(func(s successor) bool {
 		return s.lacksLock(i.At) && world.Span{From: s.began, To: s.grace.To}.Meets(i.moves[keyspace.Slot(i.Key)]...)
 	})
+}
+
+// dialIsLate holds if a process has come back to a former primary, between the first grant and its release.
+func (i incident) dialIsLate() bool {
+	concerned := world.Span{From: i.Holds[0].From, To: i.At}
+	if i.Kind == judge.HiddenLoss {
+		concerned.To = i.Holds[0].ReleasedAt
+	}
+	return concerned.Meets(i.lateDials...)
 }
 
 func (i incident) newcomerIsFirst() bool {
@@ -183,7 +205,8 @@ func (i incident) newcomerIsFirst() bool {
 
 // lookedNew reports whether the first process on a primary had no sign that there has been another.
 func (h *history) lookedNew(r *reign) bool {
-	sawOutage := !h.wrapped && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, r.grace.From.After)
+	hidden := h.wrapped || r.grace.Meets(h.stoppedSentinels...) // the client has retried by itself, or a Sentinel has refused
+	sawOutage := !hidden && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, r.grace.From.After)
 	return r.grace.From.Equal(r.grace.To) && !h.knewAnother(r.first, r) && !sawOutage && !strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
 }
 
@@ -228,8 +251,9 @@ func (i incident) keyIsInTheWay() bool {
 		return slices.ContainsFunc(ownersIn(s.inherited, i.Key, s.began), func(owner string) bool {
 			p := i.process(owner)
 			arrival := s.arrivals[p.Host]
+			astray := i.wrapped && s.grace.Meets(i.astray[p.Host]...)
 			heldUp := (arrival.IsZero() || arrival.After(i.At.Add(-100*ms))) && (i.wrapped || s.grace.Meets(slices.Concat(i.byTurns, i.frozenSentinels)...))
-			return owner != s.hold.Lock.Owner() && (heldUp || p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
+			return owner != s.hold.Lock.Owner() && (heldUp || astray || p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
 		})
 	})
 }
@@ -363,7 +387,13 @@ func (i incident) copyHasExpired() bool {
 // oldPrimaryShowsNoSign holds for a process whose first server had restarted without its replicas, and was replaced later. It also
 // holds if the successor of such a server has restarted too, and so could be a former primary.
 func (i incident) oldPrimaryShowsNoSign() bool {
-	return i.topology != sentinel && i.anySuccessor(func(s successor) bool {
+	if i.topology == sentinel { // a late holder reaches only such a server while its dials hang at a Sentinel
+		hold := i.Holds[0]
+		restarted := i.grantOf(hold).reign.origin == byRestart || i.anySuccessor(func(s successor) bool { return s.origin == byRestart })
+		slow := hold.ReleasedAt.Sub(hold.To) >= 500*ms
+		return i.Kind == judge.HiddenLoss && restarted && slow && i.holderIsLate()
+	}
+	return i.anySuccessor(func(s successor) bool {
 		old, host := i.grantOf(s.hold).reign, s.hold.Host
 		sawGrace := old.grace.To.After(old.grace.From) && old.arrivals[host].Before(s.began)
 		unaware := s.origin == byPromotion && !sawGrace && !i.knewAnother(host, old)
