@@ -237,7 +237,7 @@ func (r *restoration) finish() {
 	}
 	graceLeft := max(p.graceOverAt.Sub(clock.Now()), 0)
 	if len(r.putBack) > 0 {
-		time.AfterFunc(graceLeft, r.verify)
+		r.planVerify()
 	}
 	time.AfterFunc(graceLeft+t.journalTime(), func() {
 		t.mu.Lock()
@@ -254,20 +254,29 @@ func (r *restoration) tellRecord(request recordRequest) wire.Reply {
 	return r.link.SendHere(ctx, cmd)
 }
 
-// verify runs when the grace ends. If another Locker has raised a doubt since locks were put back, they are lost after all.
+// planVerify schedules the next verify. The last one runs when the grace ends. The others are for a lock that is released
+// before that, or whose primary does not last so long.
+func (r *restoration) planVerify() {
+	time.AfterFunc(min(r.t.timerEvery(), r.primary.graceOverAt.Sub(clock.Now())), r.verify)
+}
+
+// verify reads the record. If another Locker has raised a doubt since locks were put back, they are lost after all.
 func (r *restoration) verify() {
 	r.t.group.Add()
 	defer r.t.group.Done()
-	request, end := recordRequest{previous: r.previous}, clock.Now().Add(maxOutage)
+	began := clock.Now()
+	request, end := recordRequest{previous: r.previous}, began.Add(maxOutage)
 	reply := r.tellRecord(request)
 	for reply.Err != nil && clock.Now() < end && bound.Sleep(r.t.ctx, troubleEvery) {
 		reply = r.tellRecord(request)
 	}
-	if !r.showsDoubt(reply) {
-		return
-	}
-	for _, lock := range r.putBack {
-		lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+	switch {
+	case r.showsDoubt(reply):
+		for _, lock := range r.putBack {
+			lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+		}
+	case reply.Err == nil && began < r.primary.graceOverAt:
+		r.planVerify()
 	}
 }
 
