@@ -28,15 +28,16 @@ type chronicle struct {
 	strayed   []world.Span                 // a process had taken a former primary for the present one
 	lateDials []world.Span                 // as strayed, for a process that had just been away
 
-	outages          []world.Span                 // a shard had no primary that could be found
-	silences         map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
-	byTurns          []world.Span                 // the balancer led to a former primary
-	hangs            []world.Span                 // a primary was frozen or had vanished
-	moves            map[int][]world.Span         // by hash slot
-	stoppedSentinels []world.Span                 // in any way
-	frozenSentinels  []world.Span
-	thawedAt         time.Time    // a former primary then runs the commands that have waited for it
-	slow             []world.Span // the network was
+	outages           []world.Span                 // a shard had no primary that could be found
+	silences          map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
+	byTurns           []world.Span                 // the balancer led to a former primary
+	hangs             []world.Span                 // a primary was frozen or had vanished
+	moves             map[int][]world.Span         // by hash slot
+	stoppedSentinels  []world.Span                 // in any way
+	frozenSentinels   []world.Span
+	vanishedSentinels []world.Span
+	thawedAt          time.Time    // a former primary then runs the commands that have waited for it
+	slow              []world.Span // the network was
 }
 
 func newChronicle() chronicle {

@@ -36,6 +36,7 @@ var excuses = []excuse{
 	{"Connections outlast the change", told, incident.connectionsStay},
 	{"A hash slot moves away", anything, incident.slotLeavesInGrace},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
+	{"A Sentinel freezes", told, incident.sentinelHasVanished},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
 	{"A client stays on the old primary", untold, incident.poolLeadsBack},
@@ -225,6 +226,11 @@ func (i incident) connectionsStay() bool {
 
 func (i incident) sentinelIsFrozen() bool {
 	return i.anySuccessor(func(s successor) bool { return s.grace.Meets(i.frozenSentinels...) })
+}
+
+// sentinelHasVanished holds for a holder that has missed a grace during which dials to a Sentinel got no reply.
+func (i incident) sentinelHasVanished() bool {
+	return i.anySuccessor(func(s successor) bool { return !s.isInTime() && s.grace.Meets(i.vanishedSentinels...) })
 }
 
 func (i incident) primaryIsMissed() bool {
