@@ -146,15 +146,22 @@ func eachServer[T any](t *Tracker, items []T, key func(T) string, fn func([]T)) 
 }
 
 func (t *Tracker) replayPart(writes []Write, runID string) {
-	end := clock.Now().Add(t.journalTime())
+	end, timeouts := clock.Now().Add(t.journalTime()), 0
 	for n := 1; ; n++ {
 		var failed []Write
 		for batch := range slices.Chunk(writes, batchSize) {
 			if clock.Now() >= end || (len(failed) > 0 && t.ctx.Err() != nil) {
 				return
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), callLimit)
+			limit := callLimit
+			if t.traits.Kind == wire.Wrapper && timeouts < poolTimeouts && t.ctx.Err() == nil {
+				limit = poolLimit
+			}
+			ctx, cancel := context.WithTimeout(context.Background(), limit)
 			failed = append(failed, t.store.Repeat(ctx, runID, batch)...)
+			if ctx.Err() != nil {
+				timeouts++
+			}
 			cancel()
 		}
 		writes = failed

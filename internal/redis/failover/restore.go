@@ -447,6 +447,6 @@ func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock
 			return false
 		}
 		record := r.link.SendHere(ctx, r.primary.recordCommand(recordRequest{previous: r.previous})) // others may have added to it
-		return !r.showsDoubt(record)
+		return record.Err == nil && !r.showsDoubt(record)
 	})
 }
