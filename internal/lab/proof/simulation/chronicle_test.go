@@ -77,6 +77,9 @@ type reign struct {
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
 
+	usedUnnoticed bool // it has run other scripts before it got its record
+	doubted       bool // that record says that it may have granted locks before its grace
+
 	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
 }
 
@@ -120,7 +123,8 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 	if s != r.shard.primary && s.Primary() == nil && h.latest[from] == h.reignOf(r.shard.primary) {
 		h.astray[from] = append(h.astray[from], world.FromNow(0))
 	}
-	if text == lua.Renew || text == lua.Prolong || text == lua.Extend {
+	r.usedUnnoticed = r.usedUnnoticed || (r.first == nil && text != lua.Primary)
+	if s.Primary() == nil && (text == lua.Renew || text == lua.Prolong || text == lua.Extend) {
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}
 	if text == lua.Primary && script.Field[string](reply, 0) != "" {
@@ -176,6 +180,8 @@ func (h *history) noteWrite(s *servers.Server, command string, args []string) {
 	switch {
 	case command == "SET":
 		h.grants = append(h.grants, grant{args[0], args[1], h.reignOf(s), time.Now()})
+	case command == "HSET" && args[1] == "doubt":
+		h.reignOf(s).doubted = true
 	case command == "ZADD" && strings.HasSuffix(args[0], ":holders"):
 		h.grants = append(h.grants, grant{args[0], args[2], h.reignOf(s), time.Now()})
 	}

@@ -32,6 +32,7 @@ var excuses = []excuse{
 	{"Its lease ends during the outage", lost, incident.leaseEndsInOutage},
 	{"A holder is late", told, incident.holderIsLate},
 	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
+	{"A new process is first on an empty server", []judge.Kind{judge.HiddenLoss}, incident.newcomerIsFirstElsewhere},
 	{"A wrapped client waits", told, incident.poolWaits},
 	{"Connections outlast the change", told, incident.connectionsStay},
 	{"A hash slot moves away", anything, incident.slotLeavesInGrace},
@@ -45,6 +46,7 @@ var excuses = []excuse{
 	{"Its copy has expired", lost, incident.copyHasExpired},
 	{"A wrapped client stays", lost, incident.poolStaysBehind},
 	{"Its release is in doubt", lost, incident.releaseIsInDoubt},
+	{"A wrapped client is there first", lost, incident.poolIsThereFirst},
 	{"Its holder is cut off", lost, incident.isCutOffOnArrival},
 	{"The primary's record has just moved", lost, incident.recordHasMoved},
 	{"It is detached", lost, incident.isDetached},
@@ -150,10 +152,14 @@ func (i incident) holderIsLate() bool {
 func (i incident) isCutOffOnArrival() bool {
 	granting := successor{i.grantOf(i.Holds[0]).reign, i.Holds[0]} // a wrapped client may follow a slot there unnoticed
 	return slices.ContainsFunc(append(slices.Clip(i.successors), granting), func(s successor) bool {
-		rest := world.Span{From: s.arrivals[s.hold.Host], To: s.grace.To}
-		obstacles := i.obstacles(s.hold.Host)
-		return s.isInTime() && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*i.replyTime(s.reign, rest.From)
+		return i.isCutOff(s.hold.Host, s.reign)
 	})
+}
+
+func (h *history) isCutOff(host *world.Host, r *reign) bool {
+	rest, obstacles := world.Span{From: r.arrivals[host], To: r.grace.To}, h.obstacles(host)
+	inTime := !rest.From.IsZero() && rest.From.Before(rest.To)
+	return inTime && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*h.replyTime(r, rest.From)
 }
 
 // poolWaits holds for a wrapped client that was late after a server, or the network, had gone silent on its connections.
@@ -161,7 +167,7 @@ func (i incident) poolWaits() bool {
 	const timeouts = 10 * sec // of go-redis, for a dial and a reply
 	hold := i.Holds[0]
 	if i.wrapped && i.Kind == judge.Lost && !i.At.Before(hold.Lock.ValidUntil()) && strings.Contains(i.Detail, "no answer") {
-		return world.Before(i.At, timeouts).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
+		return world.Before(i.At, timeouts+hold.TTL/3).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
 	}
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
 		late := !s.isInTime() || s.arrivals[s.hold.Host].After(i.At)
@@ -170,11 +176,12 @@ func (i incident) poolWaits() bool {
 }
 
 // recordHasMoved holds if a holder has found the record of a new primary under another key than the last one of that shard,
-// or its lock has moved to a shard whose record it has never read.
+// or its lock is on a shard whose record it has never read.
 func (i incident) recordHasMoved() bool {
 	return i.anySuccessor(func(s successor) bool {
-		movedLock := s.shard != i.grantOf(s.hold).reign.shard && !i.knewAnother(s.hold.Host, s.reign)
-		return (s.movedRecord[s.hold.Host] || movedLock) && s.lacksLock(i.At)
+		movedLock := s.shard != i.grantOf(s.hold).reign.shard
+		unread := (movedLock || (i.wrapped && i.topology == cluster)) && !i.knewAnother(s.hold.Host, s.reign)
+		return (s.movedRecord[s.hold.Host] || unread) && s.lacksLock(i.At)
 	})
 }
 
@@ -204,10 +211,24 @@ func (i incident) newcomerIsFirst() bool {
 	return i.anySuccessor(func(s successor) bool { return i.lookedNew(s.reign) })
 }
 
+// newcomerIsFirstElsewhere holds if the holder has finished on the old primary before it has reached such a server.
+func (i incident) newcomerIsFirstElsewhere() bool {
+	return i.anySuccessor(func(s successor) bool {
+		arrival := s.arrivals[s.hold.Host]
+		unaware := arrival.IsZero() || arrival.After(s.hold.ReleasedAt)
+		return i.lookedNew(s.reign) && unaware && s.server != i.grantOf(s.hold).reign.server
+	})
+}
+
+func (i incident) poolIsThereFirst() bool {
+	return i.wrapped && i.anySuccessor(func(s successor) bool { return s.usedUnnoticed && s.doubted && s.lacksLock(i.At) })
+}
+
 // lookedNew reports whether the first process on a primary had no sign that there has been another.
 func (h *history) lookedNew(r *reign) bool {
 	hidden := h.wrapped || r.grace.Meets(h.stoppedSentinels...) // the client has retried by itself, or a Sentinel has refused
-	sawOutage := !hidden && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, r.grace.From.After)
+	sure := r.began.Add(-h.replyTime(r, r.began))               // later, the one dial that was refused may be that of a subscription
+	sawOutage := !hidden && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, sure.After)
 	return r.grace.From.Equal(r.grace.To) && !h.knewAnother(r.first, r) && !sawOutage && !strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
 }
 
@@ -236,7 +257,8 @@ func (i incident) sentinelHasVanished() bool {
 func (i incident) primaryIsMissed() bool {
 	granting := slices.Index(i.reigns, i.grantOf(i.Holds[0]).reign)
 	return i.anySuccessor(func(s successor) bool {
-		inDoubt := s.lacksLock(i.At) || strings.Contains(i.Detail, "may have lacked")
+		foundByRelease := s.hold.Err == nil && s.arrivals[s.hold.Host].After(s.hold.To)
+		inDoubt := s.lacksLock(i.At) || foundByRelease || strings.Contains(i.Detail, "may have lacked")
 		return inDoubt && slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
 			arrival := between.arrivals[s.hold.Host]
 			if !arrival.IsZero() { // it must have failed before the lock could be confirmed there
@@ -254,14 +276,28 @@ func (h *history) outageBegins(within world.Span) bool {
 
 func (i incident) keyIsInTheWay() bool {
 	return i.anySuccessor(func(s successor) bool {
-		return slices.ContainsFunc(ownersIn(s.inherited, i.Key, s.began), func(owner string) bool {
+		return slices.ContainsFunc(i.earlierOwners(s), func(owner string) bool {
 			p := i.process(owner)
 			arrival := s.arrivals[p.Host]
 			astray := i.wrapped && s.grace.Meets(i.astray[p.Host]...)
 			heldUp := (arrival.IsZero() || arrival.After(i.At.Add(-100*ms))) && (i.wrapped || s.grace.Meets(slices.Concat(i.byTurns, i.frozenSentinels)...))
-			return owner != s.hold.Lock.Owner() && (heldUp || astray || p.StoppedAt.Before(s.grace.To) || i.isLate(p.Host, s.reign) || i.isIdle(p, s.reign))
+			late := heldUp || i.isLate(p.Host, s.reign) || i.isCutOff(p.Host, s.reign)
+			return owner != s.hold.Lock.Owner() && (late || astray || p.StoppedAt.Before(s.grace.To) || i.isIdle(p, s.reign))
 		})
 	})
+}
+
+// earlierOwners returns those who must repeat their writes before a lock can be put back: the owners that a successor has
+// inherited, and all who have detached the lock since.
+func (i incident) earlierOwners(s successor) []string {
+	owners := ownersIn(s.inherited, i.Key, s.began)
+	for _, g := range i.grants {
+		lacked := g.at.After(s.inherited.At) && g.at.Before(s.hold.From)
+		if len(owners) > 0 && g.key == i.Key && lacked && strings.HasSuffix(g.owner, ".detached") {
+			owners = append(owners, g.owner)
+		}
+	}
+	return owners
 }
 
 // isIdle reports whether a process had run no script for 15 s when a primary began.
@@ -383,7 +419,7 @@ func (i incident) copyHasExpired() bool {
 		var missed []time.Time
 		for _, r := range i.reigns[:slices.Index(i.reigns, s.reign)] {
 			missed = append(missed, slices.DeleteFunc(slices.Clone(r.renewals[s.hold.Host]), func(at time.Time) bool {
-				return !at.After(s.inherited.At) || at.After(s.arrivals[s.hold.Host])
+				return r.shard != s.shard || !at.After(s.inherited.At) || at.After(s.arrivals[s.hold.Host])
 			})...)
 		}
 		return has(s.inherited.At) && !has(i.At) && len(missed) > 0 && missed[len(missed)-1].Sub(missed[0]) < 1500*ms
