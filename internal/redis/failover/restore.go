@@ -438,15 +438,21 @@ func (r *restoration) state(owner string) (state lockState, known bool) {
 }
 
 // MayBeUnrestored reports whether a release that was sent at sent has come during the grace period of its server, and
-// perhaps before its lock was restored.
-func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) bool {
-	return slices.ContainsFunc(t.recentRestorations(), func(r *restoration) bool {
+// perhaps before its lock was restored. After an error that is not known, and the release is to be retried.
+func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) (bool, error) {
+	for _, r := range t.recentRestorations() {
 		state, _ := r.state(l.Owner)
 		early := r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent)
 		if !early || t.runIDOf(ctx, l.Key) != r.primary.runID {
-			return false
+			continue
 		}
 		record := r.link.SendHere(ctx, r.primary.recordCommand(recordRequest{previous: r.previous})) // others may have added to it
-		return record.Err == nil && !r.showsDoubt(record)
-	})
+		if record.Err != nil {
+			return false, errRestoring
+		}
+		if !r.showsDoubt(record) {
+			return true, nil
+		}
+	}
+	return false, nil
 }

@@ -67,7 +67,11 @@ func (s *Store) afterRelease(ctx context.Context, l store.Lease, sent departure,
 		if !ok {
 			return err
 		}
-		if s.failover.MayBeUnrestored(ctx, l, sent.at) {
+		unrestored, recordErr := s.failover.MayBeUnrestored(ctx, l, sent.at)
+		if recordErr != nil {
+			return recordErr
+		}
+		if unrestored {
 			lost.Err = contract.ErrNotRestored
 		}
 	}
