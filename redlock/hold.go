@@ -22,6 +22,8 @@ type hold struct {
 	won   atomic.Bool // a quorum had agreed, or it is not known
 	stray bool        // it only cleans up one instance; see dropStray
 
+	emptyQueues atomic.Int32 // see countEmptyQueue
+
 	mu        sync.Mutex
 	instances []instanceState
 	end       clock.Instant // every lease that was asked for has ended by then
@@ -73,7 +75,7 @@ func (h *hold) answered(i int, r *request) {
 	if r.awaited {
 		h.s.lines.noteContention(h.key)
 	} else if r.op == opRelease && r.code == codeYes && h.won.Load() && h.queued() {
-		h.s.lines.noteEmptyQueue(h.key)
+		h.countEmptyQueue()
 	}
 	h.mu.Lock()
 	defer h.unlock()
@@ -89,6 +91,13 @@ func (h *hold) answered(i int, r *request) {
 	}
 	p.refused = r.err == nil && (r.code == codeTaken || r.code == codeLow)
 	h.planRepair()
+}
+
+// countEmptyQueue follows a release that has found no waiter on one instance. The waiters may just not reach that one.
+func (h *hold) countEmptyQueue() {
+	if int(h.emptyQueues.Add(1)) == quorum.Needed(len(h.instances)) {
+		h.s.lines.noteEmptyQueue(h.key)
+	}
 }
 
 // unlock unlocks h.mu, and forgets a hold that is released and finished.

@@ -83,15 +83,16 @@ func TestLockOutOfABurstGetsToAllServers(t *testing.T) {
 	}
 }
 
-// A queue that has run empty lately gets no pause for pollers, unless its next burst does not end.
+// A queue that has run empty lately gets no pause for pollers, unless its next burst does not end. Only some of the
+// processes have seen that.
 func TestBurstIsNotPaused(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const work = 100 * time.Millisecond
-		l := x.warm(x.locker())
+		lockers := []*holdfast.Locker{x.warm(x.locker()), x.warm(x.locker()), x.warm(x.locker()), x.warm(x.locker())}
 		idleTime := func(length time.Duration) time.Duration {
 			start := time.Now()
 			var all sync.WaitGroup
-			for range 4 {
+			for _, l := range lockers {
 				all.Go(func() {
 					for range length / work / 4 {
 						assert.NoError(t, l.Do(t.Context(), "k", working(work)))
@@ -105,5 +106,26 @@ func TestBurstIsNotPaused(t *testing.T) {
 		require.GreaterOrEqual(t, idleTime(4*time.Second), heartbeat)
 		require.Less(t, idleTime(6*time.Second), heartbeat)
 		require.GreaterOrEqual(t, idleTime(10*time.Second), heartbeat)
+	})
+}
+
+// One process finds the queue empty on a server that the others do not reach.
+func TestEmptyQueueOnAMinorityIsNoBurst(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.proxies[:1].down()
+		k, l := acquire(t, x.locker(), "k"), x.direct()
+		first := startWaiter(t, l, "k")
+		time.Sleep(time.Second)
+		served := queueUp(t, []*holdfast.Locker{x.locker()})
+		require.NoError(t, k.Release())
+		k = <-first
+		x.servers[:1].do(t, "set", "k", k.Owner())
+		storeOf(l).lines.noteContention("k")
+		require.NoError(t, k.Release())
+		served()
+		q := storeOf(l).lines
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		require.False(t, q.inBurst("k"))
 	})
 }
