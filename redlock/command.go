@@ -204,8 +204,6 @@ func (t *redisTransport) read(r *request, reply wire.Reply) {
 	case r.err != nil:
 	case r.bare && reply.Value == "OK":
 		r.code = codeYes
-	case r.bare && reply.Value == nil:
-		r.code = codeTaken
 	case r.op == opQuery && len(list) >= 2:
 		r.list = list
 	case r.op == opStand && len(list) >= 2:

@@ -27,10 +27,6 @@ const contendedFor = time.Second
 // poll. It is likely to run empty again, and near saturation a pause takes seconds to make up for.
 const maxBurst = 5 * time.Second
 
-// watchAfter is how long a line waits for votes alone. Most waits end sooner, and to watch for other releases too costs each
-// instance four commands and a round.
-const watchAfter = 50 * time.Millisecond
-
 // contention is what the releases of this process have found of a busy key.
 type contention struct {
 	until      clock.Instant // see contendedFor
@@ -55,8 +51,6 @@ type lines struct {
 
 // line is the waiters of this process for one key. Only the first polls, which keeps the entries of all alive.
 type line struct {
-	key         string
-	watchTimer  *time.Timer   // see watchAfter
 	waiters     []*waiter     // in the order of the instances
 	stops       []func()      // of subscriptions
 	polledAt    clock.Instant // when the latest attempt of a first waiter has failed
@@ -173,30 +167,14 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 		q.stop = q.s.subscribe(q.channel, q.receive)
 	}
 	if q.byKey[key] == nil {
-		l := &line{key: key, holders: make([]string, len(q.s.nodes))}
-		l.watchTimer = time.AfterFunc(watchAfter, func() {
-			q.mu.Lock()
-			defer q.mu.Unlock()
-			q.watchReleases(l)
-		})
-		q.byKey[key] = l
+		// Nothing is published on the first channel. Instances count its subscribers, to tell who else waits for releases.
+		q.byKey[key] = &line{holders: make([]string, len(q.s.nodes)), stops: []func(){
+			q.s.subscribe("holdfast:queued:"+key, func(int, string) {}), q.s.Watch(key, func() { q.Recheck(key) }),
+		}}
 	}
 	w.line, q.byOwner[w.Owner] = q.byKey[key], w
 	w.line.waiters = append(w.line.waiters, w)
-	// A subscription that is left from an earlier line would not tell this one that it may have missed a release.
-	if w.asksItself() || q.s.hearing(channelOf(key)) > 0 {
-		q.watchReleases(w.line)
-	}
 	return w
-}
-
-// watchReleases subscribes to the releases that hand nothing over, unless that was done or the line has ended; q.mu is held.
-func (q *lines) watchReleases(l *line) {
-	if l.stops != nil || len(l.waiters) == 0 {
-		return
-	}
-	// Nothing is published on the first channel. Instances count its subscribers, to tell who else waits for releases.
-	l.stops = []func(){q.s.subscribe("holdfast:queued:"+l.key, func(int, string) {}), q.s.Watch(l.key, func() { q.Recheck(l.key) })}
 }
 
 // remove ends what Join has begun, unless that was done; q.mu is held.
@@ -212,7 +190,6 @@ func (q *lines) remove(w *waiter) {
 	delete(q.byOwner, w.Owner)
 	if len(l.waiters) == 0 {
 		delete(q.byKey, w.Key)
-		l.watchTimer.Stop()
 		for _, stop := range l.stops {
 			stop()
 		}
@@ -287,7 +264,13 @@ func (q *lines) receive(i int, text string) {
 
 // hearsVotes reports whether enough instances can send their votes.
 func (q *lines) hearsVotes() bool {
-	return q.s.hearing(q.channel) >= quorum.Needed(len(q.s.nodes))
+	heard := 0
+	for _, n := range q.s.nodes {
+		if n.hears(q.channel) {
+			heard++
+		}
+	}
+	return heard >= quorum.Needed(len(q.s.nodes))
 }
 
 // dropStray removes an entry or a vote of this process that nobody here knows any more, as after a long partition. The

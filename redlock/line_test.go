@@ -218,40 +218,6 @@ func TestJoiningCostsOneRound(t *testing.T) {
 	}
 }
 
-func TestShortWaitCostsOneRoundAndNoSubscription(t *testing.T) {
-	virtual(t, 3, func(t *testing.T, x *fleet) {
-		holder, l := x.direct(WithDurableInstances()), x.locker(WithDurableInstances())
-		for _, key := range []string{"loads the scripts", "k"} {
-			k := x.hold(holder, key)
-			x.proxies.resetLog()
-			got := startWaiter(t, l, key)
-			time.Sleep(watchAfter / 2)
-			handOver(t, k, got)
-			time.Sleep(watchAfter)
-		}
-		require.Equal(t, 3, x.proxies.maxCount(faultproxy.Script()), "the clean-up of the refused SET, a round, and the release")
-		require.Zero(t, x.proxies.maxCount(faultproxy.Command("SUBSCRIBE")))
-	})
-}
-
-// The release of an earlier version is only published.
-func TestReleaseWithoutHandOverWakesWaiters(t *testing.T) {
-	for _, held := range []time.Duration{watchAfter / 5, 2 * watchAfter} {
-		virtualCase(t, held, 3, func(t *testing.T, x *fleet) {
-			l := x.warm(x.locker())
-			for range 2 { // the second finds the subscriptions of the first
-				x.foreignLockOn(0, 1, 2)
-				start, got := time.Now(), startWaiter(t, l, "k")
-				time.Sleep(held)
-				x.servers.do(t, "eval", lua.GiveUp, 1, "k", "x/1", channelOf("k"), 0)
-				require.NoError(t, (<-got).Release())
-				require.Less(t, time.Since(start), max(held, watchAfter)+10*time.Millisecond)
-				synctest.Wait()
-			}
-		})
-	}
-}
-
 func TestDeadWaitersDelayOthersOnce(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := x.hold(x.direct(), "k")

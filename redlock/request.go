@@ -120,7 +120,6 @@ type request struct {
 	to       receiver
 	op       operation
 	bare     bool // an acquisition tries SET NX before its script
-	terse    bool // and runs no script if that is refused: the caller need not know the holder
 	raise    bool // a release raises the fence counter above the token
 	publish  bool // a release wakes waiters
 	blocks   bool // a release is the first step of a Break

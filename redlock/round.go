@@ -292,9 +292,6 @@ func (r *round) vote(i int, reply standReply) answer {
 	}
 	holder, left := reply.holder, reply.left
 	r.w.line.noteHolder(i, holder)
-	if identity.IsGroup(holder) {
-		r.w.q.watchReleases(r.w.line)
-	}
 	if isTryOf(r.w.Owner, holder) {
 		return answer{vote: quorum.Fault, err: errOwn}
 	}

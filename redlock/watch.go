@@ -50,16 +50,6 @@ func (s *quorumStore) subscribe(channel string, receive func(instance int, text 
 	}
 }
 
-// hearing counts the instances whose messages on a channel are known to arrive.
-func (s *quorumStore) hearing(channel string) (instances int) {
-	for _, n := range s.nodes {
-		if n.hears(channel) {
-			instances++
-		}
-	}
-	return instances
-}
-
 // receivers are the functions that get the messages of one instance.
 type receivers struct {
 	mu        sync.Mutex

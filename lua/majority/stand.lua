@@ -50,8 +50,8 @@ redis.call('PEXPIRE', Q, QUEUE_TTL)
 redis.call('HSET', W, ARGV[8], digits(now + WINDOW) .. ' ' .. (old and entries or entries + 1), owner, table.concat({
   round, ticket, digits(now - ARGV[6]), digits(VETTED), digits(token), ARGV[10], ARGV[2], ARGV[8], ARGV[9], ARGV[1]}, ' '))
 redis.call('PEXPIRE', W, QUEUE_TTL)
-if ARGV[14] == '1' and runStart and now - runStart > 2 * SHORT_RUN then
-  runStart = now - SHORT_RUN
+if ARGV[14] == '1' and runStart and now - runStart > 2 * SHORT_RUN then -- not in each round, to save writes
+  runStart = now - SHORT_RUN -- a short pause stays due
   redis.call('HSET', W, '', digits(runStart))
 end
 if round % 4 == 0 and waiters > 1 and deadline >= now then purge(2 * round % waiters, 2 * round % waiters + 7) end -- all, in turn

@@ -123,12 +123,12 @@ func (l *Listener) Leave(name string) {
 	}
 }
 
-// Subscribed reports whether the server has confirmed the subscription to a channel.
+// Subscribed reports whether the server has confirmed the subscription to a channel that is in use.
 func (l *Listener) Subscribed(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ch := l.channels[name]
-	return ch != nil && ch.conn != nil && ch.failures == 0
+	return ch.conn != nil && ch.failures == 0
 }
 
 // Refused reports whether the server has lately refused subscriptions for good.
