@@ -100,3 +100,24 @@ func TestDoubtReachesAHolderThatIsCutOffWhenTheGraceEnds(t *testing.T) {
 		lostBecause(t, k, LostGone)
 	})
 }
+
+// The holder misses one of two restarts. One lock is put back at once, while another is still being tried.
+func TestDoubtIsFoundBeforeAllLocksAreRestored(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, witness := e.process(), e.process()
+		k, blocked := hold(t, holder.Locker, "k"), hold(t, holder.Locker, "blocked")
+		healHolder := holder.cutOff()
+		e.server().Restart()
+		time.Sleep(2 * checkEvery)
+		healWitness := witness.cutOff()
+		e.server().Restart()
+		e.server().Do("SET", "blocked", "earlier/1")
+		healHolder()
+		time.Sleep(checkEvery)
+		require.Equal(t, k.Owner(), e.server().Data()["k"])
+		healWitness()
+		time.Sleep(3 * checkEvery / 2)
+		require.NoError(t, blocked.Err())
+		require.ErrorIs(t, k.Release(), ErrLost)
+	})
+}

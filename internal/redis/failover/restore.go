@@ -9,7 +9,6 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
@@ -61,10 +60,11 @@ type restoration struct {
 	ctx    context.Context // canceled when the restoration on a later primary takes over
 	cancel context.CancelFunc
 
-	mu      sync.Mutex
-	report  contract.PrimaryChange
-	locks   map[string]lockState // by owner
-	putBack []contract.HeldLock  // those that may have been missing
+	mu        sync.Mutex
+	report    contract.PrimaryChange
+	locks     map[string]lockState // by owner
+	putBack   []contract.HeldLock  // those that may have been missing
+	verifying bool                 // a verify is scheduled or running
 }
 
 // lockState is how far a restoration has got with a lock.
@@ -236,9 +236,6 @@ func (r *restoration) finish() {
 		r.tellRecord(recordRequest{kept: r.report.Kept, lost: r.report.Lost}) // only for Diagnose
 	}
 	graceLeft := max(p.graceOverAt.Sub(clock.Now()), 0)
-	if len(r.putBack) > 0 {
-		r.planVerify()
-	}
 	time.AfterFunc(graceLeft+t.journalTime(), func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -252,37 +249,6 @@ func (r *restoration) tellRecord(request recordRequest) wire.Reply {
 	cmd := r.primary.recordCommand(request)
 	cmd.Once = request.kept+request.lost > 0
 	return r.link.SendHere(ctx, cmd)
-}
-
-// planVerify schedules the next verify. The last one runs when the grace ends. The others are for a lock that is released
-// before that, or whose primary does not last so long.
-func (r *restoration) planVerify() {
-	time.AfterFunc(min(r.t.timerEvery(), r.primary.graceOverAt.Sub(clock.Now())), r.verify)
-}
-
-// verify reads the record. If another Locker has raised a doubt since locks were put back, they are lost after all.
-func (r *restoration) verify() {
-	r.t.group.Add()
-	defer r.t.group.Done()
-	began := clock.Now()
-	request, end := recordRequest{previous: r.previous}, began.Add(maxOutage)
-	reply := r.tellRecord(request)
-	for reply.Err != nil && clock.Now() < end && bound.Sleep(r.t.ctx, troubleEvery) {
-		reply = r.tellRecord(request)
-	}
-	switch {
-	case r.showsDoubt(reply):
-		for _, lock := range r.putBack {
-			lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
-		}
-	case reply.Err == nil && began < r.primary.graceOverAt:
-		r.planVerify()
-	}
-}
-
-// showsDoubt reports whether the record in a reply says that others may have had locks since the Locker's former primary.
-func (r *restoration) showsDoubt(record wire.Reply) bool {
-	return script.Field[string](record.Value, 0) == r.primary.name && script.Field[int64](record.Value, 4) != 1
 }
 
 // attempt asks the server once for some locks. It returns those that need another attempt, and what else the server must
@@ -358,6 +324,10 @@ func (r *restoration) keep(c Restoring) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.putBack = append(r.putBack, c.lock)
+		if !r.verifying {
+			r.verifying = true
+			r.planVerify()
+		}
 	}
 }
 
@@ -435,24 +405,4 @@ func (r *restoration) state(owner string) (state lockState, known bool) {
 	defer r.mu.Unlock()
 	state, known = r.locks[owner]
 	return state, known
-}
-
-// MayBeUnrestored reports whether a release that was sent at sent has come during the grace period of its server, and
-// perhaps before its lock was restored. After an error that is not known, and the release is to be retried.
-func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) (bool, error) {
-	for _, r := range t.recentRestorations() {
-		state, _ := r.state(l.Owner)
-		early := r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent)
-		if !early || t.runIDOf(ctx, l.Key) != r.primary.runID {
-			continue
-		}
-		record := r.link.SendHere(ctx, r.primary.recordCommand(recordRequest{previous: r.previous})) // others may have added to it
-		if record.Err != nil {
-			return false, errRestoring
-		}
-		if !r.showsDoubt(record) {
-			return true, nil
-		}
-	}
-	return false, nil
 }
