@@ -26,7 +26,7 @@ type chronicle struct {
 	records   map[use]string               // the key of the record that it has read last
 	astray    map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
 	strayed   []world.Span                 // a process had taken a former primary for the present one
-	lateDials []world.Span                 // as strayed, for a process that had just been away
+	lateDials map[use][]world.Span         // as strayed, for a process that had just been away
 
 	outages           []world.Span                 // a shard had no primary that could be found
 	silences          map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
@@ -42,7 +42,7 @@ type chronicle struct {
 
 func newChronicle() chronicle {
 	return chronicle{
-		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{},
+		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{}, lateDials: map[use][]world.Span{},
 		astray: map[*world.Host][]world.Span{}, silences: map[*world.Host][]world.Span{}, moves: map[int][]world.Span{},
 	}
 }
@@ -149,7 +149,7 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 	if primary := r.shard.primary; s != primary {
 		h.strayed = append(h.strayed, world.FromNow(refusalTime))
 		if world.Before(time.Now(), 5*sec).Meets(from.Away...) {
-			h.lateDials = append(h.lateDials, world.FromNow(refusalTime))
+			h.lateDials[use{from, r.shard}] = append(h.lateDials[use{from, r.shard}], world.FromNow(refusalTime))
 		}
 		undisturbed := !world.Before(time.Now(), sec).Meets(h.obstacles(from)...) && time.Since(h.thawedAt) > ms
 		present := h.reignOf(primary)

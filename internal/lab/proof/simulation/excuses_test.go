@@ -150,10 +150,9 @@ func (i incident) holderIsLate() bool {
 
 // isCutOffOnArrival holds if a holder was away from a few round trips after it had found a primary until the end of the grace.
 func (i incident) isCutOffOnArrival() bool {
-	granting := successor{i.grantOf(i.Holds[0]).reign, i.Holds[0]} // a wrapped client may follow a slot there unnoticed
-	return slices.ContainsFunc(append(slices.Clip(i.successors), granting), func(s successor) bool {
-		return i.isCutOff(s.hold.Host, s.reign)
-	})
+	hold := i.Holds[0]
+	followedSlot := i.wrapped && i.topology == cluster && i.isCutOff(hold.Host, i.grantOf(hold).reign) // to a new primary, unnoticed
+	return followedSlot || i.anySuccessor(func(s successor) bool { return i.isCutOff(hold.Host, s.reign) })
 }
 
 func (h *history) isCutOff(host *world.Host, r *reign) bool {
@@ -162,16 +161,18 @@ func (h *history) isCutOff(host *world.Host, r *reign) bool {
 	return inTime && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*h.replyTime(r, rest.From)
 }
 
+// poolTimeouts are those of go-redis, for a dial and a reply.
+const poolTimeouts = 10 * sec
+
 // poolWaits holds for a wrapped client that was late after a server, or the network, had gone silent on its connections.
 func (i incident) poolWaits() bool {
-	const timeouts = 10 * sec // of go-redis, for a dial and a reply
 	hold := i.Holds[0]
 	if i.wrapped && i.Kind == judge.Lost && !i.At.Before(hold.Lock.ValidUntil()) && strings.Contains(i.Detail, "no answer") {
-		return world.Before(i.At, timeouts+hold.TTL/3).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
+		return world.Before(i.At, poolTimeouts+hold.TTL/3).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
 	}
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
 		late := !s.isInTime() || s.arrivals[s.hold.Host].After(i.At)
-		return s.grace.To.After(s.grace.From) && late && world.Before(s.grace.To, timeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
+		return s.grace.To.After(s.grace.From) && late && world.Before(s.grace.To, poolTimeouts).Meets(slices.Concat(i.hangs, i.silences[s.hold.Host])...)
 	})
 }
 
@@ -180,7 +181,8 @@ func (i incident) poolWaits() bool {
 func (i incident) recordHasMoved() bool {
 	return i.anySuccessor(func(s successor) bool {
 		movedLock := s.shard != i.grantOf(s.hold).reign.shard
-		unread := (movedLock || (i.wrapped && i.topology == cluster)) && !i.knewAnother(s.hold.Host, s.reign)
+		justReplaced := i.wrapped && i.topology == cluster && s.began.Sub(s.hold.From) < sec
+		unread := (movedLock || justReplaced) && !i.knewAnother(s.hold.Host, s.reign)
 		return (s.movedRecord[s.hold.Host] || unread) && s.lacksLock(i.At)
 	})
 }
@@ -198,13 +200,15 @@ func (i incident) slotLeavesInGrace() bool {
 	})
 }
 
-// dialIsLate holds if a process has come back to a former primary, between the first grant and its release.
+// dialIsLate holds if one of the holders has come back to a former primary, between the first grant and its release.
 func (i incident) dialIsLate() bool {
 	concerned := world.Span{From: i.Holds[0].From, To: i.At}
 	if i.Kind == judge.HiddenLoss {
 		concerned.To = i.Holds[0].ReleasedAt
 	}
-	return concerned.Meets(i.lateDials...)
+	return slices.ContainsFunc(i.Holds, func(hold *judge.Hold) bool {
+		return concerned.Meets(i.lateDials[use{hold.Host, i.grantOf(hold).reign.shard}]...)
+	})
 }
 
 func (i incident) newcomerIsFirst() bool {
@@ -216,7 +220,7 @@ func (i incident) newcomerIsFirstElsewhere() bool {
 	return i.anySuccessor(func(s successor) bool {
 		arrival := s.arrivals[s.hold.Host]
 		unaware := arrival.IsZero() || arrival.After(s.hold.ReleasedAt)
-		return i.lookedNew(s.reign) && unaware && s.server != i.grantOf(s.hold).reign.server
+		return s.origin == byRestart && i.lookedNew(s.reign) && unaware && s.server != i.grantOf(s.hold).reign.server
 	})
 }
 
@@ -257,7 +261,7 @@ func (i incident) sentinelHasVanished() bool {
 func (i incident) primaryIsMissed() bool {
 	granting := slices.Index(i.reigns, i.grantOf(i.Holds[0]).reign)
 	return i.anySuccessor(func(s successor) bool {
-		foundByRelease := s.hold.Err == nil && s.arrivals[s.hold.Host].After(s.hold.To)
+		foundByRelease := s.hold.Err == nil && world.Span{From: s.hold.To, To: i.At}.Meets(world.Before(s.arrivals[s.hold.Host], 0))
 		inDoubt := s.lacksLock(i.At) || foundByRelease || strings.Contains(i.Detail, "may have lacked")
 		return inDoubt && slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
 			arrival := between.arrivals[s.hold.Host]
@@ -280,7 +284,8 @@ func (i incident) keyIsInTheWay() bool {
 			p := i.process(owner)
 			arrival := s.arrivals[p.Host]
 			astray := i.wrapped && s.grace.Meets(i.astray[p.Host]...)
-			heldUp := (arrival.IsZero() || arrival.After(i.At.Add(-100*ms))) && (i.wrapped || s.grace.Meets(slices.Concat(i.byTurns, i.frozenSentinels)...))
+			poolIsStuck := i.wrapped && (i.warned[p.Host] || world.Before(s.grace.To, poolTimeouts).Meets(slices.Concat(i.hangs, i.silences[p.Host])...))
+			heldUp := (arrival.IsZero() || arrival.After(i.At.Add(-100*ms))) && (poolIsStuck || s.grace.Meets(slices.Concat(i.byTurns, i.frozenSentinels)...))
 			late := heldUp || i.isLate(p.Host, s.reign) || i.isCutOff(p.Host, s.reign)
 			return owner != s.hold.Lock.Owner() && (late || astray || p.StoppedAt.Before(s.grace.To) || i.isIdle(p, s.reign))
 		})
@@ -432,8 +437,8 @@ func (i incident) oldPrimaryShowsNoSign() bool {
 	if i.topology == sentinel { // a late holder reaches only such a server while its dials hang at a Sentinel
 		hold := i.Holds[0]
 		restarted := i.grantOf(hold).reign.origin == byRestart || i.anySuccessor(func(s successor) bool { return s.origin == byRestart })
-		slow := hold.ReleasedAt.Sub(hold.To) >= 500*ms
-		return i.Kind == judge.HiddenLoss && restarted && slow && i.holderIsLate()
+		dialsHang := world.Span{From: hold.To, To: hold.ReleasedAt}.Meets(i.stoppedSentinels...)
+		return i.Kind == judge.HiddenLoss && restarted && dialsHang && i.holderIsLate()
 	}
 	return i.anySuccessor(func(s successor) bool {
 		old, host := i.grantOf(s.hold).reign, s.hold.Host
