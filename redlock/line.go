@@ -23,14 +23,15 @@ import (
 // contendedFor is how long after a release that found waiters new calls join the queue without a first attempt.
 const contendedFor = time.Second
 
-// maxBurst is for how long after its queue has run empty the hand-overs of a key do not count towards a pause for waiters that
-// poll. It is likely to run empty again, and near saturation a pause takes seconds to make up for.
-const maxBurst = 5 * time.Second
+// maxBurst is how long after its queue has run empty a key gets no pause for waiters that poll. It is likely to run empty
+// again, and near saturation a pause takes seconds to make up for.
+const maxBurst = 8 * time.Second
 
 // contention is what the releases of this process have found of a busy key.
 type contention struct {
 	until      clock.Instant // see contendedFor
 	burstUntil clock.Instant // see maxBurst
+	pauseOwed  bool          // one was skipped, so the burst is not extended
 }
 
 // lines is the [contract.Queue] of a majority: the waiters of one Locker, by key. Each waiter (waiter.go) has an entry
@@ -99,7 +100,9 @@ func (q *lines) noteContention(key string) {
 		maps.DeleteFunc(q.contended, func(_ string, c contention) bool { return c.until <= now })
 		q.sweepAt = max(firstSweep, 2*len(q.contended))
 	}
-	q.contended[key] = contention{until: now.Add(contendedFor), burstUntil: q.contended[key].burstUntil}
+	c := q.contended[key]
+	c.until = now.Add(contendedFor)
+	q.contended[key] = c
 }
 
 // noteEmptyQueue follows the release of a lock from the queue that has found no waiter.
@@ -111,16 +114,21 @@ func (q *lines) noteEmptyQueue(key string) {
 
 // beginBurst says that the queue of a busy key is empty; q.mu is held.
 func (q *lines) beginBurst(key string) {
-	if c, known := q.contended[key]; known {
+	if c, known := q.contended[key]; known && !c.pauseOwed {
 		c.burstUntil = clock.Now().Add(maxBurst)
 		q.contended[key] = c
 	}
 }
 
-// inBurst reports whether the queue of key has run empty within maxBurst; q.mu is held.
-func (q *lines) inBurst(key string) bool {
-	until := q.contended[key].burstUntil
-	return until != 0 && clock.Now() < until
+// skipPause reports whether a long pause that is due for key is skipped, and remembers that; q.mu is held.
+func (q *lines) skipPause(key string) bool {
+	c, known := q.contended[key]
+	if !known {
+		return false
+	}
+	c.pauseOwed = c.burstUntil != 0 && clock.Now() < c.burstUntil
+	q.contended[key] = c
+	return c.pauseOwed
 }
 
 // AcquireBeforeJoin implements [contract.Queue].

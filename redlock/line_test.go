@@ -218,6 +218,18 @@ func TestJoiningCostsOneRound(t *testing.T) {
 	}
 }
 
+func TestWaiterFollowsAMinHoldAtOnce(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const minHold = 40 * time.Millisecond
+		l := x.warm(x.locker())
+		k := x.hold(x.direct(), "k", holdfast.WithMinHold(minHold))
+		start, got := time.Now(), startWaiter(t, l, "k")
+		time.Sleep(minHold / 2)
+		handOver(t, k, got)
+		require.InDelta(t, minHold, time.Since(start), float64(10*time.Millisecond))
+	})
+}
+
 func TestDeadWaitersDelayOthersOnce(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := x.hold(x.direct(), "k")

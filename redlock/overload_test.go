@@ -83,16 +83,15 @@ func TestLockOutOfABurstGetsToAllServers(t *testing.T) {
 	}
 }
 
-// A queue that has run empty lately gets no pause for pollers, unless its next burst does not end. Only some of the
-// processes have seen that.
+// A queue that has run empty lately gets no pause for pollers, unless its next burst does not end, or another follows.
 func TestBurstIsNotPaused(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const work = 100 * time.Millisecond
-		lockers := []*holdfast.Locker{x.warm(x.locker()), x.warm(x.locker()), x.warm(x.locker()), x.warm(x.locker())}
+		l := x.warm(x.locker())
 		idleTime := func(length time.Duration) time.Duration {
 			start := time.Now()
 			var all sync.WaitGroup
-			for _, l := range lockers {
+			for range 4 {
 				all.Go(func() {
 					for range length / work / 4 {
 						assert.NoError(t, l.Do(t.Context(), "k", working(work)))
@@ -105,6 +104,7 @@ func TestBurstIsNotPaused(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, idleTime(4*time.Second), heartbeat)
 		require.Less(t, idleTime(6*time.Second), heartbeat)
+		require.GreaterOrEqual(t, idleTime(6*time.Second), heartbeat)
 		require.GreaterOrEqual(t, idleTime(10*time.Second), heartbeat)
 	})
 }
@@ -126,6 +126,6 @@ func TestEmptyQueueOnAMinorityIsNoBurst(t *testing.T) {
 		q := storeOf(l).lines
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		require.False(t, q.inBurst("k"))
+		require.False(t, q.skipPause("k"))
 	})
 }

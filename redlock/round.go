@@ -131,7 +131,6 @@ func (w *waiter) startRound() *round {
 	w.round, w.urgent = r, false
 	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
 	proposal := time.Now().UnixMicro() // of a ticket
-	inBurst := q.inBurst(w.Key)
 	for i, n := range s.nodes {
 		// A vote beside a holder's majority is of no use, and would keep the holder from restoring its lock there.
 		spare := 0
@@ -139,7 +138,7 @@ func (w *waiter) startRound() *round {
 			spare = 1
 		}
 		stand := r.h.request(opStand, ttl, r)
-		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare, proposal, r.lastCall, inBurst}}
+		stand.query = &query{keys: keys, args: []any{w.ticket, waited, w.MaxWaiters, q.channel, wants, i, spare, proposal, r.lastCall}}
 		n.enqueue(stand)
 	}
 	return r

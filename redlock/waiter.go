@@ -175,6 +175,9 @@ func (w *waiter) take(r *round) holdfast.Grant {
 	h.mu.Lock()
 	h.lasts(w.TTL)
 	h.pause = r.pause()
+	if h.pause == quorum.LongPause && w.q.skipPause(w.Key) {
+		h.pause = quorum.NoPause
+	}
 	for i, state := range r.instances {
 		h.instances[i].refused = h.instances[i].refused && !state.vote
 	}

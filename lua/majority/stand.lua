@@ -5,7 +5,7 @@
 -- ARGV[5] ticket, or '0' to draw one; ARGV[6] ms waited; ARGV[7] most waiters, or '0'; ARGV[8] channel; ARGV[9] 'limit holds'
 -- ARGV[10] the number of this instance; ARGV[11] '1' leaves a free lock to a holder that will restore it here
 -- ARGV[12] the ticket that the waiter proposes: its time in us. It is ignored if that is far from TIME.
--- ARGV[13] '1' leaves no entry: the waiter is about to give up; ARGV[14] '1' puts off the long pause: the queue has lately run empty
+-- ARGV[13] '1' leaves no entry: the waiter is about to give up
 -- Returns {code, holder's value, ms left, ticket, counter or TIME, pause, 1 if the process was unknown, value of the first
 --         entry if it is this process's}. Codes: 1 vote; 0 queued; -1 token too low; -2 too far ahead; 2 this round has
 --         run, or a later one; 3 the queue is full; 4 left free; 5 the user may not use a queue.
@@ -50,10 +50,6 @@ redis.call('PEXPIRE', Q, QUEUE_TTL)
 redis.call('HSET', W, ARGV[8], digits(now + WINDOW) .. ' ' .. (old and entries or entries + 1), owner, table.concat({
   round, ticket, digits(now - ARGV[6]), digits(VETTED), digits(token), ARGV[10], ARGV[2], ARGV[8], ARGV[9], ARGV[1]}, ' '))
 redis.call('PEXPIRE', W, QUEUE_TTL)
-if ARGV[14] == '1' and runStart and now - runStart > 2 * SHORT_RUN then -- not in each round, to save writes
-  runStart = now - SHORT_RUN -- a short pause stays due
-  redis.call('HSET', W, '', digits(runStart))
-end
 if round % 4 == 0 and waiters > 1 and deadline >= now then purge(2 * round % waiters, 2 * round % waiters + 7) end -- all, in turn
 if holder == owner then
   redis.call('DEL', K)
