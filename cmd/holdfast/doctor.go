@@ -67,7 +67,9 @@ func (i *invocation) diagnoseMajority(ctx context.Context, all *server) error {
 	}
 	for _, f := range d.Findings {
 		if f.Check == "reachable" && f.Level == holdfast.DiagnosisWarning {
-			i.warnf("%s: %s", f.Server, f.Text)
+			if i.json { // the operator may see only stderr
+				i.warnf("%s: %s", f.Server, f.Text)
+			}
 			err = &exitError{code: exitUnavailable}
 		}
 	}

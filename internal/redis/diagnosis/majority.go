@@ -70,8 +70,9 @@ func (m Majority) Run(ctx context.Context, settings Settings) (all []Finding, er
 		switch name := addressOf(m.Instances[i].Name); {
 		case v.err != nil:
 			silent = append(silent, v.err)
+			cause := strings.TrimPrefix(strings.TrimPrefix(v.err.Error(), noneReached), name+": ")
 			v.findings = []Finding{{Server: name, Check: checkReachable, Level: Warning, Text: fmt.Sprintf(
-				"It does not answer, and so has no vote (%s).", strings.TrimPrefix(v.err.Error(), noneReached))}}
+				"It does not answer, and so has no vote (%s).", cause)}}
 		case v.runID != "" && first < i:
 			v.findings = []Finding{{Server: name, Check: checkVote, Level: Bad, Text: fmt.Sprintf(
 				"It is the same server as %s. Locks are refused until each address leads to a server of its own.", addressOf(m.Instances[first].Name))}}
