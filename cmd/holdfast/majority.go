@@ -71,7 +71,36 @@ func (i *invocation) readAsInstance(ctx context.Context, s *server, read readLoc
 		return nil, err
 	}
 	defer func() { _ = locker.Close() }() // it holds nothing
-	return read(ctx, &server{s.Target, s.client, locker})
+	infos, err := read(ctx, &server{s.Target, s.client, locker})
+	if err != nil {
+		return infos, &instanceError{s.Name, err}
+	}
+	return infos, nil
+}
+
+// instanceError is the error of a server that was read as a majority of one. Its text omits the count of votes, which is
+// not that of the operator's majority, and the server's name, which the caller prints.
+type instanceError struct {
+	server string
+	err    error
+}
+
+func (e *instanceError) Error() string {
+	if late, ok := errors.AsType[timeoutError](e.err); ok && late.Timeout() {
+		return "no answer in time" // the library's figure is only what connecting has left of --timeout
+	}
+	if q, ok := errors.AsType[*redlock.QuorumError](e.err); ok && len(q.Nodes) == 1 {
+		return q.Nodes[0].Err.Error()
+	}
+	return strings.Replace(e.err.Error(), ": "+e.server+": ", ": ", 1)
+}
+
+func (e *instanceError) Unwrap() error { return e.err }
+
+// timeoutError is how the library and the packages context and net mark a timeout.
+type timeoutError interface {
+	error
+	Timeout() bool
 }
 
 // addMajorityDetails completes what was read from one of several servers.
