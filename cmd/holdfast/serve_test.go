@@ -102,6 +102,16 @@ func TestServeShowsAMajorityAsOne(t *testing.T) {
 	startServe(t, nil, args...).await(`"kind":"leader"`, `"canBreak":true`, "servers vote")
 }
 
+func TestServeJudgesVotesByTheLongestTTL(t *testing.T) {
+	t.Parallel()
+	args := []string{"--longest-ttl", "10h"}
+	for _, server := range redistest.StartN(t, 3) {
+		args = append(args, "--url", server.Addr())
+	}
+	// The allowance for drift adds minutes, so the hours do not depend on the speed of the test.
+	startServe(t, nil, args...).await("has no vote for another 10h", "0 of 3 servers vote")
+}
+
 func TestServeAsksForThePassword(t *testing.T) {
 	t.Parallel()
 	url := redistest.Start(t).Addr()

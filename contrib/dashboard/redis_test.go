@@ -120,8 +120,9 @@ func TestMajorityHasQueuesAndServerChecks(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
 	var clients []redis.UniversalClient
+	var addrs []string
 	for _, server := range redistest.StartN(t, 3) {
-		clients = append(clients, server.Client())
+		clients, addrs = append(clients, server.Client()), append(addrs, server.Addr())
 	}
 	locker, err := redlock.New(clients, redlock.WithDurableInstances(), redlock.WithNodeTimeout(2*time.Second))
 	require.NoError(t, err)
@@ -134,6 +135,7 @@ func TestMajorityHasQueuesAndServerChecks(t *testing.T) {
 		require.Equal(c, "exclusive", s.lock(c, "order").Kind)
 		require.Empty(c, s.blindSpots())
 		require.Contains(c, fmt.Sprint(s.Findings), "It is declared durable, but")
+		require.ElementsMatch(c, addrs, s.Servers, "the majority itself is no server")
 	})
 }
 
