@@ -98,7 +98,7 @@ func (b *ballot) wait(ctx context.Context) (decided bool) {
 	timeout := b.s.longestTimeout()
 	limit := timeout
 	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)+clock.Now().Sub(b.start))
+		limit = min(limit, max(time.Until(deadline)+clock.Now().Sub(b.start), 0))
 	}
 	if !b.sleep(min(limit, promptReply), nil) {
 		b.sleep(timeout, ctx.Done())

@@ -93,7 +93,8 @@ func (h *hold) answered(i int, r *request) {
 	h.planRepair()
 }
 
-// countEmptyQueue follows a release that has found no waiter on one instance. The waiters may just not reach that one.
+// countEmptyQueue follows a release that has found no waiter on one instance. The queue counts as empty once a quorum says so,
+// because waiters may be unable to reach an instance.
 func (h *hold) countEmptyQueue() {
 	if int(h.emptyQueues.Add(1)) == quorum.Needed(len(h.instances)) {
 		h.s.lines.noteEmptyQueue(h.key)

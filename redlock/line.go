@@ -31,7 +31,7 @@ const maxBurst = 8 * time.Second
 type contention struct {
 	until      clock.Instant // see contendedFor
 	burstUntil clock.Instant // see maxBurst
-	pauseOwed  bool          // one was skipped, so the burst is not extended
+	pauseOwed  bool          // one was skipped, so the burst is not extended for another maxBurst
 }
 
 // lines is the [contract.Queue] of a majority: the waiters of one Locker, by key. Each waiter (waiter.go) has an entry
@@ -101,6 +101,7 @@ func (q *lines) noteContention(key string) {
 		q.sweepAt = max(firstSweep, 2*len(q.contended))
 	}
 	c := q.contended[key]
+	c.pauseOwed = c.pauseOwed && now < c.burstUntil.Add(maxBurst)
 	c.until = now.Add(contendedFor)
 	q.contended[key] = c
 }

@@ -25,6 +25,6 @@ end
 local entry, got = advance(not value)
 if not entry and not value and redis.call('ZCARD', Q) == 0 then redis.call('DEL', W) end
 local handed = got and entry.ttl > 0
-local endsSooner = value and entry and ARGV[2] ~= 'break' -- it stays for WithMinHold, and the waiters must learn how long
-if reply == 1 and (endsSooner or not value) and not handed and listeners(ARGV[2]) > 0 then redis.pcall('PUBLISH', ARGV[2], ARGV[2]) end
+local kept = value and entry and ARGV[2] ~= 'break' -- it stays for WithMinHold, and the waiters must learn how long
+if reply == 1 and (kept or not value) and not handed and listeners(ARGV[2]) > 0 then redis.pcall('PUBLISH', ARGV[2], ARGV[2]) end
 return reply == 1 and entry and 2 or reply
