@@ -119,5 +119,8 @@ func TestDoubtIsFoundBeforeAllLocksAreRestored(t *testing.T) {
 		time.Sleep(3 * checkEvery / 2)
 		require.NoError(t, blocked.Err())
 		require.ErrorIs(t, k.Release(), ErrLost)
+		e.server().Do("DEL", "blocked")
+		time.Sleep(checkEvery / 10)
+		require.ErrorIs(t, blocked.Release(), ErrLost)
 	})
 }

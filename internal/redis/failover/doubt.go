@@ -16,6 +16,21 @@ import (
 // A Locker that comes later to a new primary may know that locks were granted in between, and writes that into the record.
 // This file reads the record again for those who have relied on it.
 
+// notePutBack makes sure that a lock which may have been missing is lost if a doubt is found. It reports false if one has been.
+func (r *restoration) notePutBack(lock contract.HeldLock) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.doubted.Load() {
+		return false
+	}
+	r.putBack = append(r.putBack, lock)
+	if !r.verifying {
+		r.verifying = true
+		r.planVerify()
+	}
+	return true
+}
+
 // planVerify schedules the next verify. The last one runs when the grace ends. The others are for a lock that is released
 // before that, or whose primary does not last so long.
 func (r *restoration) planVerify() {
@@ -35,7 +50,8 @@ func (r *restoration) verify() {
 	var lost []contract.HeldLock
 	r.mu.Lock()
 	if r.showsDoubt(reply) {
-		lost, r.putBack = r.putBack, nil
+		lost = r.putBack
+		r.doubted.Store(true)
 	}
 	r.verifying = reply.Err == nil && lost == nil && began < r.primary.graceOverAt
 	if r.verifying {
@@ -70,7 +86,7 @@ func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock
 		switch {
 		case record.Err != nil:
 			return false, fmt.Errorf("%w: %v", errRestoring, record.Err) //nolint:errorlint // not the release's own
-		case r.wentAstray(record):
+		case script.Field[string](record.Value, 0) != r.primary.name:
 			return false, errRestoring
 		case !r.showsDoubt(record):
 			return true, nil

@@ -146,27 +146,39 @@ func eachServer[T any](t *Tracker, items []T, key func(T) string, fn func([]T)) 
 }
 
 func (t *Tracker) replayPart(writes []Write, runID string) {
-	end, timeouts := clock.Now().Add(t.journalTime()), 0
+	end, shortTries := clock.Now().Add(t.journalTime()), 0
+	if t.traits.Kind == wire.Wrapper {
+		shortTries = poolTimeouts
+	}
 	for n := 1; ; n++ {
 		var failed []Write
 		for batch := range slices.Chunk(writes, batchSize) {
 			if clock.Now() >= end || (len(failed) > 0 && t.ctx.Err() != nil) {
 				return
 			}
-			limit := callLimit
-			if t.traits.Kind == wire.Wrapper && timeouts < poolTimeouts && t.ctx.Err() == nil {
-				limit = poolLimit
-			}
-			ctx, cancel := context.WithTimeout(context.Background(), limit)
-			failed = append(failed, t.store.Repeat(ctx, runID, batch)...)
-			if ctx.Err() != nil {
-				timeouts++
-			}
-			cancel()
+			failed = append(failed, t.repeat(batch, runID, &shortTries)...)
 		}
 		writes = failed
 		if len(writes) == 0 || !bound.Sleep(t.ctx, schedule.Backoff(n, retryPause, time.Second)) {
 			return
 		}
+	}
+}
+
+// repeat sends a batch, and returns the writes that have failed. While shortTries are left, it retries after poolLimit.
+func (t *Tracker) repeat(batch []Write, runID string, shortTries *int) []Write {
+	for {
+		limit := callLimit
+		if *shortTries > 0 && t.ctx.Err() == nil {
+			limit = poolLimit
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		batch = t.store.Repeat(ctx, runID, batch)
+		timedOut := ctx.Err() != nil
+		cancel()
+		if len(batch) == 0 || !timedOut || limit == callLimit {
+			return batch
+		}
+		*shortTries--
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -65,6 +66,7 @@ type restoration struct {
 	locks     map[string]lockState // by owner
 	putBack   []contract.HeldLock  // those that may have been missing
 	verifying bool                 // a verify is scheduled or running
+	doubted   atomic.Bool          // one has found a doubt
 }
 
 // lockState is how far a restoration has got with a lock.
@@ -84,7 +86,7 @@ func (r *restoration) stateForSuccessor(h contract.Holding) lockState {
 	if state, known := r.state(h.Owner); !known || state.restoredAt != 0 {
 		return lockState{}
 	}
-	return lockState{unconfirmed: true, doubtful: !r.mayPutBack(h) || clock.Now() >= r.primary.graceLastsUntil}
+	return lockState{unconfirmed: true, doubtful: r.doubted.Load() || !r.mayPutBack(h) || clock.Now() >= r.primary.graceLastsUntil}
 }
 
 func (r *restoration) mayPutBack(h contract.Holding) bool {
@@ -318,17 +320,13 @@ func (r *restoration) hasOtherShards(ctx context.Context, key string) bool {
 }
 
 func (r *restoration) keep(c Restoring) {
+	mayHaveLacked := c.PutBackUntil != 0 && r.primary.graceOverAt != 0
+	if mayHaveLacked && !r.notePutBack(c.lock) {
+		r.lose(c, &store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+		return
+	}
 	r.settle(c.Owner, lockKept)
 	c.lock.Restored(true)
-	if c.PutBackUntil != 0 && r.primary.graceOverAt != 0 {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.putBack = append(r.putBack, c.lock)
-		if !r.verifying {
-			r.verifying = true
-			r.planVerify()
-		}
-	}
 }
 
 // isSaved reports whether the new primary is known to have got a lock, which cannot have expired there by a moment. If

@@ -69,7 +69,7 @@ func (s *Store) afterRelease(ctx context.Context, l store.Lease, sent departure,
 		}
 		unrestored, recordErr := s.failover.MayBeUnrestored(ctx, l, sent.at)
 		if recordErr != nil {
-			return recordErr
+			err = recordErr
 		}
 		if unrestored {
 			lost.Err = contract.ErrNotRestored

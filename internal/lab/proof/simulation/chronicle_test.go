@@ -77,7 +77,7 @@ type reign struct {
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
 
-	usedUnnoticed bool // it has run other scripts before it got its record
+	usedUnnoticed bool // a host has run other scripts there before it read the record
 	doubted       bool // that record says that it may have granted locks before its grace
 
 	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
@@ -123,7 +123,7 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 	if s != r.shard.primary && s.Primary() == nil && h.latest[from] == h.reignOf(r.shard.primary) {
 		h.astray[from] = append(h.astray[from], world.FromNow(0))
 	}
-	r.usedUnnoticed = r.usedUnnoticed || (r.first == nil && text != lua.Primary)
+	r.usedUnnoticed = r.usedUnnoticed || (r.arrivals[from].IsZero() && text != lua.Primary)
 	if s.Primary() == nil && (text == lua.Renew || text == lua.Prolong || text == lua.Extend) {
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}

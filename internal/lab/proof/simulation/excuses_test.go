@@ -46,7 +46,7 @@ var excuses = []excuse{
 	{"Its copy has expired", lost, incident.copyHasExpired},
 	{"A wrapped client stays", lost, incident.poolStaysBehind},
 	{"Its release is in doubt", lost, incident.releaseIsInDoubt},
-	{"A wrapped client is there first", lost, incident.poolIsThereFirst},
+	{"A wrapped client gets there unnoticed", lost, incident.poolGetsThereUnnoticed},
 	{"Its holder is cut off", lost, incident.isCutOffOnArrival},
 	{"The primary's record has just moved", lost, incident.recordHasMoved},
 	{"It is detached", lost, incident.isDetached},
@@ -224,7 +224,7 @@ func (i incident) newcomerIsFirstElsewhere() bool {
 	})
 }
 
-func (i incident) poolIsThereFirst() bool {
+func (i incident) poolGetsThereUnnoticed() bool {
 	return i.wrapped && i.anySuccessor(func(s successor) bool { return s.usedUnnoticed && s.doubted && s.lacksLock(i.At) })
 }
 
