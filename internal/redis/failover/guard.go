@@ -141,6 +141,7 @@ func (g *guard) isUnidentified(now clock.Instant) bool {
 func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 	t := g.t
 	active := t.active()
+	wasIdentified := conn.WasIdentified() // later it may be so by a concurrent call, which has found the same server
 	r, err := g.readReplication(ctx, conn)
 	if errors.Is(err, wire.ErrReplica) {
 		return g.confirmReplica(ctx, conn)
@@ -179,7 +180,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		request.previous = previous.record
 	}
 	// Behind a proxy that keeps its connections, the new primary may have granted locks before anybody noticed it.
-	request.doubtful = known != nil && !p.sameAs(known) && (conn.WasIdentified() || g.siblingLeadsTo(ctx, conn, p))
+	request.doubtful = known != nil && !p.sameAs(known) && ((wasIdentified && conn.WasIdentified()) || g.siblingLeadsTo(ctx, conn, p))
 	if latest := g.primary.Load(); !p.sameAs(latest) && latest.supersedes(p, conn) { // another connection has found it meanwhile
 		return errStray
 	}

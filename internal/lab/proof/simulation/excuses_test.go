@@ -38,6 +38,7 @@ var excuses = []excuse{
 	{"A hash slot moves away", anything, incident.slotLeavesInGrace},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
 	{"A Sentinel freezes", told, incident.sentinelHasVanished},
+	{"A Sentinel freezes", []judge.Kind{judge.Stuck}, incident.sentinelIsSilent},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
 	{"A client stays on the old primary", untold, incident.poolLeadsBack},
@@ -76,7 +77,8 @@ func (h *history) incident(f judge.Finding) incident {
 	for _, hold := range f.Holds {
 		granting := h.grantOf(hold).reign
 		for _, r := range h.reigns[slices.Index(h.reigns, granting)+1:] {
-			hasKey := r.shard == granting.shard || r.shard == h.shardOf(f.Key) || !hold.Tick.IsZero() // a job has several keys
+			passedThrough := len(h.moves[keyspace.Slot(f.Key)]) > 1
+			hasKey := r.shard == granting.shard || passedThrough || r.shard == h.shardOf(f.Key) || !hold.Tick.IsZero() // a job has several keys
 			if hasKey && r.first != nil && r.origin != atStart && r.began.Before(f.At) {
 				i.successors = append(i.successors, successor{r, hold})
 			}
@@ -256,6 +258,18 @@ func (i incident) sentinelIsFrozen() bool {
 // sentinelHasVanished holds for a holder that has missed a grace during which dials to a Sentinel got no reply.
 func (i incident) sentinelHasVanished() bool {
 	return i.anySuccessor(func(s successor) bool { return !s.isInTime() && s.grace.Meets(i.vanishedSentinels...) })
+}
+
+// sentinelIsSilent holds if a process that is concerned has reached no primary since its connections to the Sentinels went
+// silent, just after a change. A lock that is stuck without an owner may concern any.
+func (i incident) sentinelIsSilent() bool {
+	return i.topology == sentinel && slices.ContainsFunc(i.fleet.Processes, func(p *fleet.Process) bool {
+		concerned := i.Detail == "" || strings.Contains(i.Detail, p.Name+"/")
+		return concerned && slices.ContainsFunc(i.silences[p.Host], func(silence world.Span) bool {
+			cameBack := slices.ContainsFunc(i.uses[use{p.Host, i.shards[0]}], func(at time.Time) bool { return at.After(silence.To) && at.Before(i.At) })
+			return silence.To.Before(i.At) && i.At.Sub(silence.From) < 25*sec && i.changedWithin(world.Before(silence.From, grace)) && !cameBack
+		})
+	})
 }
 
 func (i incident) primaryIsMissed() bool {
