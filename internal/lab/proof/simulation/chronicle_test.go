@@ -26,7 +26,7 @@ type chronicle struct {
 	records   map[use]string               // the key of the record that it has read last
 	astray    map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
 	strayed   []world.Span                 // a process had taken a former primary for the present one
-	lateDials map[use][]world.Span         // as strayed, for a process that had just been away
+	lateDials map[use][]world.Span         // as strayed, if the process or the server had just been away
 
 	outages           []world.Span                 // a shard had no primary that could be found
 	silences          map[*world.Host][]world.Span // its connections were silent, and it could not have noticed yet
@@ -77,8 +77,9 @@ type reign struct {
 	arrivals map[*world.Host]time.Time
 	renewals map[*world.Host][]time.Time
 
-	usedUnnoticed bool // a host has run other scripts there before it read the record
-	doubted       bool // that record says that it may have granted locks before its grace
+	usedAt        time.Time // when it has last run a script as a primary
+	usedUnnoticed bool      // a host has run other scripts there before it read the record
+	doubted       bool      // that record says that it may have granted locks before its grace
 
 	movedRecord map[*world.Host]bool // the host had read the shard's record under another key
 }
@@ -123,6 +124,9 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 	if s != r.shard.primary && s.Primary() == nil && h.latest[from] == h.reignOf(r.shard.primary) {
 		h.astray[from] = append(h.astray[from], world.FromNow(0))
 	}
+	if s.Primary() == nil {
+		r.usedAt = time.Now()
+	}
 	r.usedUnnoticed = r.usedUnnoticed || (r.arrivals[from].IsZero() && text != lua.Primary)
 	if s.Primary() == nil && (text == lua.Renew || text == lua.Prolong || text == lua.Extend) {
 		r.renewals[from] = append(r.renewals[from], time.Now())
@@ -148,7 +152,8 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 	}
 	if primary := r.shard.primary; s != primary {
 		h.strayed = append(h.strayed, world.FromNow(refusalTime))
-		if world.Before(time.Now(), 5*sec).Meets(from.Away...) {
+		machineWasAway := h.topology != balancer && h.latest[from] != h.reignOf(primary) && world.Before(time.Now(), 5*sec).Meets(h.hangs...)
+		if machineWasAway || world.Before(time.Now(), 5*sec).Meets(from.Away...) {
 			h.lateDials[use{from, r.shard}] = append(h.lateDials[use{from, r.shard}], world.FromNow(refusalTime))
 		}
 		undisturbed := !world.Before(time.Now(), sec).Meets(h.obstacles(from)...) && time.Since(h.thawedAt) > ms

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -37,7 +38,7 @@ var excuses = []excuse{
 	{"Connections outlast the change", told, incident.connectionsStay},
 	{"A hash slot moves away", anything, incident.slotLeavesInGrace},
 	{"A Sentinel freezes", untold, incident.sentinelIsFrozen},
-	{"A Sentinel freezes", told, incident.sentinelHasVanished},
+	{"A Sentinel freezes", told, incident.sentinelMakesLate},
 	{"A Sentinel freezes", []judge.Kind{judge.Stuck}, incident.sentinelIsSilent},
 	{"An address leads to two primaries", anything, incident.addressLeadsToTwo},
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
@@ -208,6 +209,9 @@ func (i incident) dialIsLate() bool {
 	if i.Kind == judge.HiddenLoss {
 		concerned.To = i.Holds[0].ReleasedAt
 	}
+	if i.Kind == judge.Lost && i.anySuccessor(func(s successor) bool { return s.lacksLock(i.At) || strings.Contains(i.Detail, "may have lacked") }) {
+		return concerned.Meets(slices.Concat(slices.Collect(maps.Values(i.lateDials))...)...) // any process can raise the doubt
+	}
 	return slices.ContainsFunc(i.Holds, func(hold *judge.Hold) bool {
 		return concerned.Meets(i.lateDials[use{hold.Host, i.grantOf(hold).reign.shard}]...)
 	})
@@ -235,7 +239,18 @@ func (h *history) lookedNew(r *reign) bool {
 	hidden := h.wrapped || r.grace.Meets(h.stoppedSentinels...) // the client has retried by itself, or a Sentinel has refused
 	sure := r.began.Add(-h.replyTime(r, r.began))               // later, the one dial that was refused may be that of a subscription
 	sawOutage := !hidden && r.origin == byRestart && slices.ContainsFunc(r.first.Refused, sure.After)
-	return r.grace.From.Equal(r.grace.To) && !h.knewAnother(r.first, r) && !sawOutage && !strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
+	return r.grace.From.Equal(r.grace.To) && !h.knewAnother(r.first, r) && !sawOutage && !h.inheritsRecord(r)
+}
+
+// inheritsRecord reports whether a primary has begun with a record that shows the change. On a Cluster that must be of its predecessor.
+func (h *history) inheritsRecord(r *reign) bool {
+	hasRecord := strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
+	for _, before := range slices.Backward(h.reigns[:slices.Index(h.reigns, r)]) {
+		if h.topology == cluster && before.shard == r.shard && before.origin != byComeback {
+			return hasRecord && before.first != nil
+		}
+	}
+	return hasRecord
 }
 
 // connectionsStay holds for a server that is promoted for the second time, unless Sentinel has closed its connections.
@@ -255,9 +270,11 @@ func (i incident) sentinelIsFrozen() bool {
 	return i.anySuccessor(func(s successor) bool { return s.grace.Meets(i.frozenSentinels...) })
 }
 
-// sentinelHasVanished holds for a holder that has missed a grace during which dials to a Sentinel got no reply.
-func (i incident) sentinelHasVanished() bool {
-	return i.anySuccessor(func(s successor) bool { return !s.isInTime() && s.grace.Meets(i.vanishedSentinels...) })
+// sentinelMakesLate holds for a holder that has missed a grace during which its dials or connections to a Sentinel got no reply.
+func (i incident) sentinelMakesLate() bool {
+	return i.topology == sentinel && i.anySuccessor(func(s successor) bool {
+		return !s.isInTime() && s.grace.Meets(slices.Concat(i.vanishedSentinels, i.silences[s.hold.Host])...)
+	})
 }
 
 // sentinelIsSilent holds if a process that is concerned has reached no primary since its connections to the Sentinels went
@@ -446,7 +463,7 @@ func (i incident) copyHasExpired() bool {
 }
 
 // oldPrimaryShowsNoSign holds for a process whose first server had restarted without its replicas, and was replaced later. It also
-// holds if the successor of such a server has restarted too, and so could be a former primary.
+// holds if the successor of a server that stays up has restarted, and so could be a former primary.
 func (i incident) oldPrimaryShowsNoSign() bool {
 	if i.topology == sentinel { // a late holder reaches only such a server while its dials hang at a Sentinel
 		hold := i.Holds[0]
@@ -457,9 +474,9 @@ func (i incident) oldPrimaryShowsNoSign() bool {
 	return i.anySuccessor(func(s successor) bool {
 		old, host := i.grantOf(s.hold).reign, s.hold.Host
 		sawGrace := old.grace.To.After(old.grace.From) && old.arrivals[host].Before(s.began)
-		unaware := s.origin == byPromotion && !sawGrace && !i.knewAnother(host, old)
+		unaware := old.origin == byRestart && s.origin == byPromotion && !sawGrace && !i.knewAnother(host, old)
 		looksFormer := s.origin == byRestart && s.server != old.server && i.At.Sub(s.began) < 5*grace+refusalTime
-		return old.origin == byRestart && !s.isInTime() && (unaware || looksFormer)
+		return !s.isInTime() && (unaware || (looksFormer && old.usedAt.After(s.began)))
 	})
 }
 
