@@ -40,7 +40,8 @@ end
 if ARGV[14] == '1' then -- earlier releases go by 'previous'
   redis.call('HSET', M, 'doubt', field('since'), 'previous', '', 'previous-since', field('since'))
 end
-if node then redis.call('HSET', M, 'node', node, 'replication', ARGV[11]) end
+-- The replication ID changes with the first replica, so a caller that only reads the record again may have an old one.
+if node and (ARGV[13] ~= '1' or cameWithSlot) then redis.call('HSET', M, 'node', node, 'replication', ARGV[11]) end
 if ARGV[5] ~= '' and ARGV[5] ~= field('id') and tonumber(ARGV[6]) >= number('previous-since') then
   redis.call('HSET', M, 'previous', ARGV[5], 'previous-since', ARGV[6])
 end
