@@ -287,7 +287,8 @@ func (k *Lock) interpret(op operation, err error) error {
 // still valid, unless a new primary has lacked it. That try may have handed the lock on, or left it under another value.
 // l.mu is held.
 func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
-	if !k.release.unsure || k.release.found == foundTaken || k.unconfirmed() || clock.Now() >= k.validUntil() {
+	replaced := k.unconfirmed() || errors.Is(lost.Err, contract.ErrMayBeReplaced)
+	if !k.release.unsure || k.release.found == foundTaken || replaced || clock.Now() >= k.validUntil() {
 		return false
 	}
 	handed := k.l.roles.Queue.HandsOver(k.key)

@@ -83,6 +83,9 @@ var ErrPrimaryChanged = errors.New("the primary changed while the lock was being
 // got that lock.
 var ErrNotRestored = errors.New("the lock had not been restored on the new primary yet")
 
+// ErrMayBeReplaced explains the loss that a release has found, if a successor of the primary may grant locks by now.
+var ErrMayBeReplaced = errors.New("the primary may have been replaced")
+
 // ErrResent is in the [store.LostError] of a release that the client may have resent, so that its first copy may be
 // what has ended the lock.
 var ErrResent = errors.New("the client may have resent the release")

@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -76,7 +77,7 @@ func (r *restoration) showsDoubt(record wire.Reply) bool {
 // MayBeUnrestored reports whether a release that was sent at sent has come during the grace period of its server, and
 // perhaps before its lock was restored. If it returns an error, the release is to be retried.
 func (t *Tracker) MayBeUnrestored(ctx context.Context, l store.Lease, sent clock.Instant) (bool, error) {
-	for _, r := range t.recentRestorations() {
+	for _, r := range slices.Backward(t.recentRestorations()) {
 		state, _ := r.state(l.Owner)
 		early := r.primary.isDirectSuccessor && clock.Now() < r.primary.graceOverAt && !state.restoredBefore(sent)
 		if !early || t.runIDOf(ctx, l.Key) != r.primary.runID {

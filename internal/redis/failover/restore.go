@@ -323,6 +323,7 @@ func (r *restoration) keep(c Restoring) {
 	mayHaveLacked := c.PutBackUntil != 0 && r.primary.graceOverAt != 0
 	if mayHaveLacked && !r.notePutBack(c.lock) {
 		r.lose(c, &store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+		c.lock.Restored(false) // its release may have come first
 		return
 	}
 	r.settle(c.Owner, lockKept)

@@ -50,12 +50,20 @@ func (s *Store) departure() departure {
 }
 
 // unlessReplaced returns err, the result of a release. But a success is none if the server turns out to have a successor,
-// which may have granted the lock: the Locker then retries there.
+// which may have granted the lock: the Locker then retries there. A loss is marked then, so that it is not taken for the success of
+// an earlier try.
 func (s *Store) unlessReplaced(ctx context.Context, sent departure, err error) error {
-	if err != nil || !sent.overdue {
+	if !sent.overdue {
 		return err
 	}
-	return s.failover.CatchUp(ctx, sent.changes)
+	if err == nil {
+		return s.failover.CatchUp(ctx, sent.changes)
+	}
+	lost, isLost := errors.AsType[*store.LostError](err)
+	if isLost && s.failover.CatchUp(ctx, sent.changes) != nil {
+		lost.Err = contract.ErrMayBeReplaced
+	}
+	return err
 }
 
 // afterRelease remembers a release that the server has replied to, and returns its result.
