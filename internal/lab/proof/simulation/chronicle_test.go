@@ -25,6 +25,7 @@ type chronicle struct {
 	latest    map[*world.Host]*reign       // whose record it has read last
 	records   map[use]string               // the key of the record that it has read last
 	astray    map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
+	onReplica map[*world.Host][]world.Span // it has run a script on a replica
 	strayed   []world.Span                 // a process had taken a former primary for the present one
 	lateDials map[use][]world.Span         // as strayed, if the process or the server had just been away
 
@@ -44,6 +45,7 @@ func newChronicle() chronicle {
 	return chronicle{
 		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{}, lateDials: map[use][]world.Span{},
 		astray: map[*world.Host][]world.Span{}, silences: map[*world.Host][]world.Span{}, moves: map[int][]world.Span{},
+		onReplica: map[*world.Host][]world.Span{},
 	}
 }
 
@@ -116,6 +118,9 @@ func (c *chronicle) reignOf(s *servers.Server) *reign {
 }
 
 func (h *history) noteScript(s *servers.Server, from *world.Host, text string, keys []string, reply any) {
+	if s.Primary() != nil {
+		h.onReplica[from] = append(h.onReplica[from], world.FromNow(0))
+	}
 	r := h.reignOf(s)
 	if r == nil { // a replica
 		return

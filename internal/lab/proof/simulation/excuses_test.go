@@ -161,7 +161,9 @@ func (i incident) isCutOffOnArrival() bool {
 func (h *history) isCutOff(host *world.Host, r *reign) bool {
 	rest, obstacles := world.Span{From: r.arrivals[host], To: r.grace.To}, h.obstacles(host)
 	inTime := !rest.From.IsZero() && rest.From.Before(rest.To)
-	return inTime && rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*h.replyTime(r, rest.From)
+	poolIsSlow := h.wrapped && rest.Meets(h.slow...) && rest.To.Sub(rest.From) < 12*h.replyTime(r, rest.From)
+	isAway := rest.Meets(obstacles...) && rest.LongestGap(obstacles...) < 100*ms+8*h.replyTime(r, rest.From)
+	return inTime && (isAway || poolIsSlow)
 }
 
 // poolTimeouts are those of go-redis, for a dial and a reply.
@@ -170,7 +172,10 @@ const poolTimeouts = 10 * sec
 // poolWaits holds for a wrapped client that was late after a server, or the network, had gone silent on its connections.
 func (i incident) poolWaits() bool {
 	hold := i.Holds[0]
-	if i.wrapped && i.Kind == judge.Lost && !i.At.Before(hold.Lock.ValidUntil()) && strings.Contains(i.Detail, "no answer") {
+	justArrived := i.anySuccessor(func(s successor) bool {
+		return i.At.Sub(s.arrivals[hold.Host]) < 100*ms && s.arrivals[hold.Host].Before(i.At)
+	})
+	if i.wrapped && i.Kind == judge.Lost && !i.At.Before(hold.Lock.ValidUntil()) && (justArrived || strings.Contains(i.Detail, "no answer")) {
 		return world.Before(i.At, poolTimeouts+hold.TTL/3).Meets(slices.Concat(i.hangs, i.silences[hold.Host])...)
 	}
 	return i.wrapped && i.anySuccessor(func(s successor) bool {
@@ -226,7 +231,7 @@ func (i incident) newcomerIsFirstElsewhere() bool {
 	return i.anySuccessor(func(s successor) bool {
 		arrival := s.arrivals[s.hold.Host]
 		unaware := arrival.IsZero() || arrival.After(s.hold.ReleasedAt)
-		return s.origin == byRestart && i.lookedNew(s.reign) && unaware && s.server != i.grantOf(s.hold).reign.server
+		return i.lookedNew(s.reign) && unaware && s.server != i.grantOf(s.hold).reign.server
 	})
 }
 
@@ -247,7 +252,7 @@ func (h *history) inheritsRecord(r *reign) bool {
 	hasRecord := strings.Contains(r.inherited.Keys.String(), "holdfast:primary")
 	for _, before := range slices.Backward(h.reigns[:slices.Index(h.reigns, r)]) {
 		if h.topology == cluster && before.shard == r.shard && before.origin != byComeback {
-			return hasRecord && before.first != nil
+			return hasRecord && before.first != nil && strings.Contains(r.inherited.Keys.String(), before.runID)
 		}
 	}
 	return hasRecord
@@ -297,7 +302,11 @@ func (i incident) primaryIsMissed() bool {
 		return inDoubt && slices.ContainsFunc(i.reigns[granting+1:slices.Index(i.reigns, s.reign)], func(between *reign) bool {
 			arrival := between.arrivals[s.hold.Host]
 			if !arrival.IsZero() { // it must have failed before the lock could be confirmed there
-				return between.shard == s.shard && i.outageBegins(world.Span{From: arrival, To: arrival.Add(8 * i.replyTime(between, arrival))})
+				needed := 8 * i.replyTime(between, arrival)
+				if i.wrapped && world.Before(arrival, poolTimeouts).Meets(i.silences[s.hold.Host]...) {
+					needed += sec // for its dead connections
+				}
+				return between.shard == s.shard && i.outageBegins(world.Span{From: arrival, To: arrival.Add(needed)})
 			}
 			// On a Cluster even one that nobody has seen hides which member the last one has replaced.
 			return between.shard == s.shard && (between.first != nil || (i.topology == cluster && between.origin != byComeback))
@@ -401,7 +410,8 @@ func (i incident) poolStaysBehind() bool {
 	changed := i.changedWithin(world.Before(i.At, 40*sec))
 	saysSo := strings.Contains(i.Detail, "has not moved there") || strings.Contains(i.Detail, "former primary")
 	releasedThere := hold.Err == nil && i.changedWithin(world.Span{From: hold.From, To: i.At}) && i.isBehind(hold.Host, i.At)
-	return i.wrapped && changed && ((saysSo && i.warned[hold.Host]) || releasedThere)
+	renewedThere := hold.Err != nil && !strings.Contains(i.Detail, "new primary") && world.Before(i.At, 10*ms).Meets(slices.Concat(i.onReplica[hold.Host], i.astray[hold.Host])...)
+	return i.wrapped && changed && ((saysSo && i.warned[hold.Host]) || releasedThere || renewedThere)
 }
 
 // isBehind reports whether a host had not found the present primary of an address at a moment.
@@ -417,7 +427,7 @@ func (h *history) isBehind(host *world.Host, at time.Time) bool {
 func (i incident) poolLeadsBack() bool {
 	return i.wrapped && slices.ContainsFunc(i.strayed, func(s world.Span) bool {
 		restarted := slices.ContainsFunc(i.reigns, func(r *reign) bool { return r.origin == byRestart && r.began.Sub(s.From).Abs() < 6*sec })
-		return (restarted || world.Before(s.From, 0).Meets(i.outages...)) && s.Meets(world.Span{From: i.Holds[0].From, To: i.At})
+		return (restarted || world.Before(s.From, 0).Meets(slices.Concat(i.outages, i.slow)...)) && s.Meets(world.Span{From: i.Holds[0].From, To: i.At})
 	})
 }
 
