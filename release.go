@@ -276,7 +276,11 @@ func (k *Lock) interpret(op operation, err error) error {
 	if op == opDetach && lost.Reason == LostGone { // an earlier try would have left the key
 		return k.notOurs(lost)
 	}
-	if k.releasedByEarlierTry(lost) || k.releasedBeforeRestored(lost) {
+	byEarlierTry := k.releasedByEarlierTry(lost)
+	if byEarlierTry && errors.Is(lost.Err, contract.ErrMayBeReplaced) { // a retry finds out
+		return contract.ErrMayBeReplaced
+	}
+	if byEarlierTry || k.releasedBeforeRestored(lost) {
 		return nil
 	}
 	return k.notOurs(lost)
@@ -287,8 +291,7 @@ func (k *Lock) interpret(op operation, err error) error {
 // still valid, unless a new primary has lacked it. That try may have handed the lock on, or left it under another value.
 // l.mu is held.
 func (k *Lock) releasedByEarlierTry(lost *LostError) bool {
-	replaced := k.unconfirmed() || errors.Is(lost.Err, contract.ErrMayBeReplaced)
-	if !k.release.unsure || k.release.found == foundTaken || replaced || clock.Now() >= k.validUntil() {
+	if !k.release.unsure || k.release.found == foundTaken || k.unconfirmed() || clock.Now() >= k.validUntil() {
 		return false
 	}
 	handed := k.l.roles.Queue.HandsOver(k.key)

@@ -3,6 +3,7 @@ package redisstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strconv"
 	"time"
 
@@ -60,8 +61,12 @@ func (s *Store) unlessReplaced(ctx context.Context, sent departure, err error) e
 		return s.failover.CatchUp(ctx, sent.changes)
 	}
 	lost, isLost := errors.AsType[*store.LostError](err)
-	if isLost && s.failover.CatchUp(ctx, sent.changes) != nil {
+	switch {
+	case !isLost, s.failover.CatchUp(ctx, sent.changes) == nil:
+	case lost.Err == nil:
 		lost.Err = contract.ErrMayBeReplaced
+	default:
+		lost.Err = fmt.Errorf("%w; %w", lost.Err, contract.ErrMayBeReplaced)
 	}
 	return err
 }
