@@ -2,6 +2,7 @@ package redlock
 
 import (
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strconv"
 	"sync"
@@ -43,10 +44,16 @@ const (
 
 func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 	vetted := maturity.Milliseconds()
-	mark := fmt.Sprintf("\n-- only after %d ms, in database %d, and with pass.lua\n", vetted, database)
+	mark := fmt.Sprintf("\n-- only after %d ms, in database %d\n", vetted, database)
 	if durable {
 		mark, vetted = "\n-- at once\n", 0
 	}
+
+	// A server that knows a granting script is not vetted again, so it must already know the release that goes with it.
+	// The checksum keeps us from using a script that another version has loaded with another release.
+	pass := lua.Pass(vetted)
+	mark += fmt.Sprintf("-- with pass.lua %08x\n", crc32.ChecksumIEEE([]byte(pass)))
+
 	wrapped := func(wrap func(string) string) *scripts {
 		return &scripts{
 			take: script.New(wrap(lua.Take) + mark), accept: script.New(wrap(lua.Accept) + mark), keep: script.New(wrap(lua.Keep) + mark),
@@ -55,7 +62,7 @@ func newScripts(maturity time.Duration, durable bool, database int) *scripts {
 	}
 	s := wrapped(func(text string) string { return text })
 	s.stand, s.standFenced = script.New(lua.Stand(vetted)+mark), script.New(lua.Stand(vetted)+mark+"-- with a floor\n")
-	s.pass = script.New(lua.Pass(vetted) + mark)
+	s.pass = script.New(pass + mark)
 	s.floor = script.New(lua.Floor)
 	s.variants[announced] = sync.OnceValue(func() *scripts { return wrapped(lua.Announced) })
 	s.variants[slotted] = sync.OnceValue(func() *scripts { return wrapped(lua.Slotted) })

@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // holdAndRestart gives the lock to the first two of three servers for a time that is not
@@ -117,6 +119,21 @@ func TestVettingIsForOneLength(t *testing.T) {
 		}
 		require.ErrorAs(t, tryErr(t, x.locker(holdfast.WithTTL(ttl), WithLongestTTL(long)), "k"), new(*YoungError))
 		x.clean(patience)
+	})
+}
+
+// An earlier version has loaded the same accept.lua as ours, but another pass.lua.
+func TestUpgradeLoadsTheNewRelease(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.locker(holdfast.WithFencing())
+		oldMark := fmt.Sprintf("\n-- only after %d ms, in database 0, and with pass.lua\n", storeOf(l).maturity.Milliseconds())
+		x.servers.do(t, "script", "load", lua.Accept+oldMark)
+		for range 2 {
+			x.proxies.resetLog()
+			require.NoError(t, l.Do(t.Context(), "k", working(10*time.Millisecond)))
+			time.Sleep(time.Second)
+		}
+		require.Equal(t, 2, x.proxies.maxCount(faultproxy.Script()), "one script acquires, and one releases")
 	})
 }
 
