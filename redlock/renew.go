@@ -222,7 +222,7 @@ func (p *instanceState) leaseVote(code any, ttl time.Duration) answer {
 	switch {
 	case code == codeGone:
 		return answer{vote: quorum.No, err: errGone}
-	case code == codeTaken:
+	case code == codeTaken, code == codeBlocked:
 		return answer{vote: quorum.No, err: errTaken}
 	case code != codeYes && code != codeHad:
 		err = cmp.Or(err, errMalformed)

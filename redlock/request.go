@@ -47,12 +47,13 @@ func (op operation) grants() bool { return op <= opRestore || op == opStand }
 
 // Answers to requests.
 const (
-	codeHad   int64 = 2 // it had the lock for this value already; to a renewal: for longer than the TTL
-	codeYes   int64 = 1
-	codeGone  int64 = 0
-	codeTaken int64 = -1 // somebody else has it
-	codeLow   int64 = -2 // the token is not above the counter
-	codeAhead int64 = -3 // the token is too far ahead of the instance's clock
+	codeHad     int64 = 2 // it had the lock for this value already; to a renewal: for longer than the TTL
+	codeYes     int64 = 1
+	codeGone    int64 = 0
+	codeTaken   int64 = -1 // somebody else has it
+	codeLow     int64 = -2 // the token is not above the counter
+	codeAhead   int64 = -3 // the token is too far ahead of the instance's clock
+	codeBlocked int64 = -4 // to a renewal: the lock is being broken, perhaps without a mark, and must not be restored
 )
 
 // holdKey names a hold.

@@ -145,18 +145,36 @@ func TestBreakOutlastsAnInstanceThatItCannotReach(t *testing.T) {
 	})
 }
 
+func namesMark(cmd []string) bool { return strings.Contains(strings.Join(cmd, " "), "{k}:broken:") }
+
+// denyMark refuses the commands that name the mark of a Break of the key k.
+func (x *fleet) denyMark() {
+	x.proxies.always(namesMark, faultproxy.Refuse("NOPERM this user has no permissions to access one of the keys used as arguments"))
+}
+
 // A renewal runs when the Break has blocked the lock on one of the two servers that it reaches.
 func TestRenewalDuringABreakRestoresNothing(t *testing.T) {
-	for _, distance := range []time.Duration{0, 200 * time.Millisecond} {
-		virtualCase(t, distance, 3, func(t *testing.T, x *fleet) {
+	for name, c := range map[string]struct {
+		distance time.Duration
+		noMark   bool
+	}{
+		"near":                    {},
+		"distant":                 {distance: 200 * time.Millisecond},
+		"near, without a mark":    {noMark: true},
+		"distant, without a mark": {distance: 200 * time.Millisecond, noMark: true},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			y := x.otherWay()
 			operator := y.warm(y.locker())
+			if c.noMark {
+				y.denyMark()
+			}
 			x.denyChannels()
 			k := x.hold(x.locker(holdfast.WithRenewEvery(2*time.Second)), "k")
 			renewed(t, 1, k)
-			x.proxies.slow(distance)
+			x.proxies.always(faultproxy.Script(), faultproxy.Delay(c.distance))
 			y.proxies[2:].down()
-			blocks := func(cmd []string) bool { return slices.Contains(cmd, "break") }
+			blocks := func(cmd []string) bool { return slices.Contains(cmd, "break") && namesMark(cmd) != c.noMark }
 			y.proxies[1:2].once(blocks, faultproxy.DelayRequest(150*time.Millisecond))
 			time.Sleep(1900 * time.Millisecond)
 			require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
@@ -190,8 +208,7 @@ func TestLateRenewalRestoresNoBrokenLock(t *testing.T) {
 
 func TestRestoreAndBreakWithoutPermissionForTheMark(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		namesMark := func(cmd []string) bool { return strings.Contains(strings.Join(cmd, " "), "{k}:broken:") }
-		x.proxies.always(namesMark, faultproxy.Refuse("NOPERM this user has no permissions to access one of the keys used as arguments"))
+		x.denyMark()
 		k := x.hold(x.locker(holdfast.WithRenewEvery(time.Second)), "k")
 		x.servers[:1].do(t, "del", "k")
 		x.everywhere(k)
