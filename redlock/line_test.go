@@ -165,6 +165,36 @@ func TestStrayEntryIsDropped(t *testing.T) {
 	})
 }
 
+// The forgotten waiter has been called to a place. Short waits of its process keep its entry alive.
+func TestCalledStrayEntryIsDropped(t *testing.T) {
+	for name, c := range map[string]struct{ wait, cancelAfter time.Duration }{
+		"waits do not overlap": {wait: 5 * time.Millisecond, cancelAfter: time.Minute},
+		"waits overlap":        {wait: 200 * time.Millisecond, cancelAfter: time.Minute},
+		"waits are canceled":   {wait: time.Minute, cancelAfter: 200 * time.Millisecond},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			for i, s := range x.servers {
+				s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence", "{k}:slots"},
+					[]string{"a/b.001", "0", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "1 ", fmt.Sprint(i), "0"})
+			}
+			var calls []<-chan error
+			for range 10 {
+				calls = append(calls, inBackground(func() error {
+					ctx, cancel := context.WithCancel(t.Context())
+					defer cancel()
+					time.AfterFunc(c.cancelAfter, cancel)
+					return l.Do(ctx, "k", succeed, holdfast.WithLimit(1), holdfast.WithWait(c.wait))
+				}))
+				time.Sleep(90 * time.Millisecond)
+			}
+			for _, result := range calls[2:] {
+				require.NoError(t, <-result)
+			}
+		})
+	}
+}
+
 func TestDeadWaitersFillNoQueue(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k, dead := x.hold(x.direct(), "k"), x.locker()

@@ -13,18 +13,20 @@ local front, runStart = redis.pcall('ZRANGE', queueKey, '0', '0'), redis.pcall('
 if isError(front) or isError(runStart) then return step(stepKeys, ARGV) end
 runStart = tonumber(runStart or '')
 
--- leaveQueue removes the caller's entry. It reports whether it has also deleted value, as the vote for an earlier round.
+-- leaveQueue removes the caller's entry. It reports whether it has also deleted value, as the vote for an earlier round,
+-- and whether the caller had been called.
 local function leaveQueue(value)
   local owner, round = roundOf(ownValue)
-  if not owner then return false end
+  if not owner then return false, false end
   local own, holder, heldRound = entryOf(owner), roundOf(value)
+  local wasCalled = own and own.ttl == 0 and own.token == CALLED
   if own and own.round <= round then
     remove(owner, own)
     front = nil
   end
-  if holder ~= owner or heldRound >= round then return false end
+  if holder ~= owner or heldRound >= round then return false, wasCalled end
   redis.call('DEL', lockKey)
-  return true
+  return true, wasCalled
 end
 
 local function beginPause()
@@ -43,7 +45,8 @@ if isError(reply) then return reply end
 local released = reply == RELEASED
 local deleted = released and keepFor == '0'
 local value = not deleted and read(lockKey)
-if leaveQueue(value) then value, deleted = false, true end
+local gaveVoteBack, wasCalled = leaveQueue(value)
+if gaveVoteBack then value, deleted = false, true end
 
 local first, empty = firstAlive(front)
 if empty and not value then redis.call('DEL', entriesKey) end
@@ -52,8 +55,12 @@ if not empty and released and not value and pauseFor > 0 then beginPause() end
 -- A lock that was free before this call may be missing from a holder's majority, unless this is that holder's release.
 local mayServe = (deleted or channel ~= '') and not leavesFree
 local handed = false
-if first and first.ttl == 0 then
+local firstAsksItself = first and first.ttl == 0
+if firstAsksItself and wasCalled then
   callOnce(first)
+elseif firstAsksItself then
+  -- The caller may have waited in vain behind an entry that its process has forgotten. A notice makes that process drop it.
+  notify(first, VOTE, 0, NO_PAUSE)
 elseif first and not value and mayServe then
   handed = serve(first, false, runStart)
 end

@@ -178,6 +178,7 @@ if called then return {GRANTED, '', 0, ticket, '0', NO_PAUSE, unknown} end
 local code = (leavesFree and not value) and LEFT_FREE or QUEUED
 
 -- The process may have forgotten an entry of its own that is before the caller. The rounds that join need not check that.
-local mayBeForgotten = round > JOINING_ROUNDS and first and first.channel == channel and first.owner ~= owner
+local hasJoined = lastCall or round > JOINING_ROUNDS
+local mayBeForgotten = hasJoined and first and first.channel == channel and first.owner ~= owner
 local ownFirst = mayBeForgotten and first.value or ''
 return {code, string.sub(value or '', 1, 256), timeLeft(value, first, empty, runStart), ticket, '0', NO_PAUSE, unknown, ownFirst, ahead}
