@@ -50,8 +50,8 @@
 // refusing old fencing tokens: see [WithFencing] and package [github.com/holdfast-go/holdfast/fencing].
 //
 // A single Redis can also lose a lock: in a failover whose grace period its holder misses (see [WithGrace]), by
-// eviction or a flush, or when its clock is set. The holder finds out at its next renewal; until then there may be
-// two holders.
+// eviction or a flush, or when its clock is set. Until the holder finds out, usually at its next renewal, there may be
+// two holders. One that is cut off together with the old primary may never find out.
 //
 // # Handle errors
 //

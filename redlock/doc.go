@@ -7,7 +7,7 @@
 // critics have asked for: validity counts from before the first request and is checked by
 // the Locker until the very end; an instance that came back without its data has no vote
 // until every lease that it may have forgotten has ended; and WithFencing gives tokens
-// that grow whatever the clocks do, for a resource that refuses stale ones.
+// that grow whatever the clients' clocks say, for a resource that refuses stale ones.
 //
 // What it does not do: it cannot stop a paused process between its last check and its
 // write (only the resource can, by the token), and it relies on clock rates that differ
