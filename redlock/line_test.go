@@ -165,6 +165,36 @@ func TestStrayEntryIsDropped(t *testing.T) {
 	})
 }
 
+// addStrayEntry queues a waiter of l for the only place of the key k, without l knowing of it.
+func (x *fleet) addStrayEntry(l *holdfast.Locker, value string) {
+	for i, s := range x.servers {
+		s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence", "{k}:slots"},
+			[]string{value, "0", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "1 ", fmt.Sprint(i), "0"})
+	}
+}
+
+// Many waiters give up at once behind many forgotten entries.
+func TestStrayEntriesCostLinearWork(t *testing.T) {
+	const strays, canceled = 30, 20
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker())
+		for n := range strays {
+			x.addStrayEntry(l, fmt.Sprintf("stray/a%d.001", n))
+		}
+		x.proxies.slow(time.Millisecond)
+		x.proxies.resetLog()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		time.AfterFunc(150*time.Millisecond, cancel)
+		for range canceled {
+			inBackground(func() error { return l.Do(ctx, "k", succeed, holdfast.WithLimit(1)) })
+		}
+		require.NoError(t, l.Do(t.Context(), "k", succeed, holdfast.WithLimit(1), holdfast.WithWait(time.Minute)))
+		namesStray := func(cmd []string) bool { return strings.Contains(strings.Join(cmd, " "), "stray/a") }
+		require.LessOrEqual(t, x.proxies.maxCount(namesStray), 2*strays+canceled)
+	})
+}
+
 // The forgotten waiter has been called to a place. Short waits of its process keep its entry alive.
 func TestCalledStrayEntryIsDropped(t *testing.T) {
 	for name, c := range map[string]struct{ wait, cancelAfter time.Duration }{
@@ -174,10 +204,7 @@ func TestCalledStrayEntryIsDropped(t *testing.T) {
 	} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			l := x.warm(x.locker())
-			for i, s := range x.servers {
-				s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence", "{k}:slots"},
-					[]string{"a/b.001", "0", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "1 ", fmt.Sprint(i), "0"})
-			}
+			x.addStrayEntry(l, "stray/a.001")
 			var calls []<-chan error
 			for range 10 {
 				calls = append(calls, inBackground(func() error {

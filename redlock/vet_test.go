@@ -126,8 +126,10 @@ func TestVettingIsForOneLength(t *testing.T) {
 func TestUpgradeLoadsTheNewRelease(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l := x.locker(holdfast.WithFencing())
-		oldMark := fmt.Sprintf("\n-- only after %d ms, in database 0, and with pass.lua\n", storeOf(l).maturity.Milliseconds())
-		x.servers.do(t, "script", "load", lua.Accept+oldMark)
+		vetted := fmt.Sprintf("\n-- only after %d ms, in database 0", storeOf(l).maturity.Milliseconds())
+		for _, oldMark := range []string{vetted + "\n", vetted + ", and with pass.lua\n"} {
+			x.servers.do(t, "script", "load", lua.Accept+oldMark)
+		}
 		for range 2 {
 			x.proxies.resetLog()
 			require.NoError(t, l.Do(t.Context(), "k", working(10*time.Millisecond)))

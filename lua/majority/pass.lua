@@ -14,19 +14,20 @@ if isError(front) or isError(runStart) then return step(stepKeys, ARGV) end
 runStart = tonumber(runStart or '')
 
 -- leaveQueue removes the caller's entry. It reports whether it has also deleted value, as the vote for an earlier round,
--- and whether the caller had been called.
+-- and whether the entry ends without having been called.
 local function leaveQueue(value)
   local owner, round = roundOf(ownValue)
   if not owner then return false, false end
   local own, holder, heldRound = entryOf(owner), roundOf(value)
-  local wasCalled = own and own.ttl == 0 and own.token == CALLED
+  local neverCalled = false
   if own and own.round <= round then
+    neverCalled = own.ttl > 0 or own.token ~= CALLED
     remove(owner, own)
     front = nil
   end
-  if holder ~= owner or heldRound >= round then return false, wasCalled end
+  if holder ~= owner or heldRound >= round then return false, neverCalled end
   redis.call('DEL', lockKey)
-  return true, wasCalled
+  return true, neverCalled
 end
 
 local function beginPause()
@@ -45,7 +46,7 @@ if isError(reply) then return reply end
 local released = reply == RELEASED
 local deleted = released and keepFor == '0'
 local value = not deleted and read(lockKey)
-local gaveVoteBack, wasCalled = leaveQueue(value)
+local gaveVoteBack, neverCalled = leaveQueue(value)
 if gaveVoteBack then value, deleted = false, true end
 
 local first, empty = firstAlive(front)
@@ -56,11 +57,11 @@ if not empty and released and not value and pauseFor > 0 then beginPause() end
 local mayServe = (deleted or channel ~= '') and not leavesFree
 local handed = false
 local firstAsksItself = first and first.ttl == 0
-if firstAsksItself and wasCalled then
-  callOnce(first)
-elseif firstAsksItself then
-  -- The caller may have waited in vain behind an entry that its process has forgotten. A notice makes that process drop it.
+if firstAsksItself and neverCalled and not released then
+  -- The first entry may be one that its process has forgotten. Another notice makes that process drop it.
   notify(first, VOTE, 0, NO_PAUSE)
+elseif firstAsksItself then
+  callOnce(first)
 elseif first and not value and mayServe then
   handed = serve(first, false, runStart)
 end

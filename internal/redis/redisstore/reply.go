@@ -20,7 +20,7 @@ func (s *Store) ownership(reply any, err error) error {
 		return err
 	case reply == int64(0):
 		return &store.LostError{Reason: store.LostGone}
-	case reply == int64(-1), reply == int64(-4):
+	case reply == int64(-1), reply == int64(-4): // The latter is BLOCKED in lua/single/renew.lua.
 		return &store.LostError{Reason: store.LostTaken}
 	case refused:
 		return s.grade(refusal.Reply(text))
