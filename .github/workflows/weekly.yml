@@ -22,7 +22,8 @@ jobs:
             run: |
               GOWORK=off go get github.com/redis/go-redis/v9@latest
               GOWORK=off go mod tidy
-              make test test-server SERVER=redis-server
+              make redis
+              GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -vet=off -p 3 -timeout 30m ./...
           - name: govulncheck
             run: |
               go install golang.org/x/vuln/cmd/govulncheck@v1.11.0
