@@ -13,7 +13,7 @@ TOLERATE = 0
 
 help:
 	@echo "make example              run examples/quickstart"
-	@echo "make test                 the tests of the library, on a real redis-server; under three minutes with warm caches"
+	@echo "make test                 the tests of the library, on a real redis-server; about a minute with warm caches"
 	@echo "make test-all             what CI runs: also the long tests, the race detector, databases, etcd, ZooKeeper, a browser"
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
 	@echo "make cover                how much of the library the tests of make test run"

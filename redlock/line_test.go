@@ -2,7 +2,6 @@ package redlock
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -499,8 +498,6 @@ func TestUserWithoutPermissionsForAQueue(t *testing.T) {
 	}
 }
 
-var serviceTime = flag.Duration("service", 0, "how long TestBusyService plays each of all its loads; 0: one load, briefly")
-
 // waitAtP99 plays the service of docs/benchmarks.md.
 func waitAtP99(t *testing.T, rate int, length time.Duration, open func() *holdfast.Locker) time.Duration {
 	var lockers []*holdfast.Locker
@@ -530,23 +527,15 @@ func waitAtP99(t *testing.T, rate int, length time.Duration, open func() *holdfa
 
 func TestBusyService(t *testing.T) {
 	redistest.Long(t)
-	rates, distances, length := []int{100, 200, 260}, []time.Duration{2, 30}, *serviceTime
-	if length == 0 {
-		rates, distances, length = rates[2:], distances[1:], 3*time.Second
-	}
-	for _, rate := range rates {
-		for _, far := range distances {
-			virtualCase(t, fmt.Sprint(rate, "/", far*time.Millisecond), 6, func(t *testing.T, x *fleet) {
-				x.proxies.slow(2 * time.Millisecond)
-				x.proxies[:2].slow(far * time.Millisecond)
-				one := waitAtP99(t, rate, length, func() *holdfast.Locker { return onOneRedis(t, x.only(5).clients()[0]) })
-				five := x.only(0, 1, 2, 3, 4)
-				plain := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker() })
-				fenced := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker(holdfast.WithFencing()) })
-				t.Logf("%s: one Redis %v, a majority %v, with tokens %v", t.Name(), one, plain, fenced)
-				require.LessOrEqual(t, plain, one*3/2)
-				require.LessOrEqual(t, fenced, one*5/2)
-			})
-		}
-	}
+	const rate, length = 260, 3 * time.Second
+	virtual(t, 6, func(t *testing.T, x *fleet) {
+		x.proxies.slow(2 * time.Millisecond)
+		x.proxies[:2].slow(30 * time.Millisecond)
+		one := waitAtP99(t, rate, length, func() *holdfast.Locker { return onOneRedis(t, x.only(5).clients()[0]) })
+		five := x.only(0, 1, 2, 3, 4)
+		plain := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker() })
+		fenced := waitAtP99(t, rate, length, func() *holdfast.Locker { return five.locker(holdfast.WithFencing()) })
+		require.LessOrEqual(t, plain, one*3/2)
+		require.LessOrEqual(t, fenced, one*5/2)
+	})
 }

@@ -73,7 +73,7 @@ func WithNodeTimeout(d time.Duration) holdfast.Option { return holdfast.StoreOpt
 // WithTTL by default, at most 10 years. Longer ones are refused, also in WithMinHold unless
 // the instances are durable.
 //
-// An instance has a vote once it has been up for longer than that, because only then everything
+// An instance has a vote once it has been up for longer than d, because only then everything
 // has ended that it may have forgotten in a restart. Set it in every process to the longest TTL
 // that any of them uses; without it all must have the same TTL.
 func WithLongestTTL(d time.Duration) holdfast.Option { return holdfast.StoreOption(longestTTL(d)) }
