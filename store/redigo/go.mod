@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261229122454-2e883e47d5fa
+	github.com/holdfast-go/holdfast v0.0.0-20261229180205-28a63cc826ee
 	github.com/stretchr/testify v1.12.1
 )
 
