@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"time"
 
 	"github.com/gomodule/redigo/redis"
 
@@ -91,6 +92,26 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 		return replyOf(nil, err)
 	}
 	defer func() { _ = conn.Close() }() // which only returns it to the pool
+	reply := send(ctx, conn, cmd)
+	if refusesConn(reply.Err) {
+		discard(conn)
+	}
+	return reply
+}
+
+// refusesConn reports whether err says that the server will run no command on this connection.
+func refusesConn(err error) bool {
+	text, _ := errors.AsType[redisconn.ServerError](err)
+	return strings.HasPrefix(string(text), "ERR max number of clients") || strings.HasPrefix(string(text), "NOAUTH")
+}
+
+// discard keeps the pool from giving conn to the program's next command. A pool only drops a connection that has failed,
+// so this waits for a reply that is not due.
+func discard(conn redis.Conn) {
+	_, _ = redis.ReceiveWithTimeout(conn, time.Nanosecond) // the error is intended
+}
+
+func send(ctx context.Context, conn redis.Conn, cmd redisconn.Command) redisconn.Reply {
 	if conn, ok := conn.(contextConn); ok {
 		value, err := conn.DoContext(ctx, cmd.Args[0], arguments(cmd)...)
 		if err == nil || !strings.Contains(err.Error(), "does not support ConnWithContext") { // as a wrapper may not

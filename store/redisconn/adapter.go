@@ -222,25 +222,41 @@ func (p *pool) Send(ctx context.Context, cmd wire.Command) wire.Reply {
 	return reply
 }
 
+// SendAll sends several commands at a time, for which the client may have to dial. A goroutine stops if the server
+// refuses its connection. The commands that are left are sent one at a time, so that one idle connection is enough.
 func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	if len(cmds) == 1 {
 		return []wire.Reply{p.Send(ctx, cmds[0])}
 	}
-	replies := make([]wire.Reply, len(cmds))
+	replies, done := make([]wire.Reply, len(cmds)), make([]bool, len(cmds))
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	for range min(len(cmds), maxParallel) {
 		wg.Go(func() { // ends with the client's own timeouts at the latest
 			for i := next.Add(1) - 1; i < int64(len(cmds)); i = next.Add(1) - 1 {
-				replies[i].Err = ctx.Err()
-				if replies[i].Err == nil {
-					replies[i] = p.Send(ctx, cmds[i])
+				reply := p.sendUnlessCanceled(ctx, cmds[i])
+				neverRan := route.RefusesConn(reply.Err) && !reply.Resent
+				if neverRan {
+					return
 				}
+				replies[i], done[i] = reply, true
 			}
 		})
 	}
 	wg.Wait()
+	for i, cmd := range cmds {
+		if !done[i] {
+			replies[i] = p.sendUnlessCanceled(ctx, cmd)
+		}
+	}
 	return replies
+}
+
+func (p *pool) sendUnlessCanceled(ctx context.Context, cmd wire.Command) wire.Reply {
+	if err := ctx.Err(); err != nil {
+		return wire.Reply{Err: err}
+	}
+	return p.Send(ctx, cmd)
 }
 
 // pubSub is a [wire.PubSub].

@@ -54,8 +54,8 @@ func isDemoted(err error) bool {
 // isFull reports whether err says that the server has no room for this connection.
 func isFull(err error) bool { return refusal.Has(err, "ERR max number of clients") }
 
-// refusesConn reports whether err is the server's refusal of a connection, and not of one command.
-func refusesConn(err error) bool {
+// RefusesConn reports whether err is the server's refusal of a connection, and not of one command.
+func RefusesConn(err error) bool {
 	return isFull(err) || refusal.Has(err, "NOAUTH") || refusal.Has(err, "WRONGPASS")
 }
 
@@ -76,7 +76,7 @@ func isOutage(ctx context.Context, err error) bool {
 // worstError returns the error among replies that says most about their connection.
 func worstError(replies []wire.Reply) error {
 	for _, r := range replies {
-		if r.Err != nil && (is[*brokenError](r.Err) || isDemoted(r.Err) || refusesConn(r.Err) || refusal.Has(r.Err, "MOVED")) {
+		if r.Err != nil && (is[*brokenError](r.Err) || isDemoted(r.Err) || RefusesConn(r.Err) || refusal.Has(r.Err, "MOVED")) {
 			return r.Err
 		}
 	}

@@ -46,7 +46,7 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 		if !gotReply(reply.Err) && ctx.Err() == nil {
 			replies[i].Err = &brokenError{reply.Err}
 		}
-		failed = failed || !gotReply(reply.Err) || refusesConn(reply.Err)
+		failed = failed || !gotReply(reply.Err) || RefusesConn(reply.Err)
 	}
 	if failed {
 		n.mu.Lock()
@@ -90,11 +90,7 @@ func (p *pool) test(ctx context.Context) error {
 	if raw, ok := p.node.server.Pool().(Pool); ok && !raw.HasIdle() {
 		return errNoPool
 	}
-	err := p.Send(ctx, wire.New("ping")).Err
-	if gotReply(err) && !refusesConn(err) { // such as no permission for PING
-		return nil
-	}
-	return err
+	return ping(ctx, p)
 }
 
 // guarded sends the commands that the Guard admits, through a Sender that uses the pool.

@@ -51,6 +51,9 @@ type slot struct {
 	dialedAt clock.Instant // of the latest dial
 	failedAt clock.Instant // of the latest dial that has failed, unless one has succeeded since
 
+	// refusedLate says that the server has refused a connection only in the reply to a command, and accepted none since.
+	refusedLate bool
+
 	lateDials []context.CancelFunc // of those that began after the end of the Locker
 }
 
@@ -156,7 +159,7 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 			poolTest = n.pool.startTest(now)
 		}
 		if failure != nil && (poolTest == nil || now.Sub(s.failedAt) >= stallTime) {
-			if s == &n.locks && refusesConn(failure) && n.renewals.current(now) != nil {
+			if s == &n.locks && RefusesConn(failure) && n.renewals.current(now) != nil {
 				return n.renewals.conn.use(now, u), nil
 			}
 			return nil, failure
@@ -288,7 +291,7 @@ func (s *slot) offer(c *conn) {
 		c.retire()
 	} else {
 		s.retireOutdated()
-		s.conn, s.failedAt = c, 0
+		s.conn, s.failedAt, s.refusedLate = c, 0, false
 	}
 	s.finishDial(nil)
 }
