@@ -38,11 +38,11 @@ type fleet struct {
 	network *faultproxy.Memory // nil: that of the machine
 }
 
-// virtual runs fn in virtual time, in parallel with other tests, on n servers in memory that have been up for a day.
+// virtual runs fn in virtual time, on n servers in memory that have been up for a day. Such a test never waits, so it
+// does not run in parallel: it would starve the tests whose limits are in real time.
 func virtual(t *testing.T, n int, fn func(t *testing.T, x *fleet)) {
 	t.Helper()
 	redistest.NoServer(t)
-	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // what clients that were closed have begun ends
 		x := &fleet{t: t, network: faultproxy.NewMemory()}

@@ -245,7 +245,6 @@ func TestSchedules(t *testing.T) {
 			if !set.restarts {
 				redistest.Long(t)
 			}
-			t.Parallel()
 			grants, schedules := 0, atRandom(schedules)
 			if set.limits { // whose scripts are long
 				schedules = max(schedules/5, 2)

@@ -95,8 +95,9 @@ func (c crowd) holds(deadline time.Time, limit int) {
 	require.NoError(c.t, c.c.HSet(c.t.Context(), "{k}:places", "", state).Err())
 }
 
+// This test does not run in parallel: its thousands of goroutines and the other tests would starve each other.
 func TestLongestScript(t *testing.T) {
-	s, n, dead := parallelServer(t), 10_000, time.UnixMilli(1)
+	s, n, dead := redistest.Start(t), 10_000, time.UnixMilli(1)
 	if testing.Short() {
 		n = 600
 	}
@@ -167,7 +168,7 @@ func TestLongestScript(t *testing.T) {
 			return true
 		})
 		queued(t, s.Admin(), "k", int64(len(readers)))
-		require.NoError(t, writer.Release())
+		release(writer)
 		<-admitted
 		require.NotContains(t, readers, (*Lock)(nil))
 		together(16, func(first int) {
