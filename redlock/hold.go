@@ -33,6 +33,7 @@ type hold struct {
 	repair    repair
 	described bool         // its release removes a description
 	blocks    bool         // see block
+	broken    bool         // a Break of this Locker has begun before any release
 	pause     quorum.Pause // that its release owes to those outside the queue
 }
 

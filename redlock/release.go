@@ -32,6 +32,10 @@ func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 	if err == nil && l.Keep == 0 {
 		h.obsolete.Store(true)
 	}
+	if err == nil && h.isBroken() {
+		// The instances have agreed to the Break, which shares the hold, and not to this release.
+		return &holdfast.LostError{Reason: holdfast.LostBroken}
+	}
 	return err
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -187,6 +188,28 @@ func TestRetriedReleaseTellsABreakFromALostReply(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A Locker breaks its own lock, and the holder releases that before it has heard of the Break.
+func TestReleaseAfterABreakByTheSameLocker(t *testing.T) {
+	for name, opts := range map[string][]holdfast.Option{
+		"plain": nil, "fenced": {holdfast.WithFencing()}, "a place": {holdfast.WithLimit(2)}, "kept": {holdfast.WithMinHold(patience)},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			k := acquire(t, l, "k", opts...)
+			time.Sleep(time.Second)
+			x.proxies.slow(5 * time.Millisecond)
+			broken := inBackground(func() error { return l.Break(t.Context(), "k", k.Owner()) })
+			isMarked := func() bool {
+				return x.servers[0].Admin().Get(t.Context(), keyspace.BreakMark("k", k.Owner())).Err() == nil
+			}
+			require.Eventually(t, isMarked, time.Second, time.Millisecond)
+			require.NoError(t, k.Err())
+			require.Equal(t, holdfast.LostBroken, as[*holdfast.LostError](t, k.Release()).Reason)
+			require.NoError(t, <-broken)
+		})
 	}
 }
 
