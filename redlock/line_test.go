@@ -194,23 +194,42 @@ func TestStrayEntriesCostLinearWork(t *testing.T) {
 	})
 }
 
-// The forgotten waiter has been called to a place. Short waits of its process keep its entry alive.
-func TestCalledStrayEntryIsDropped(t *testing.T) {
-	for name, c := range map[string]struct{ wait, cancelAfter time.Duration }{
-		"waits do not overlap": {wait: 5 * time.Millisecond, cancelAfter: time.Minute},
-		"waits overlap":        {wait: 200 * time.Millisecond, cancelAfter: time.Minute},
-		"waits are canceled":   {wait: time.Minute, cancelAfter: 200 * time.Millisecond},
+// addExclusiveStrayEntry queues a waiter of l for the whole key k, behind a lease that ends without a release.
+func (x *fleet) addExclusiveStrayEntry(l *holdfast.Locker, value string) {
+	x.servers.do(x.t, "set", "k", "crashed/a", "px", 50)
+	for i, s := range x.servers {
+		s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
+			[]string{value, "1000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", fmt.Sprint(i), "0"})
+	}
+}
+
+// It is the turn of a forgotten waiter. Short waits of its process keep its entry alive.
+func TestStrayEntryIsDroppedByShortWaits(t *testing.T) {
+	for name, c := range map[string]struct {
+		wait, cancelAfter time.Duration
+		exclusive         bool
+	}{
+		"waits do not overlap":         {wait: 5 * time.Millisecond, cancelAfter: time.Minute},
+		"waits overlap":                {wait: 200 * time.Millisecond, cancelAfter: time.Minute},
+		"waits are canceled":           {wait: time.Minute, cancelAfter: 200 * time.Millisecond},
+		"exclusive waits overlap":      {wait: 200 * time.Millisecond, cancelAfter: time.Minute, exclusive: true},
+		"exclusive waits are canceled": {wait: time.Minute, cancelAfter: 200 * time.Millisecond, exclusive: true},
 	} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
-			l := x.warm(x.locker())
-			x.addStrayEntry(l, "stray/a.001")
+			l, opts := x.warm(x.locker()), []holdfast.Option{holdfast.WithWait(c.wait)}
+			if c.exclusive {
+				x.addExclusiveStrayEntry(l, "stray/a.001")
+			} else {
+				x.addStrayEntry(l, "stray/a.001")
+				opts = append(opts, holdfast.WithLimit(1))
+			}
 			var calls []<-chan error
 			for range 10 {
 				calls = append(calls, inBackground(func() error {
 					ctx, cancel := context.WithCancel(t.Context())
 					defer cancel()
 					time.AfterFunc(c.cancelAfter, cancel)
-					return l.Do(ctx, "k", succeed, holdfast.WithLimit(1), holdfast.WithWait(c.wait))
+					return l.Do(ctx, "k", succeed, opts...)
 				}))
 				time.Sleep(90 * time.Millisecond)
 			}

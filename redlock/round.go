@@ -355,7 +355,8 @@ func (r *round) noteTicket(ticket int64) {
 // repairEntries acts on what instance i has said of the other entries of this process; lines.mu is held.
 func (r *round) repairEntries(i int, reply standReply) {
 	w := r.w
-	if r.lastCall || r.sent.Sub(w.since) >= heartbeat {
+	lockIsFree := reply.holder == ""
+	if lockIsFree || r.lastCall || r.sent.Sub(w.since) >= heartbeat {
 		w.q.dropStray(i, w.Key, reply.first)
 	}
 	owner, _ := quorum.WaiterOf(reply.holder)

@@ -177,8 +177,10 @@ if lastCall then remove(owner, entryOf(owner)) end
 if called then return {GRANTED, '', 0, ticket, '0', NO_PAUSE, unknown} end
 local code = (leavesFree and not value) and LEFT_FREE or QUEUED
 
--- The process may have forgotten an entry of its own that is before the caller. The rounds that join need not check that.
+-- The process may have forgotten an entry of its own that is before the caller. The rounds that join need not check that,
+-- unless the entry keeps a free lock from being served: then no notice tells the process of it.
 local hasJoined = lastCall or round > JOINING_ROUNDS
-local mayBeForgotten = hasJoined and first and first.channel == channel and first.owner ~= owner
+local blocksFreeLock = not value and first and first.ttl > 0
+local mayBeForgotten = (hasJoined or blocksFreeLock) and first and first.channel == channel and first.owner ~= owner
 local ownFirst = mayBeForgotten and first.value or ''
 return {code, string.sub(value or '', 1, 256), timeLeft(value, first, empty, runStart), ticket, '0', NO_PAUSE, unknown, ownFirst, ahead}
