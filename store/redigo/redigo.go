@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
-	"time"
 
 	"github.com/gomodule/redigo/redis"
 
@@ -93,22 +92,23 @@ func (a adapter) Do(ctx context.Context, cmd redisconn.Command) redisconn.Reply 
 	}
 	defer func() { _ = conn.Close() }() // which only returns it to the pool
 	reply := send(ctx, conn, cmd)
-	if refusesConn(reply.Err) {
-		discard(conn)
+	if spoilsConn(reply.Err) {
+		discard(ctx, conn)
 	}
 	return reply
 }
 
-// refusesConn reports whether err says that the server will run no command on this connection.
-func refusesConn(err error) bool {
+// spoilsConn reports whether err says that the server will run no command on a connection whose dial has succeeded.
+func spoilsConn(err error) bool {
 	text, _ := errors.AsType[redisconn.ServerError](err)
 	return strings.HasPrefix(string(text), "ERR max number of clients") || strings.HasPrefix(string(text), "NOAUTH")
 }
 
-// discard keeps the pool from giving conn to the program's next command. A pool only drops a connection that has failed,
-// so this waits for a reply that is not due.
-func discard(conn redis.Conn) {
-	_, _ = redis.ReceiveWithTimeout(conn, time.Nanosecond) // the error is intended
+// discard keeps the pool from giving conn to the program's next command. A pool only drops a connection on which a command
+// has failed, as any does after QUIT.
+func discard(ctx context.Context, conn redis.Conn) {
+	send(ctx, conn, redisconn.Command{Args: []string{"quit"}})
+	send(ctx, conn, redisconn.Command{Args: []string{"ping"}})
 }
 
 func send(ctx context.Context, conn redis.Conn, cmd redisconn.Command) redisconn.Reply {

@@ -21,6 +21,9 @@ import (
 // maxParallel is how many commands of one batch are in flight through [Client.Do].
 const maxParallel = 8
 
+// maxRefusals is after how many refused connections in a row the rest of a batch fails without being sent.
+const maxRefusals = 8
+
 // defaultRetry is what go-redis does by default.
 var defaultRetry = route.Retry{
 	MaxRetries: 3, MinBackoff: 8 * time.Millisecond, MaxBackoff: 512 * time.Millisecond,
@@ -244,9 +247,20 @@ func (p *pool) SendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 		})
 	}
 	wg.Wait()
+	refusals := 0
+	var lastRefusal error
 	for i, cmd := range cmds {
-		if !done[i] {
+		switch {
+		case done[i]:
+		case refusals == maxRefusals:
+			replies[i].Err = lastRefusal
+		default:
 			replies[i] = p.sendUnlessCanceled(ctx, cmd)
+			if route.RefusesConn(replies[i].Err) {
+				refusals, lastRefusal = refusals+1, replies[i].Err
+			} else {
+				refusals = 0
+			}
 		}
 	}
 	return replies

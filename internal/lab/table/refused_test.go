@@ -54,6 +54,15 @@ func poolWithOneConn(t *testing.T, refusal string, options ...redis.DialOption) 
 	return pool, func() { refusing.Store(false) }
 }
 
+// wrapConns hides the optional interfaces of the connections that pool dials from now on.
+func wrapConns(pool *redis.Pool) {
+	dial := pool.DialContext
+	pool.DialContext = func(ctx context.Context) (redis.Conn, error) {
+		conn, err := dial(ctx)
+		return struct{ redis.Conn }{conn}, err
+	}
+}
+
 func ping(pool *redis.Pool) error {
 	conn := pool.Get()
 	defer func() { _ = conn.Close() }()
@@ -76,8 +85,10 @@ func TestOneIdleConnectionIsEnough(t *testing.T) {
 		refusal    string
 		options    []redis.DialOption
 		firstFails bool // a command that gets this reply is not retried
+		wrapped    bool
 	}{
 		"maxclients":              {refusal: "ERR max number of clients reached"},
+		"wrapped connections":     {refusal: "ERR max number of clients reached", wrapped: true},
 		"maxclients at the login": {refusal: "ERR max number of clients reached", options: login},
 		"a first password":        {refusal: "NOAUTH Authentication required.", firstFails: true},
 		"a changed password":      {refusal: "WRONGPASS invalid username-password pair", options: login},
@@ -85,6 +96,9 @@ func TestOneIdleConnectionIsEnough(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				pool, accept := poolWithOneConn(t, row.refusal, row.options...)
+				if row.wrapped {
+					wrapConns(pool)
+				}
 				l := newLocker(t, redigoService{pool})
 				for i := range locks {
 					hold(t, l, fmt.Sprint("order", i))
