@@ -108,7 +108,12 @@ func TestLongestScript(t *testing.T) {
 		require.NoError(t, s.Admin().FlushAll(t.Context()).Err())
 	}
 	release := func(k *Lock) { // on a busy machine the steps may outlast one call
-		redistest.Eventually(t, patience, "the release", func() bool { return !errors.Is(k.Release(), ErrUnavailable) })
+		var err error
+		redistest.Eventually(t, patience, "the release", func() bool {
+			err = k.Release()
+			return !errors.Is(err, ErrUnavailable)
+		})
+		require.NoError(t, err)
 	}
 	const step = 1000
 	for kind, opt := range map[string]Option{"": quiet(), "+0+0": Shared(), "+1+1": WithLimit(1)} {
