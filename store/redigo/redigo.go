@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"time"
 
 	"github.com/gomodule/redigo/redis"
 
@@ -104,9 +105,15 @@ func spoilsConn(err error) bool {
 	return strings.HasPrefix(string(text), "ERR max number of clients") || strings.HasPrefix(string(text), "NOAUTH")
 }
 
-// discard keeps the pool from giving conn to the program's next command. A pool only drops a connection on which a command
-// has failed, as any does after QUIT.
+// discard keeps the pool from giving conn to the program's next command. A pool only drops a connection that has failed,
+// so this lets the wait for a reply time out.
 func discard(ctx context.Context, conn redis.Conn) {
+	_, _ = redis.ReceiveWithTimeout(conn, time.Nanosecond) // the error is intended
+	if conn.Err() != nil {
+		return
+	}
+
+	// A wrapper that hides timeouts fails after QUIT. As with all its commands, only its own read timeout may limit these.
 	send(ctx, conn, redisconn.Command{Args: []string{"quit"}})
 	send(ctx, conn, redisconn.Command{Args: []string{"ping"}})
 }
