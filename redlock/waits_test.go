@@ -113,6 +113,7 @@ func TestBreakLeavesWhatItsOwnerHasReleased(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := x.hold(x.locker(), "k", holdfast.WithMinHold(patience))
 		require.NoError(t, k.Release())
+		x.awaitCopies("k", k.Owner()+".kept", 3) // Release waits only for a quorum
 		require.ErrorIs(t, x.locker().Break(t.Context(), "k", k.Owner()), holdfast.ErrNotHeld)
 		x.awaitCopies("k", k.Owner()+".kept", 3)
 	})
