@@ -56,15 +56,15 @@ func (s *quorumStore) Break(ctx context.Context, l store.Lease) error {
 func (h *hold) block(d time.Duration) *ballot {
 	h.mu.Lock()
 	h.blocks, h.described = true, keyspace.HasCompanions(h.key)
-	h.broken = h.broken || len(h.releases) == 0
+	h.breakCameFirst = h.breakCameFirst || len(h.releases) == 0
 	h.mu.Unlock()
 	return h.release(d, byAllReachable)
 }
 
-func (h *hold) isBroken() bool {
+func (h *hold) endsByBreak() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.broken
+	return h.breakCameFirst
 }
 
 // breakListener is the [contract.Keeper] of a majority. The Locker has one subscription at a time.

@@ -33,8 +33,10 @@ type hold struct {
 	repair    repair
 	described bool         // its release removes a description
 	blocks    bool         // see block
-	broken    bool         // a Break of this Locker has begun before any release
 	pause     quorum.Pause // that its release owes to those outside the queue
+
+	// breakCameFirst says that this Locker has begun a Break before any release, so while the holder may have been at work.
+	breakCameFirst bool
 }
 
 // instanceState is a lock on one instance.

@@ -32,8 +32,8 @@ func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 	if err == nil && l.Keep == 0 {
 		h.obsolete.Store(true)
 	}
-	if err == nil && h.isBroken() {
-		// The instances have agreed to the Break, which shares the hold, and not to this release.
+	if err == nil && h.endsByBreak() {
+		// The votes are for the requests of the Break, which shares the hold. Those are retried even if it has failed.
 		return &holdfast.LostError{Reason: holdfast.LostBroken}
 	}
 	return err
