@@ -76,7 +76,7 @@ func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) 
 	if err := checkOwner("Attach", owner); err != nil {
 		return nil, err
 	}
-	from := &attachment{owner: owner}
+	from := &attachment{owner: strings.Clone(owner)}
 	k, err := l.acquireKey(ctx, key, cfg, approach{from: from})
 	if err == nil && from.overlong {
 		limited, cancel := context.WithTimeout(ctx, attemptLimit)
@@ -173,7 +173,7 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder, expect
 	if err := identity.CheckHolder(holder); err != nil {
 		return invalid("%s: %v", method, err)
 	}
-	full, err := l.config.fullKey(key)
+	key, full, err := l.config.copyKey(key)
 	switch {
 	case err != nil:
 		return err
@@ -182,6 +182,7 @@ func (l *Locker) changeDetached(ctx context.Context, method, key, holder, expect
 	case ctx.Err() != nil:
 		return fault.Failed(ctx, method, key, errNotAsked)
 	}
+	holder, expected = strings.Clone(holder), strings.Clone(expected)
 	l.group.Add() // Close waits for it
 	defer l.group.Done()
 	_, err = l.run(&call{op: opOther, caller: ctx, stop: ctx.Done(), limit: attemptLimit, other: func(ctx context.Context) error {

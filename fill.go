@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"strings"
 
 	"github.com/holdfast-go/holdfast/internal/fill"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -48,6 +49,7 @@ func Fill[T any](
 	if found || err != nil {
 		return value, err
 	}
+	key, full = strings.Clone(key), strings.Clone(full) // A hit keeps neither, and so needs no copy.
 	return fill.AfterMiss(ctx, fillEngine{l, cfg, key}, &l.fillers, fill.Call[T]{
 		Key: key, FullKey: full, Holder: cfg.holder, Start: start, Wait: cfg.wait, Load: load, Compute: compute,
 		Nested: LockFrom(ctx) != nil, Background: ctx.Done() != nil && !cfg.withoutCancel && !underLock(ctx),

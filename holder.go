@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -37,7 +38,7 @@ func (l *Locker) ReleaseHolder(ctx context.Context, holder string) (int, error) 
 	if err := l.checkHolder(ctx, "ReleaseHolder", holder); err != nil {
 		return 0, err
 	}
-	if err := l.useHolder(ctx, holder); err != nil {
+	if err := l.useHolder(ctx, strings.Clone(holder)); err != nil {
 		return 0, err
 	}
 	return l.breakHolder(ctx, holder)

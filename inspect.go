@@ -116,7 +116,7 @@ func (l *Locker) inspect(ctx context.Context, what, key string) (LockInfo, error
 	if err != nil {
 		return LockInfo{}, err
 	}
-	full, err := l.config.fullKey(key)
+	key, full, err := l.config.copyKey(key)
 	if err != nil {
 		return LockInfo{}, err
 	}
@@ -169,6 +169,7 @@ func (l *Locker) lockInfo(found store.LockState) LockInfo {
 // [store.Inspector], else ErrUnavailable. The locks yielded before an error are valid, but the list is
 // incomplete: if one master fails, List still asks the others.
 func (l *Locker) List(ctx context.Context, pattern string) iter.Seq2[LockInfo, error] {
+	pattern = strings.Clone(pattern)
 	return func(yield func(LockInfo, error) bool) {
 		inspector, err := need[store.Inspector](ctx, l, "List")
 		switch {
@@ -249,6 +250,7 @@ func (l *Locker) Break(ctx context.Context, key, owner string) error {
 	if err := cmp.Or(checkOwner("Break", owner), err); err != nil {
 		return err
 	}
+	key, owner = strings.Clone(key), strings.Clone(owner)
 	end := time.Now().Add(inspectLimit)
 	// A waiter would lose its place by a release. That comes all the same if nobody
 	// holds the lock: a call before this one may have broken it, without an answer.

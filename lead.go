@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -46,6 +47,7 @@ var ErrStepDown = errors.New("holdfast: step down")
 // There is no cap on the hold unless this call has WithMaxHold. (A loop around Do is deposed after ten
 // minutes.) A dead leader is replaced after its TTL. WithWait, WithMaxWaiters and WithoutCancel do not count.
 func (l *Locker) Lead(ctx context.Context, key string, fn func(ctx context.Context) error, opts ...Option) error {
+	key = strings.Clone(key)
 	cfg, err := l.leadSettings(ctx, key, opts)
 	if err != nil {
 		return err
@@ -212,6 +214,7 @@ func (l *Locker) Leader(ctx context.Context, key string) (Leader, error) {
 //
 //	for leader, err := range locker.Leaders(ctx, "scheduler") {
 func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, error] {
+	key = strings.Clone(key)
 	return func(yield func(Leader, error) bool) {
 		if _, err := l.settings(ctx, nil); err != nil {
 			yield(Leader{}, err)
@@ -250,7 +253,7 @@ func (l *Locker) leader(ctx context.Context, key string) (Leader, time.Duration,
 	if err != nil {
 		return Leader{}, 0, err
 	}
-	full, err := cfg.fullKey(key)
+	key, full, err := cfg.copyKey(key)
 	if err != nil || !supports[store.LeaderReader](l) {
 		return Leader{}, 0, cmp.Or(err, invalid("Leader: this store cannot tell who leads"))
 	}

@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/fault"
@@ -82,7 +83,7 @@ func (l *Locker) Jobs(ctx context.Context, keys ...string) ([]JobInfo, error) {
 	if !supports[store.TickStore](l) || (listsAll && !supports[store.TickLister](l)) {
 		return nil, unsupported("Jobs")
 	}
-	q := job.Query{Keys: keys, ListTicks: func(ctx context.Context) ([]string, error) {
+	q := job.Query{Keys: copyKeys(keys), ListTicks: func(ctx context.Context) ([]string, error) {
 		return l.store.(store.TickLister).ListTicks(ctx, l.config.prefix)
 	}}
 	err := l.addTickLocks(ctx, &q)
@@ -146,5 +147,5 @@ func (l *Locker) ForgetTick(ctx context.Context, key string) error {
 	if _, err := need[store.TickForgetter](ctx, l, "ForgetTick"); err != nil {
 		return err
 	}
-	return l.jobRecords(l.config).Forget(ctx, key)
+	return l.jobRecords(l.config).Forget(ctx, strings.Clone(key))
 }

@@ -75,7 +75,9 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 	if err == nil && len(keys) == 0 {
 		err = invalid("AcquireAll: no keys")
 	}
-	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
+	keys = copyKeys(keys)
+	slices.Sort(keys)
+	keys = slices.Compact(keys)
 	for i := 0; err == nil && i < len(keys); i++ {
 		_, err = cfg.fullKey(keys[i])
 	}

@@ -89,7 +89,7 @@ func (s *Survey) Jobs(ctx context.Context, locks []LockInfo, keys ...string) ([]
 	if err := s.l.check(ctx); err != nil {
 		return nil, err
 	}
-	q := job.Query{Keys: keys, ListTicks: s.store.Ticks}
+	q := job.Query{Keys: copyKeys(keys), ListTicks: s.store.Ticks}
 	for _, info := range locks {
 		q.AddLock(info.Key, info.Owner)
 	}

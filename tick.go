@@ -14,7 +14,7 @@ import (
 
 // doTick is Do for a tick.
 func (l *Locker) doTick(ctx context.Context, key string, fn func(context.Context) error, cfg *config) error {
-	full, err := cfg.fullKey(key)
+	key, full, err := cfg.copyKey(key)
 	switch {
 	case err != nil:
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // ErrStale is in the chain of every [*StaleError]: the caller's lock has ended, and
@@ -84,7 +85,7 @@ func (c Check) Admit(resource string, seen Claim) (Claim, error) {
 		}
 	}
 	if stale {
-		return seen, &StaleError{resource, c.Token, seen.Token}
+		return seen, &StaleError{strings.Clone(resource), c.Token, seen.Token}
 	}
 	return c.Claim, nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -269,6 +270,7 @@ func (g *Gate) raiseStored(ctx context.Context, s *shard, e *entry, c Check) (ma
 		s.mu.Lock()
 		e.asking--
 	}()
+	c.Owner = strings.Clone(c.Owner) // A store in memory keeps the owner.
 	return g.marks.Raise(ctx, e.resource, c)
 }
 
@@ -290,7 +292,10 @@ func (e *entry) setMark(mark Claim) (older []*run) {
 	if mark.Token < e.mark.Token {
 		return nil
 	}
-	e.mark = mark
+	e.mark.Token = mark.Token
+	if e.mark.Owner != mark.Owner {
+		e.mark.Owner = strings.Clone(mark.Owner)
+	}
 	for _, o := range e.running {
 		if o.claim.Token < mark.Token {
 			o.cancel(&StaleError{e.resource, o.claim.Token, mark.Token})
@@ -307,8 +312,9 @@ func (g *Gate) entry(s *shard, resource string) *entry {
 		if g.most > 0 && len(s.entries) >= g.most {
 			s.forget()
 		}
-		e = &entry{resource: resource}
-		s.entries[resource] = e
+		// Fiber and fasthttp overwrite the bytes of a string when its request has ended, so the Gate keeps copies.
+		e = &entry{resource: strings.Clone(resource)}
+		s.entries[e.resource] = e
 		if g.most > 0 {
 			e.at = s.used.PushFront(e)
 		}

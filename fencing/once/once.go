@@ -113,6 +113,8 @@ func (r *Runner) Run(
 	if err := bound.Err(ctx); err != nil {
 		return nil, uncalled(id, err)
 	}
+	// The claim may be given back after Run has returned, when Fiber or fasthttp have reused the bytes of id.
+	id = strings.Clone(id)
 	run := uuid.Must(uuid.NewRandomFromReader(rand.Reader)).String() // not from where uuid.SetRand says
 	record, err := bound.Call(ctx, func() (Record, error) {
 		record, err := r.begin(ctx, id, run)
@@ -245,7 +247,7 @@ func (r *Runner) Resolve(ctx context.Context, id string, result []byte) error {
 	if len(result) > MaxResult {
 		return fmt.Errorf("once: resolve %q: result of %d bytes, more than %d", id, len(result), MaxResult)
 	}
-	if err := r.store.Resolve(ctx, id, result); err != nil {
+	if err := r.store.Resolve(ctx, strings.Clone(id), result); err != nil {
 		return fmt.Errorf("once: resolve %q: %w", id, plain.Error(err))
 	}
 	return nil
@@ -258,7 +260,7 @@ func (r *Runner) Forget(ctx context.Context, id string) error {
 	if err := checkID(id); err != nil {
 		return err
 	}
-	if err := r.store.Forget(ctx, id); err != nil {
+	if err := r.store.Forget(ctx, strings.Clone(id)); err != nil {
 		return fmt.Errorf("once: forget %q: %w", id, plain.Error(err))
 	}
 	return nil

@@ -173,7 +173,7 @@ func (f *Fence) admit(
 	all := append([]any{strconv.FormatInt(int64(c.Token), 10), c.Owner, once}, args...)
 	ok, mark, err := f.run(ctx, s, resource, repeat, keys, all...)
 	if err == nil && !ok {
-		err = &fencing.StaleError{Resource: resource, Token: c.Token, Seen: mark.Token}
+		err = &fencing.StaleError{Resource: strings.Clone(resource), Token: c.Token, Seen: mark.Token}
 	}
 	return mark, err
 }

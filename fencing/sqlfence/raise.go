@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/holdfast-go/holdfast/fencing"
 )
@@ -102,7 +103,7 @@ func (f *Fence) raise(ctx context.Context, tx session, resource string, c fencin
 			return mark, nil
 		}
 	}
-	return mark, &fencing.StaleError{Resource: resource, Token: c.Token, Seen: mark.Token}
+	return mark, &fencing.StaleError{Resource: strings.Clone(resource), Token: c.Token, Seen: mark.Token}
 }
 
 // load returns the mark of a resource, or an error with sql.ErrNoRows in its chain.
