@@ -35,17 +35,13 @@ func (a *acquisition) retryToken(n int, err error, settled <-chan struct{}) bool
 	}
 }
 
-// blameSourceFor is how long a failure of the source explains a wait. It allows for several other processes whose draws
-// time out. A holder after that has probably got its token.
-const blameSourceFor = 6 * attemptLimit
-
 // blameSource makes a failure of the source during this call the reason for its end. The holders that the call has
 // seen were then waiting for tokens, and ErrNotAcquired would say that they do the work.
 func (a *acquisition) blameSource() {
 	if a.k.config.source == nil {
 		return
 	}
-	failure := a.l.sources.FailureSince(a.k.key, max(a.start, clock.Now().Add(-blameSourceFor)))
+	failure := a.l.sources.FailureSince(a.k.key, max(a.start, clock.Now().Add(-fault.BlameSourceFor)))
 	a.lastSeen.Failure = cmp.Or(fault.TokenCause(failure, a.lastSeen.Failure), failure)
 }
 

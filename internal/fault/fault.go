@@ -76,6 +76,10 @@ func IsFinal(err error) bool {
 // RetryingToken is the warning for the first failure to draw a token in a call that retries.
 const RetryingToken = "no fencing token could be drawn; retrying until the wait ends"
 
+// BlameSourceFor is how long a failure to draw a token explains a wait. It allows for two other processes whose draws
+// time out. A holder after that has probably got its token.
+const BlameSourceFor = 2 * contract.AttemptLimit
+
 // tokenError is the error of an acquisition that got its lock, but no token.
 type tokenError struct{ error }
 

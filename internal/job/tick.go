@@ -126,6 +126,7 @@ func (j *job) runUnderTickKey(ctx context.Context, fn func(context.Context) erro
 // lock in between, because the source may work for another replica.
 func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error) error {
 	var failure error // of the source
+	var failedAt clock.Instant
 	for n := 1; ; n++ {
 		called := false
 		err := j.tryUnderJobKey(ctx, func(ctx context.Context) error {
@@ -134,6 +135,11 @@ func (j *job) runUnderJobKey(ctx context.Context, fn func(context.Context) error
 		})
 		if called || j.Wait <= 0 {
 			return err
+		}
+		if fault.TokenMayCome(err) {
+			failedAt = clock.Now()
+		} else if clock.Now().Sub(failedAt) > fault.BlameSourceFor {
+			failure = nil
 		}
 		failure = fault.TokenCause(failure, err)
 		if ctx.Err() != nil && !errors.Is(failure, ctx.Err()) {

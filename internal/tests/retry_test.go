@@ -109,14 +109,31 @@ func TestSilentSourceIsNoContention(t *testing.T) {
 	})
 }
 
-func TestHolderLongAfterAFailureOfASourceIsContention(t *testing.T) {
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		source := sourceDownFor(time.Millisecond, refuseToken)
-		first := acquiring(t.Context(), memLocker(t, m, source), "k", WithWait(40*time.Second))
-		time.Sleep(time.Millisecond)
-		hold(t, memLocker(t, m, source), "k")
-		(<-first).fails(t, ErrNotAcquired)
-	})
+// One draw fails, and then another process gets its token and keeps the lock.
+func TestSourceIsBlamedForTenSeconds(t *testing.T) {
+	job := []Option{OnSchedule(eachMidnight{})}
+	for name, c := range map[string]struct {
+		wait time.Duration
+		opts []Option
+		want error
+	}{
+		"a lock, soon":  {9 * time.Second, nil, ErrUnavailable},
+		"a lock, later": {11 * time.Second, nil, ErrNotAcquired},
+		"a job, soon":   {9 * time.Second, job, ErrUnavailable},
+		"a job, later":  {11 * time.Second, job, ErrTickSkipped},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				lockers := memLockers(t, m, 2, sourceDownFor(time.Millisecond, refuseToken), WithWait(c.wait))
+				unlucky := inBackground(func() error { return lockers[0].Do(t.Context(), "k", noWork, c.opts...) })
+				time.Sleep(time.Millisecond)
+				require.NoError(t, lockers[1].Do(t.Context(), "k", func(context.Context) error {
+					require.ErrorIs(t, <-unlucky, c.want)
+					return nil
+				}, c.opts...))
+			})
+		})
+	}
 }
 
 func TestHolderAfterAnOutageOfASourceIsContention(t *testing.T) {
