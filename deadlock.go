@@ -55,6 +55,16 @@ func deadlockWait(e deadlock.Edge) DeadlockWait {
 	}
 }
 
+func newDeadlockError(key string, cycle []deadlock.Record) *DeadlockError {
+	found := &DeadlockError{Key: key}
+	for _, r := range cycle {
+		found.Cycle = append(found.Cycle, deadlockWait(r.Edge()))
+	}
+	return found
+}
+
+const flowYields = "deadlock: this flow yields"
+
 // probeForDeadlock has a wait looked at for a deadlock if its flow holds locks, and else returns nil.
 func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCauseFunc) *deadlock.Prober {
 	l, k := a.l, a.k
@@ -66,16 +76,19 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	warn := func(msg string, err error) { k.config.warn(k.Key(), owner, msg, err) }
 	w := deadlock.Wait{
 		Lock:     deadlock.Lock{Key: k.key, Name: k.Key(), Owner: owner, Since: a.start},
+		End:      a.givesUpAt(),
 		ForPlace: k.config.kind.Limit > 0,
 		Every:    k.config.deadlockAfterOf(),
 		Failed:   func(err error) { warn("cannot look for deadlocks", err) },
+		GiveUp: func(cycle []deadlock.Record) {
+			found := newDeadlockError(k.Key(), cycle)
+			warn(flowYields, found)
+			interrupt(l.alsoNotAcquired(found))
+		},
 		Resolve: func(cycle []deadlock.Record) bool {
-			found := &DeadlockError{Key: k.Key()}
-			for _, r := range cycle {
-				found.Cycle = append(found.Cycle, deadlockWait(r.Edge()))
-			}
+			found := newDeadlockError(k.Key(), cycle)
 			if !k.config.breakDeadlocks {
-				warn("deadlock: this flow yields", found)
+				warn(flowYields, found)
 				interrupt(l.yieldError(found))
 				return true
 			}
@@ -106,6 +119,11 @@ func (l *Locker) yieldError(found *DeadlockError) error {
 	if !supports[store.WaitRecorder](l) {
 		return found
 	}
+	return l.alsoNotAcquired(found)
+}
+
+// alsoNotAcquired returns an error that matches found and [ErrNotAcquired].
+func (l *Locker) alsoNotAcquired(found *DeadlockError) error {
 	holder := found.Cycle[1%len(found.Cycle)].Holder
 	return fault.Chain(found.Error(), found, &HeldError{Key: found.Key, Holder: holder, Self: holder == l.config.holder})
 }

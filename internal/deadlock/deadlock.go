@@ -28,6 +28,9 @@ const (
 	// suspicionProbes is how long a cycle must last, in probes, if it rests on the wait of a background task.
 	suspicionProbes = 20
 
+	// maxLastStretch bounds the last stretch of a wait, see [Wait.lastStretch].
+	maxLastStretch = time.Second
+
 	unnoteLimit = 250 * time.Millisecond
 	unnoteWait  = 25 * time.Millisecond // how long Stop waits for the records to be removed
 )
@@ -69,6 +72,9 @@ type Record struct {
 	Since   int64  `json:"since"` // since when, in us of Unix time, by the server's clock
 	Born    int64  `json:"born"`  // since when the flow holds anything, by the same
 
+	// Until is when the wait times out, by the clock of Since. It is 0 for a wait without a limit, and in the records of older versions.
+	Until int64 `json:"until,omitempty"`
+
 	Member   bool `json:"member,omitempty"`   // the lock that is held is no exclusive one
 	ForPlace bool `json:"forPlace,omitempty"` // the wait is for a place of a limit
 
@@ -92,6 +98,7 @@ func Oldest(cycle []Record) Record {
 // Wait is the wait of a flow that holds locks.
 type Wait struct {
 	Lock                   // that is waited for; Since is when the wait began
+	End      clock.Instant // when the wait times out; 0: never
 	Held     []Lock        // the innermost first
 	ForPlace bool          // of a limit
 	Every    time.Duration // when it is first looked at, and how often
@@ -101,6 +108,17 @@ type Wait struct {
 	// Resolve is called when this flow is the one to end a cycle, whose first record is its own. It
 	// reports whether the wait is over.
 	Resolve func(cycle []Record) (over bool)
+	// GiveUp is called instead if the cycle is only suspected, and this wait is about to time out. It must end the wait.
+	GiveUp func(cycle []Record)
+}
+
+// lastStretch returns from when on the wait is about to time out, or 0 if it has no limit. That is its last tenth, which
+// leaves the other flows of a cycle the time to get their locks if this one gives up.
+func (w *Wait) lastStretch() clock.Instant {
+	if w.End == 0 {
+		return 0
+	}
+	return w.End.Add(-min(w.End.Sub(w.Since)/10, maxLastStretch))
 }
 
 // Lock is a lock in a Wait.
@@ -168,10 +186,21 @@ func (p *Prober) Stop(err error) {
 func (p *Prober) run() {
 	defer p.group.Done()
 	defer close(p.done)
-	for over := false; !over; over = over || !bound.Sleep(p.ctx, p.wait.Every) {
+	for over := false; !over; {
+		began := clock.Now()
 		_ = refusal.Contain(func() error { over = p.look(); return nil }) // a client that panics is asked again
+		over = over || !bound.Sleep(p.ctx, p.pauseAfterLook(began))
 	}
 	_ = refusal.Contain(p.unnote) // else the records end by themselves
+}
+
+// pauseAfterLook returns the time until the next look. One look is due as soon as the wait is about to time out.
+func (p *Prober) pauseAfterLook(began clock.Instant) time.Duration {
+	due := p.wait.lastStretch()
+	if due == 0 || began >= due {
+		return p.wait.Every
+	}
+	return min(p.wait.Every, due.Sub(clock.Now()))
 }
 
 // record returns the record of this wait for a lock that the flow holds.
@@ -209,13 +238,19 @@ func (p *Prober) look() (over bool) {
 		p.failed = true
 		p.wait.Failed(err)
 	}
-	if err != nil || !same(first, second) || !p.yields(first.rivals) || !p.stillQueued(ctx, first.proof) {
+	if err != nil || !same(first, second) || !p.yields(first) || !p.stillQueued(ctx, first.proof) {
 		return false
 	}
-	return p.wait.Resolve(append([]Record{p.record(first.closing)}, first.path...))
+	cycle := append([]Record{p.record(first.closing)}, first.path...)
+	if first.onlySuspected {
+		p.wait.GiveUp(cycle)
+		return true
+	}
+	return p.wait.Resolve(cycle)
 }
 
-// search returns a deadlock that is certain, or else one that has been suspected for long enough, or nil.
+// search returns a deadlock that is certain. Otherwise it returns a suspected one, if that has lasted long enough or
+// this wait is about to time out, or nil.
 func (p *Prober) search(ctx context.Context) (*finding, error) {
 	found, err := p.walk(ctx, allWaits)
 	if err != nil {
@@ -233,7 +268,9 @@ func (p *Prober) search(ctx context.Context) (*finding, error) {
 	if certain != nil || err != nil {
 		return certain, err
 	}
-	if p.suspect(found)/suspicionProbes < p.wait.Every {
+	found.onlySuspected = p.suspect(found)/suspicionProbes < p.wait.Every
+	aboutToTimeOut := p.wait.End != 0 && clock.Now() >= p.wait.lastStretch()
+	if found.onlySuspected && !aboutToTimeOut {
 		return nil, nil
 	}
 	return found, nil
@@ -277,6 +314,9 @@ func (p *Prober) note(ctx context.Context) error {
 		p.mine = Record{
 			ID: identity.Random(16), Place: p.wait.Owner, For: p.wait.Key, ForName: p.wait.Name, Since: before(p.wait.Since), Born: before(first),
 		}
+		if p.wait.End != 0 {
+			p.mine.Until = before(p.wait.End)
+		}
 	}
 	p.noted = true // it may be there from here on
 	return p.graph.Note(ctx, p.mine.ID, p.records(false), noteProbes*p.wait.Every+noteSpare)
@@ -291,11 +331,27 @@ func (p *Prober) unnote() error {
 	return p.graph.Unnote(ctx, p.mine.ID, p.records(true))
 }
 
-// yields reports whether this flow is the youngest of a cycle. All members see the same
+// yields reports whether this flow is the one to end a cycle.
+func (p *Prober) yields(f *finding) bool {
+	if f.onlySuspected {
+		return p.timesOutFirst(f.rivals)
+	}
+	return p.isYoungest(f.rivals)
+}
+
+// timesOutFirst reports whether this wait is the first of a cycle to time out. That wait would fail soon in any case, so
+// little is lost if the suspicion is wrong.
+func (p *Prober) timesOutFirst(path []Record) bool {
+	return !slices.ContainsFunc(path, func(r Record) bool {
+		return r.Until != 0 && cmp.Or(cmp.Compare(r.Until, p.mine.Until), cmp.Compare(r.ID, p.mine.ID)) < 0
+	})
+}
+
+// isYoungest reports whether this flow is the youngest of a cycle. All members see the same
 // records, so they agree on that, and one of them acts. The age is that of the flow, and not of
 // the wait: else who has come farther would always yield, and nobody might ever be through. So
 // the oldest flow of all never yields, and gets all its locks in the end.
-func (p *Prober) yields(path []Record) bool {
+func (p *Prober) isYoungest(path []Record) bool {
 	return !slices.ContainsFunc(path, func(r Record) bool {
 		return cmp.Or(cmp.Compare(r.Born, p.mine.Born), cmp.Compare(r.ID, p.mine.ID)) > 0
 	})

@@ -44,6 +44,9 @@ type finding struct {
 	path    []Record // from the lock that it waits for to closing
 	proof   []Record // all waits that it rests on
 	rivals  []Record // the waits of which one must yield, besides this flow's
+
+	// onlySuspected says that the cycle rests on a background task, and has not yet lasted long enough to count as a deadlock.
+	onlySuspected bool
 }
 
 // walk reads the waits that this one depends on, and returns the deadlock that it is part of, or nil.

@@ -150,6 +150,51 @@ func TestCycleThroughABackgroundTask(t *testing.T) {
 	}
 }
 
+// Two flows wait for each other under context.WithoutCancel, and their waits are too short to confirm the suspicion.
+// The wait that would time out first ends a moment early, and the other one succeeds.
+func TestSuspectedCycleEndsBeforeAWaitTimesOut(t *testing.T) {
+	const never = time.Hour
+	for name, c := range map[string]struct {
+		older, younger time.Duration
+		deadline       bool
+		opts           []Option
+		yieldsAfter    time.Duration
+	}{
+		"equal waits":            {older: 10 * time.Second, younger: 10 * time.Second, yieldsAfter: 9 * time.Second},
+		"short waits":            {older: 2 * time.Second, younger: 2 * time.Second, yieldsAfter: 1800 * time.Millisecond},
+		"the older ends first":   {older: 5 * time.Second, younger: never, yieldsAfter: 4500 * time.Millisecond},
+		"the younger ends first": {older: never, younger: 15 * time.Second, yieldsAfter: 14 * time.Second},
+		"deadlines":              {older: 10 * time.Second, younger: 10 * time.Second, deadline: true, yieldsAfter: 9 * time.Second},
+		"WithDeadlockBreak":      {older: 10 * time.Second, younger: 10 * time.Second, opts: []Option{WithDeadlockBreak()}, yieldsAfter: 9 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				lockers := memLockers(t, m, 2, c.opts...)
+				older := hold(t, lockers[0], "a")
+				time.Sleep(time.Millisecond)
+				locks := []*Lock{older, hold(t, lockers[1], "b")}
+				results := make(chan nested, 2)
+				for i, wait := range []time.Duration{c.older, c.younger} {
+					ctx := context.WithoutCancel(locks[i].Context())
+					if c.deadline {
+						limited, cancel := context.WithTimeout(ctx, wait)
+						defer cancel()
+						ctx, wait = limited, never
+					}
+					go func() { results <- nested{i, acquire(ctx, lockers[i], locks[1-i].Key(), WithWait(wait))} }() // ends with the wait
+				}
+				first := <-results
+				first.fails(t, ErrDeadlock, ErrNotAcquired)
+				require.InDelta(t, c.yieldsAfter, first.took, float64(slack))
+				time.Sleep(100 * time.Millisecond) // The flow rolls its work back.
+				releaseHeld(t, locks[first.flow])
+				second := <-results
+				releaseHeld(t, second.lock(t), locks[second.flow])
+			})
+		})
+	}
+}
+
 // Nobody resolves the cycle, because one member has switched detection off.
 func TestDeadlocksListsALastingCycleThroughABackgroundTask(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
