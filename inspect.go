@@ -239,7 +239,7 @@ func (l *Locker) writeLabels(locks ...*Lock) {
 // to the first waiter. It is for an operator who knows that the holder does not need it any
 // more, or must not have it. The holder's context ends with ErrLost, Reason LostBroken: at once, or
 // half a second after the grant if that is later (then the Reason may be another); or at its next
-// renewal, where it may not subscribe, or holds over 50 locks on etcd or ZooKeeper.
+// renewal, where it may not subscribe, or holds over 50 locks on etcd or ZooKeeper and this one is no leader's.
 // What it still writes until then only a fencing token can stop.
 //
 // Errors: ErrNotHeld if the lock is not that owner's, which is also the answer when it was broken
@@ -302,10 +302,15 @@ func (l *Locker) inspectForBreak(ctx context.Context, key, owner string) (LockIn
 
 // breakLease takes a lock away, within inspectLimit, and returns the store's error.
 func (l *Locker) breakLease(ctx context.Context, lease Lease) error {
+	return l.breakWith(ctx, l.store.(store.Breaker).Break, lease)
+}
+
+// breakWith is breakLease with a function in place of the store's Break.
+func (l *Locker) breakWith(ctx context.Context, breakOwner contract.BreakFunc, lease Lease) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
 	defer l.turns.Wake(lease.Key)
-	return refusal.Contain(func() error { return l.store.(store.Breaker).Break(ctx, lease) })
+	return refusal.Contain(func() error { return breakOwner(ctx, lease) })
 }
 
 // kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.

@@ -132,6 +132,7 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	}
 	defer func() { c.loss = releaseLead(k) }()
 	defer context.AfterFunc(c.ctx, k.limitDrain)()
+	l.roles.Entries.WatchLeader(k.owner)
 	heartbeats, stop := context.WithCancel(l.open)
 	defer stop()
 	l.group.Start(func() { l.publishHeartbeats(heartbeats, k) }) // ends with this term

@@ -87,3 +87,8 @@ func (noKeeper) Holding(bool)                                         {}
 func (noKeeper) RememberToken(string, fencing.Token, bool)            {}
 func (noKeeper) Subscribe(string) string                              { return "" }
 func (noKeeper) Unsubscribe(string)                                   {}
+
+type noEntries struct{ store store.Store }
+
+func (noEntries) WatchLeader(string)        {}
+func (e noEntries) BreakSeveral() BreakFunc { return e.store.(store.Breaker).Break }

@@ -17,6 +17,7 @@ const (
 	watchAfter = 500 * time.Millisecond // a shorter hold costs no request
 
 	// maxWatches is how many locks are watched at a time. A watch costs two goroutines, and work for the server at each reconnect.
+	// Leaders count towards this limit, but are watched beyond it too.
 	maxWatches = 50
 
 	minWatchPause = 50 * time.Millisecond // after a watch that has failed; it doubles
@@ -26,14 +27,15 @@ const (
 // heldLock is a lock that this process holds. Operator.mu guards what changes.
 type heldLock struct {
 	lease     store.Lease
+	leads     bool               // it is the lock of Lead
 	timer     *time.Timer        // fires after watchAfter
 	unwatched *list.Element      // its place in Operator.unwatched; nil: none
 	cancel    context.CancelFunc // ends its watch; nil: none has begun
 	described string             // the description that its entry is known to have
 }
 
-// Granted arranges for the Locker to be told at once if the entry of l is deleted, from half a second on. Only the 50 oldest
-// locks are watched like that. The others find out at their next renewal.
+// Granted arranges for the Locker to be told at once if the entry of l is deleted, from half a second on. Only leaders and
+// the 50 oldest locks are watched like that. The others find out at their next renewal.
 func (o *Operator) Granted(l store.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -47,6 +49,21 @@ func (o *Operator) Granted(l store.Lease) {
 		defer o.group.Done()
 		o.requestWatch(held)
 	})
+}
+
+// watchLeader exempts an owner's lock from maxWatches. A leader that missed a Break would work beside its successor.
+func (o *Operator) watchLeader(owner string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	held := o.held[owner]
+	if held == nil {
+		return
+	}
+	held.leads = true
+	if held.unwatched != nil {
+		o.unwatched.Remove(held.unwatched)
+		o.startWatch(held, 0)
+	}
 }
 
 // Releasing ends the watch of an owner's entry. Call it before the entry is deleted, and for a lock that was lost or has
@@ -81,7 +98,7 @@ func (o *Operator) forget(held *heldLock) {
 	case held.cancel != nil:
 		held.cancel()
 		o.watches--
-		if o.unwatched.Len() > 0 && !o.stopped {
+		if o.watches < maxWatches && o.unwatched.Len() > 0 && !o.stopped {
 			// The delay saves the requests when many locks are released one after the other.
 			o.startWatch(o.unwatched.Remove(o.unwatched.Front()).(*heldLock), watchAfter)
 		}
@@ -94,7 +111,7 @@ func (o *Operator) requestWatch(held *heldLock) {
 	defer o.mu.Unlock()
 	switch {
 	case o.held[held.lease.Owner] != held:
-	case o.watches < maxWatches:
+	case held.leads || o.watches < maxWatches:
 		o.startWatch(held, 0)
 	default:
 		held.unwatched = o.unwatched.PushBack(held)
@@ -172,8 +189,9 @@ func (o *Operator) Describe(ctx context.Context, all []store.Described) {
 
 // describe writes d into its entry, and reports whether that has it now.
 func (o *Operator) describe(ctx context.Context, d store.Described) (bool, error) {
-	q, at, err := o.find(ctx, d.Lease, WithHolders)
-	if err != nil || q[at].Opaque {
+	q, err := o.readOne(ctx, d.Key, WithHolders)
+	at := q.indexOfOwner(d.Owner)
+	if err != nil || at < 0 || q[at].Opaque {
 		return false, err
 	}
 	e := q[at]

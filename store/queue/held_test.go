@@ -56,3 +56,29 @@ func TestWatchesAreBounded(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.String(), "next renewal"))
 	})
 }
+
+// A leader is watched beyond the limit, whether it is named before or after its watch is due. It passes no watch on.
+func TestLeadersAreAlwaysWatched(t *testing.T) {
+	for _, namedAfter := range []time.Duration{0, 2 * watchAfter} {
+		synctest.Test(t, func(t *testing.T) {
+			var backend watchRecorder
+			var goroutines group.Group
+			o := NewOperator(&backend, store.Settings{Logger: slog.New(slog.DiscardHandler)}, &goroutines)
+			defer o.StopWatching()
+			for i := range 2 * maxWatches {
+				o.Granted(store.Lease{Owner: strconv.Itoa(i)})
+			}
+			time.Sleep(time.Millisecond)
+			o.Granted(store.Lease{Owner: "leader"})
+			time.Sleep(namedAfter)
+			o.watchLeader("leader")
+			time.Sleep(2 * watchAfter)
+			_, watched := backend.owners.Load("leader")
+			require.True(t, watched)
+
+			o.Releasing("leader")
+			time.Sleep(2 * watchAfter)
+			require.Equal(t, maxWatches, goroutines.Running())
+		})
+	}
+}

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"container/list"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/glob"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/store"
@@ -24,6 +24,8 @@ const (
 // Operator shows and breaks the locks of a [Backend]. A store that embeds it is a [store.Breaker] and a [store.Describer], and
 // with NoteWaits and ForgetWaits a [store.WaitRecorder]. The store must call Granted, Releasing and StopWatching.
 type Operator struct {
+	entriesPlayer
+
 	backend  Backend
 	settings store.Settings
 	group    *group.Group
@@ -39,9 +41,23 @@ type Operator struct {
 	stopped     bool
 }
 
+// entriesPlayer keeps the embedded field unexported.
+type entriesPlayer = contract.EntriesPlayer
+
+// entriesRole is the [contract.Entries] of an Operator.
+type entriesRole struct{ o *Operator }
+
+func (r entriesRole) WatchLeader(owner string) { r.o.watchLeader(owner) }
+
+func (r entriesRole) BreakSeveral() contract.BreakFunc {
+	b := &breaker{o: r.o}
+	return b.breakOwner
+}
+
 // NewOperator returns the Operator of a store. It counts its goroutines in g.
 func NewOperator(backend Backend, settings store.Settings, g *group.Group) *Operator {
 	o := &Operator{backend: backend, settings: settings, group: g, held: make(map[string]*heldLock)}
+	o.entriesPlayer = contract.PlayEntries(entriesRole{o})
 	o.notedReads = newSharedReads(o.readNoted, maxReadPause)
 	// Waiters call Contention after NotedWaits, so they come together without a pause.
 	o.wholeReads = newSharedReads(o.readWhole, 0)
@@ -57,29 +73,6 @@ func (o *Operator) Inspect(ctx context.Context, key string) (store.LockState, er
 // List implements [store.Inspector].
 func (o *Operator) List(ctx context.Context, prefix, pattern string, yield func(store.LockState) bool) error {
 	return o.scan(ctx, prefix, pattern, WithTTLs, yield)
-}
-
-// Break implements [store.Breaker]. An owner that only waits loses its place, and the error says that it had no lock.
-func (o *Operator) Break(ctx context.Context, l store.Lease) error {
-	for {
-		q, at, err := o.find(ctx, l, WithHolders)
-		if errors.Is(err, store.ErrLost) && len(q) > 0 {
-			q, at, err = o.find(ctx, l, WithWaiters)
-		}
-		if err != nil {
-			return err
-		}
-		deleted, err := o.backend.Delete(ctx, q[at])
-		switch {
-		case err != nil:
-			return err
-		case deleted && at >= q.Holders():
-			return &store.LostError{Key: l.Key, Reason: store.LostTaken}
-		case deleted:
-			o.settings.Broken(l.Owner)
-			return nil
-		}
-	}
 }
 
 // NotedWaits implements [store.WaitRecorder]. Concurrent calls for one key share a read.
@@ -170,14 +163,9 @@ func (o *Operator) readOne(ctx context.Context, key string, detail Detail) (Queu
 	return queues[0], nil
 }
 
-// find returns the queue of l and the position of its entry, or a [*store.LostError].
-func (o *Operator) find(ctx context.Context, l store.Lease, detail Detail) (q Queue, at int, err error) {
-	q, err = o.readOne(ctx, l.Key, detail)
-	at = slices.IndexFunc(q, func(e Entry) bool { return e.shownOwner() == l.Owner })
-	if err == nil && at < 0 {
-		err = &store.LostError{Key: l.Key, Reason: store.LostGone}
-	}
-	return q, at, err
+// indexOfOwner returns the position of an owner's entry, or -1.
+func (q Queue) indexOfOwner(owner string) int {
+	return slices.IndexFunc(q, func(e Entry) bool { return e.shownOwner() == owner })
 }
 
 // isLock reports whether a Locker has written any of the entries.

@@ -76,7 +76,7 @@
 // The lowest number has the lock, the others wait in this order. "stat" tells of such a
 // node since when it stands in the queue (ctime) and its fencing token (cZxid). Deleting it
 // takes the lock away, as Locker.Break does: its holder hears of that at once, or half a second
-// after the grant if that is later; beyond the 50 oldest locks of its Locker, at the next renewal.
+// after the grant if that is later; beyond the leaders and the 50 oldest locks of its Locker, at the next renewal.
 // It may write until then. Nodes that begin with "~wait-"
 // say what the holders wait for, to find deadlocks.
 //

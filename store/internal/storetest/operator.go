@@ -122,7 +122,7 @@ func BenchmarkList(b *testing.B, open Open) {
 }
 
 // BreakAmongMany checks that a lock which is not watched, because its Locker holds so many, learns of a Break by a renewal,
-// or when a wait under it ends.
+// or when a wait under it ends. A leader learns of it without a renewal.
 func BreakAmongMany(t *testing.T, open Open) {
 	const ttl = 20 * time.Second
 	l := open(holdfast.WithTTL(ttl))
@@ -136,6 +136,17 @@ func BreakAmongMany(t *testing.T, open Open) {
 		require.ErrorIs(t, last.Extend(t.Context(), ttl), holdfast.ErrNotHeld)
 		return AwaitLoss(t, last).Reason == holdfast.LostBroken
 	})
+
+	campaign, resign := context.WithCancel(t.Context())
+	defer resign()
+	err := l.Lead(campaign, "many:leader", func(term context.Context) error {
+		defer resign()
+		leader := holdfast.LockFrom(term)
+		require.NoError(t, operator.Break(t.Context(), leader.Key(), leader.Owner()))
+		require.NotEqual(t, holdfast.LostExpired, AwaitLoss(t, leader).Reason)
+		return nil
+	}, holdfast.WithoutRenewal())
+	require.ErrorIs(t, err, holdfast.ErrLost)
 
 	outer, inner := Acquire(t, l, "many:outer", holdfast.WithoutRenewal()), Acquire(t, l, "many:inner")
 	go func() {

@@ -1,0 +1,37 @@
+package contract
+
+import (
+	"context"
+
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// Entries is the role of a store that keeps an entry for each holder and waiter, as etcd and ZooKeeper do.
+type Entries interface {
+	// WatchLeader makes sure that a leader is notified of a Break, however many locks its Locker holds. It does no network I/O.
+	WatchLeader(owner string)
+
+	// BreakSeveral returns a function for breaking several owners of one lock, which need not read the lock's queue for
+	// each of them. The owners must have joined that queue by now. The store must be a [store.Breaker].
+	BreakSeveral() BreakFunc
+}
+
+// BreakFunc is a function like [store.Breaker.Break].
+type BreakFunc func(ctx context.Context, l store.Lease) error
+
+// EntriesPlayer gives the role [Entries] to each store that embeds it. Unlike a [RolePlayer] it has no exported method, so
+// a public type can embed it, and pass the role on to stores in other modules, without a new name in the API.
+type EntriesPlayer struct{ role Entries }
+
+// PlayEntries returns the EntriesPlayer of role.
+func PlayEntries(role Entries) EntriesPlayer { return EntriesPlayer{role} }
+
+func (p EntriesPlayer) entries() Entries { return p.role }
+
+// entriesOf returns the role that s has embedded, or the default.
+func entriesOf(s store.Store) Entries {
+	if player, ok := s.(interface{ entries() Entries }); ok {
+		return player.entries()
+	}
+	return noEntries{s}
+}

@@ -1,0 +1,65 @@
+package queue
+
+import (
+	"context"
+
+	"github.com/holdfast-go/holdfast/store"
+)
+
+// Break implements [store.Breaker]. An owner that only waits loses its place, and the error says that it had no lock.
+func (o *Operator) Break(ctx context.Context, l store.Lease) error {
+	b := breaker{o: o}
+	return b.breakOwner(ctx, l)
+}
+
+// breaker deletes entries of one lock. It keeps the queue that it has read, because one read for each of many
+// owners would cost the square of their number. An outdated entry does no harm: [Backend.Delete] checks its version.
+type breaker struct {
+	o     *Operator
+	queue Queue
+	whole bool // The queue includes all waiters, so an owner that it lacks is gone.
+}
+
+func (b *breaker) breakOwner(ctx context.Context, l store.Lease) error {
+	for {
+		at, err := b.find(ctx, l)
+		if err != nil {
+			return err
+		}
+		deleted, err := b.o.backend.Delete(ctx, b.queue[at])
+		switch {
+		case err != nil:
+			return err
+		case deleted && at >= b.queue.Holders():
+			return &store.LostError{Key: l.Key, Reason: store.LostTaken}
+		case deleted:
+			b.o.settings.Broken(l.Owner)
+			return nil
+		}
+		// The entry has changed or is gone, so the queue must be read again.
+		b.queue, b.whole = nil, false
+	}
+}
+
+// find returns the position of the entry of l in b.queue, or a [*store.LostError]. It reads the holders first, and the
+// waiters only if l is not among them.
+func (b *breaker) find(ctx context.Context, l store.Lease) (int, error) {
+	for {
+		at := b.queue.indexOfOwner(l.Owner)
+		if at >= 0 {
+			return at, nil
+		}
+		if b.whole {
+			return 0, &store.LostError{Key: l.Key, Reason: store.LostGone}
+		}
+		detail := WithHolders
+		if len(b.queue) > 0 {
+			detail = WithWaiters
+		}
+		q, err := b.o.readOne(ctx, l.Key, detail)
+		if err != nil {
+			return 0, err
+		}
+		b.queue, b.whole = q, detail == WithWaiters || len(q) == 0
+	}
+}
