@@ -1,8 +1,12 @@
 package redlock
 
+// This file has what the waiters of one Locker share: their order, their subscriptions, and what they have learned of each
+// key. waiter.go defines the terms.
+
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -20,41 +24,71 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// contendedFor is how long after a release that found waiters new calls join the queue without a first attempt.
-const contendedFor = time.Second
+const (
+	// contendedFor is how long a key counts as busy after it has changed hands, or after a release has found waiters.
+	contendedFor = time.Second
 
-// foreignFor is how long after it has met another library's value a Locker pauses for waiters that poll.
-const foreignFor = 10 * time.Minute
+	// foreignFor is how long a Locker expects waiters that poll, after it has met the value of another library.
+	foreignFor = 10 * time.Minute
 
-// lines is the [contract.Queue] of a majority: the waiters of one Locker, by key. Each waiter (waiter.go) has an entry
-// on all instances, which it writes in rounds (round.go). The instances' side is lua/include/line.lua.
+	// queuePermissions are what the queue and the detection of deadlocks need beyond locks.
+	queuePermissions = "+zadd +zrem +zrange +zcard +hset +hget +hdel +hgetall"
+)
+
+// lines is the [contract.Queue] of a majority. It has a line for each key that a call of this Locker waits for.
 type lines struct {
-	s       *quorumStore
-	channel string      // on which instances send their votes
-	refused atomic.Bool // the user may not use queues
-	polling turns.Turns // of those who have found that out while they waited
+	s *quorumStore
 
-	foreignUntil atomic.Int64 // a clock.Instant; see foreignFor
+	// channel is where the instances publish their notices. They also know the process by this name.
+	channel string
 
-	mu        sync.Mutex // guards lines, waiters and rounds; locked before all others
-	byKey     map[string]*line
-	byOwner   map[string]*waiter
-	stop      func()                   // ends the subscription to channel
-	contended map[string]clock.Instant // until when, by key; see contendedFor
+	// refused says that the user lacks the permissions for queues. New calls then do not join, and the waiters that
+	// have already joined move to polling.
+	refused atomic.Bool
+	polling turns.Turns
+
+	// foreignUntil is the [clock.Instant] at which foreignFor ends, or 0.
+	foreignUntil atomic.Int64
+
+	// mu guards the remaining fields, and all lines, waiters and rounds. It is locked before any other mutex.
+	mu      sync.Mutex
+	byKey   map[string]*line
+	byOwner map[string]*waiter
+
+	// stop cancels the subscription to channel, which exists while anybody waits.
+	stop func()
+
+	// contended says for each key until when new calls join the queue without a first attempt. Its expired elements are
+	// deleted when it has grown to sweepAt.
+	contended map[string]clock.Instant
 	sweepAt   int
 }
 
 // line is the waiters of this process for one key. Only the first polls, which keeps the entries of all alive.
 type line struct {
-	waiters     []*waiter     // in the order of the instances
-	stops       []func()      // of subscriptions
-	polledAt    clock.Instant // when the latest attempt of a first waiter has failed
-	refreshedAt clock.Instant // when the latest round of any waiter was sent that a quorum has answered
-	answeredAt  clock.Instant // when a quorum has last answered a round
-	unanswered  bool          // a round that was sent after that has failed
-	holders     []string      // the value that was last in the way, by instance
-	movedAt     clock.Instant // when one of them has changed, or a release was published
-	lastSeen    contract.LastSeen
+	// waiters is sorted as on the instances, and those without a ticket come last. A line in byKey is never empty.
+	waiters []*waiter
+
+	// stops cancel the subscriptions for the key.
+	stops []func()
+
+	// polledAt is when the pause of the first waiter began.
+	polledAt clock.Instant
+
+	// refreshedAt is when the latest round was sent that has kept the entries alive on a quorum.
+	refreshedAt clock.Instant
+
+	// answeredAt is when a quorum last answered a round. unanswered says that a round which was sent after that has failed.
+	answeredAt clock.Instant
+	unanswered bool
+
+	// holders says for each instance who was last in the way. movedAt is when one of them last changed, or a release
+	// was published.
+	holders []string
+	movedAt clock.Instant
+
+	// lastSeen is the latest refusal or failure of any waiter. It becomes the error of those whose wait runs out.
+	lastSeen contract.LastSeen
 }
 
 func newLines(s *quorumStore) *lines {
@@ -64,8 +98,8 @@ func newLines(s *quorumStore) *lines {
 	}
 }
 
-// queueKeys returns the keys of lua/include/line.lua behind the lock's, or nil if it can have none. Their names are not
-// those on one Redis, whose scripts an operator may run on a single instance.
+// queueKeys returns the keys that lua/include/line.lua needs besides the lock's, or nil if the lock can have no queue. Their
+// names differ from those on one Redis, whose scripts an operator may run on a single instance.
 func queueKeys(key string) []any {
 	c, ok := keyspace.CompanionsOf(key)
 	if !ok {
@@ -77,6 +111,15 @@ func queueKeys(key string) []any {
 // HandsOver implements [contract.Queue].
 func (q *lines) HandsOver(key string) bool {
 	return keyspace.HasCompanions(key) && !q.refused.Load()
+}
+
+// refuse turns queues off for this Locker, and logs that once.
+func (q *lines) refuse() {
+	known := q.refused.Swap(true)
+	if !known {
+		q.s.report(slog.LevelWarn, "waiters poll in no order, and deadlocks are not found: the user lacks permissions for the keys {KEY}:*",
+			slog.String("needs", queuePermissions))
+	}
 }
 
 // Contended implements [contract.Queue].
@@ -134,8 +177,8 @@ func (q *lines) BusyQueue(ctx context.Context, key string) bool {
 		return false
 	}
 	holder, _ := b.mostVoted()
-	owner, queued := quorum.WaiterOf(holder.value)
-	return identity.IsGroup(holder.value) || (queued && !strings.HasSuffix(owner, identity.WithoutQueueSuffix))
+	owner, ofWaiter := quorum.WaiterOf(holder.value)
+	return identity.IsGroup(holder.value) || (ofWaiter && !strings.HasSuffix(owner, identity.WithoutQueueSuffix))
 }
 
 // Recheck implements [contract.Queue].
@@ -143,35 +186,51 @@ func (q *lines) Recheck(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if l := q.byKey[key]; l != nil {
-		l.waiters[0].hurry()
+		l.first().hurry()
 	}
 }
 
 // Join implements [contract.Queue].
 func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	w := &waiter{Waiter: terms, q: q, since: clock.Now(), wake: make(chan struct{}, 1)}
-	key := w.Key
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if l := q.byKey[key]; l != nil && w.MaxWaiters > 0 && len(l.waiters) >= w.MaxWaiters {
-		return nil // the instances may admit two that come at once
+
+	// The instances check the limit too, but they may admit two waiters that come at once.
+	if q.isFull(w.Key, w.MaxWaiters) {
+		return nil
 	}
 	if len(q.byOwner) == 0 {
 		q.stop = q.s.subscribe(q.channel, q.receive)
 	}
-	if q.byKey[key] == nil {
-		// Nothing is published on the first channel. Instances count its subscribers, to tell who else waits for releases.
-		q.byKey[key] = &line{holders: make([]string, len(q.s.nodes)), stops: []func(){
-			q.s.subscribe("holdfast:queued:"+key, func(int, string) {}), q.s.Watch(key, func() { q.Recheck(key) }),
-			q.s.subscribe(channelOf(key), func(_ int, text string) { q.noteRelease(key, text) }),
-		}}
+	if q.byKey[w.Key] == nil {
+		q.byKey[w.Key] = q.newLine(w.Key)
 	}
-	w.line, q.byOwner[w.Owner] = q.byKey[key], w
+	q.byOwner[w.Owner] = w
+	w.line = q.byKey[w.Key]
 	w.line.waiters = append(w.line.waiters, w)
 	return w
 }
 
-// noteRelease takes in a message on the channel of releases.
+// isFull reports whether the waiters of this process alone fill the queue of key; q.mu is held.
+func (q *lines) isFull(key string, maxWaiters int) bool {
+	l := q.byKey[key]
+	return l != nil && maxWaiters > 0 && len(l.waiters) >= maxWaiters
+}
+
+// newLine returns an empty line that listens for the releases of key.
+func (q *lines) newLine(key string) *line {
+	return &line{holders: make([]string, len(q.s.nodes)), stops: []func(){
+		// Nothing is published on this channel. Instances count its subscribers, to tell who else listens for releases.
+		q.s.subscribe("holdfast:queued:"+key, func(int, string) {}),
+
+		// A release is published if it hands the lock to nobody, so the first waiter has to ask for it.
+		q.s.Watch(key, func() { q.Recheck(key) }),
+		q.s.subscribe(channelOf(key), func(_ int, text string) { q.noteRelease(key, text) }),
+	}}
+}
+
+// noteRelease handles a message on the channel of releases.
 func (q *lines) noteRelease(key, text string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -180,18 +239,23 @@ func (q *lines) noteRelease(key, text string) {
 	}
 }
 
-// remove ends what Join has begun, unless that was done; q.mu is held.
+// remove undoes Join, and does nothing if it is called again; q.mu is held.
 func (q *lines) remove(w *waiter) {
 	if q.byOwner[w.Owner] != w {
 		return
 	}
 	l := w.line
-	if l.waiters[0] == w && w.round != nil && w.round.taken { // the queue moves, so any round serves as a heartbeat
-		l.polledAt = max(l.polledAt, l.refreshedAt)
-	}
-	if l.waiters[0] == w && len(l.waiters) > 1 && !q.hearsVotes() {
-		// The next waiter polls from now on, and must know how near its turn is.
-		l.waiters[1].hurry()
+	if l.first() == w {
+		// While waiters are being served, nobody has to poll for a free lock. So the round of any waiter does as a heartbeat.
+		wasServed := w.round != nil && w.round.state == spent
+		if wasServed {
+			l.polledAt = max(l.polledAt, l.refreshedAt)
+		}
+
+		// Without notices the next waiter must learn how near its turn is, to time its polls.
+		if len(l.waiters) > 1 && !q.hearsVotes() {
+			l.waiters[1].hurry()
+		}
 	}
 	l.remove(w)
 	delete(q.byOwner, w.Owner)
@@ -206,6 +270,76 @@ func (q *lines) remove(w *waiter) {
 	}
 }
 
+// receive handles a message of instance i on q.channel.
+func (q *lines) receive(i int, text string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if text == subscribed {
+		// Notices that were published before the subscription began are lost.
+		for _, l := range q.byKey {
+			l.first().hurry()
+		}
+		return
+	}
+	notice, ok := quorum.ParseNotice(text)
+	if !ok {
+		return
+	}
+	owner, _ := quorum.WaiterOf(notice.Value)
+	w := q.byOwner[owner]
+	if w == nil {
+		q.dropStray(i, notice.Key, notice.Value)
+		return
+	}
+
+	// A notice for an earlier round needs no action, because the latest round gives that vote back.
+	if w.round != nil && notice.IsFor(i, w.round.h.value) {
+		w.round.noteTurn(i, notice)
+		w.round.ballot.review()
+	}
+}
+
+// hearsVotes reports whether the notices of a quorum are known to arrive.
+func (q *lines) hearsVotes() bool {
+	heard := 0
+	for _, n := range q.s.nodes {
+		if n.hears(q.channel) {
+			heard++
+		}
+	}
+	return heard >= quorum.Needed(len(q.s.nodes))
+}
+
+// isCutOff reports whether the waiters of a line seem unable to get replies from a quorum; q.mu is held.
+//
+// Their requests may still arrive, and would take the votes again and again. So their rounds are probes, which give votes back,
+// take none, and let the entries of the process lapse. The waiters keep their tickets.
+func (q *lines) isCutOff(l *line) bool {
+	return l.unanswered || q.s.reachable() < quorum.Needed(len(q.s.nodes))
+}
+
+// dropStray removes an entry or a vote from instance i, if its waiter has left; q.mu is held. A round that arrives very late
+// leaves such an entry, and the other waiters of the process would keep it alive.
+func (q *lines) dropStray(i int, key, value string) {
+	owner, ok := quorum.WaiterOf(value)
+	if !ok || q.byOwner[owner] != nil || !keyspace.HasCompanions(key) {
+		return
+	}
+
+	// The value may be a held lock by now, or its release may be in flight.
+	known := q.s.lookUp(key, value)
+	if known != nil && !known.stray {
+		return
+	}
+	h := q.s.newHold(key, value, 0)
+	h.stray, h.instances[i].Touched = true, true
+	h.release(0, byQuorum)
+}
+
+// first returns the waiter that polls for the line. lines.mu is held here and in all other methods of a line.
+func (l *line) first() *waiter { return l.waiters[0] }
+
+// remove takes a waiter out of the line. If it was the first, the next one takes over the polling.
 func (l *line) remove(w *waiter) {
 	at := slices.Index(l.waiters, w)
 	if at > 0 {
@@ -213,29 +347,22 @@ func (l *line) remove(w *waiter) {
 		return
 	}
 	l.waiters[0], l.waiters = nil, l.waiters[1:]
-	if len(l.waiters) > 0 {
-		next := l.waiters[0]
-		stale := next.round != nil && !next.Terms.Fresh(next.round.sent, next.TTL, clock.Now())
-		next.urgent = next.urgent || w.urgent || stale || (next.round != nil && next.round.won.Load())
-		notify.Wake(next.wake)
-	}
-}
-
-// noteHolder records the value that is in the way on instance i, or "".
-func (l *line) noteHolder(i int, value string) {
-	if value == "" {
+	if len(l.waiters) == 0 {
 		return
 	}
-	if owner, queued := quorum.WaiterOf(value); queued { // its next round is no change
-		value = owner
+
+	// A hurry that w has not acted on may have been meant for the whole line. A stale round is replaced now, so that Handed
+	// can use the votes when they come. A waiter that asks itself, and has won before, tries again.
+	next := l.first()
+	hasWon := next.round != nil && next.round.won.Load()
+	if w.urgent || next.roundIsStale() || hasWon {
+		next.hurry()
+		return
 	}
-	if l.holders[i] != "" && l.holders[i] != value {
-		l.movedAt = clock.Now()
-	}
-	l.holders[i] = value
+	notify.Wake(next.wake)
 }
 
-// sortIn moves a waiter to the place of its new ticket. Those without one come last.
+// sortIn moves a waiter to the position of its new ticket. Equal tickets are sorted by owner, as in a sorted set of Redis.
 func (l *line) sortIn(w *waiter) {
 	l.remove(w)
 	at, _ := slices.BinarySearchFunc(l.waiters, w, func(other, w *waiter) int {
@@ -247,69 +374,40 @@ func (l *line) sortIn(w *waiter) {
 	l.waiters = slices.Insert(l.waiters, at, w)
 }
 
-// receive takes in a message of instance i on q.channel.
-func (q *lines) receive(i int, text string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if text == subscribed { // a vote may have been missed
-		for _, l := range q.byKey {
-			l.waiters[0].hurry()
+// hurryUnconfirmed is called when a quorum has answered the first waiter. The others do not poll, so those whose rounds have
+// failed in an outage would otherwise stay without entries.
+func (l *line) hurryUnconfirmed() {
+	for _, w := range l.waiters[1:] {
+		isAsking := w.round != nil && w.round.state == inFlight
+		if w.state != queued && !isAsking {
+			w.hurry()
 		}
+	}
+}
+
+// noteHolder records the value that is in the way on instance i, if there is one.
+func (l *line) noteHolder(i int, value string) {
+	if value == "" {
 		return
 	}
-	notice, ok := quorum.ParseNotice(text)
-	owner, _ := quorum.WaiterOf(notice.Value)
-	switch w := q.byOwner[owner]; {
-	case !ok:
-	case w == nil:
-		q.dropStray(i, notice.Key, notice.Value)
-	case w.round != nil && notice.IsFor(i, w.round.h.value):
-		w.round.count(i, notice)
-		w.round.ballot.review()
+
+	// The lock has not changed hands if the same waiter has it for another round.
+	if owner, ofWaiter := quorum.WaiterOf(value); ofWaiter {
+		value = owner
 	}
+	if l.holders[i] != "" && l.holders[i] != value {
+		l.movedAt = clock.Now()
+	}
+	l.holders[i] = value
 }
 
-// isCutOff reports whether the waiters of a line seem unable to get replies from a quorum; q.mu is held.
-//
-// Their requests may still arrive, and would take the votes again and again. So their rounds are probes, which give votes back,
-// take none, and let the entries of the process lapse. The waiters keep their tickets.
-func (q *lines) isCutOff(l *line) bool {
-	return l.unanswered || q.s.reachable() < quorum.Needed(len(q.s.nodes))
-}
+// noteAnswered records that a quorum has answered a round.
+func (l *line) noteAnswered() { l.answeredAt, l.unanswered = clock.Now(), false }
 
-// noteRound records whether a quorum has answered a round.
-func (l *line) noteRound(sent clock.Instant, answered bool) {
-	switch {
-	case answered:
-		l.answeredAt, l.unanswered = clock.Now(), false
-	case l.answeredAt <= sent: // Otherwise the round has only waited behind others of this process.
+// noteUnanswered records that no quorum has answered a round. If another round was answered since this one was sent, the
+// process is not cut off: the round has only waited behind its other requests.
+func (l *line) noteUnanswered(sent clock.Instant) {
+	if l.answeredAt <= sent {
 		l.unanswered = true
 	}
-}
-
-// hearsVotes reports whether enough instances can send their votes.
-func (q *lines) hearsVotes() bool {
-	heard := 0
-	for _, n := range q.s.nodes {
-		if n.hears(q.channel) {
-			heard++
-		}
-	}
-	return heard >= quorum.Needed(len(q.s.nodes))
-}
-
-// dropStray removes an entry or a vote of this process that nobody here knows any more, as after a long partition. The
-// other waiters of the process would keep it alive. q.mu is held.
-func (q *lines) dropStray(i int, key, value string) {
-	owner, ok := quorum.WaiterOf(value)
-	if !ok || q.byOwner[owner] != nil || !keyspace.HasCompanions(key) {
-		return
-	}
-	known := q.s.lookUp(key, value)
-	if known != nil && !known.stray {
-		return
-	}
-	h := q.s.newHold(key, value, 0)
-	h.stray, h.instances[i].Touched = true, true
-	h.release(0, byQuorum)
 }

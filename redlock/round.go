@@ -1,9 +1,11 @@
 package redlock
 
+// This file sends the rounds of a waiter, and records their replies and notices. waiter.go defines the terms.
+
 import (
+	"context"
 	"errors"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -14,47 +16,13 @@ import (
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
-	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// The replies of lua/majority/stand.lua.
 const (
-	standAhead int64 = iota - 2
-	standLow
-	standQueued
-	standVote
-	standRepeated
-	standFull
-	standLeftFree
-	standRefused
-)
+	// quickRounds is how many undecided rounds in a row are quick; see [round.quick].
+	quickRounds = 3
 
-// standReply is a whole reply of that script.
-type standReply struct {
-	code    any
-	holder  string
-	left    int64 // of its lease or of a pause, in ms
-	ticket  int64
-	seen    int64 // see tokenError
-	pause   quorum.Pause
-	unknown bool   // the instance had no live entry of this process
-	first   string // the value of the first entry, if that is of this process
-	ahead   int64  // how many waiters are before this one, if the round has asked for that
-}
-
-func parseStandReply(list []any) standReply {
-	r := standReply{
-		code: list[0], holder: script.Field[string](list, 1), left: script.Field[int64](list, 2),
-		pause: quorum.Pause(script.Field[int64](list, 5)), unknown: script.Field[int64](list, 6) == 1, first: script.Field[string](list, 7),
-		ahead: script.Field[int64](list, 8),
-	}
-	r.ticket, _ = strconv.ParseInt(script.Field[string](list, 3), 10, 64)
-	r.seen, _ = strconv.ParseInt(script.Field[string](list, 4), 10, 64)
-	return r
-}
-
-const (
 	// maxHolds is how many bytes of an entry may name the locks that the waiter's flow holds.
 	maxHolds = 4096
 
@@ -67,84 +35,195 @@ var (
 	errLeftFree = errors.New("it was left to the holder")
 )
 
-// round is one request of a waiter to all instances, with a value of its own; see [quorum.RoundValue]. An instance
-// that cannot vote at once keeps the request, and votes by a message when it is the waiter's turn.
+// roundState says how far a round has come. waiter.go has the transitions.
+type roundState uint8
+
+const (
+	inFlight  roundState = iota // The waiter is in Call, and waits for the replies.
+	listening                   // The waiter has read the replies. Notices and late replies can still win the round.
+	spent                       // The round has become a lock, or was given up.
+)
+
+// round is one request of a waiter to all instances, with a value of its own; see [quorum.RoundValue].
 type round struct {
-	w        *waiter
-	h        *hold
-	number   int
-	ticket   int64 // that was sent
-	sent     clock.Instant
-	quick    bool    // see quickRounds
-	lastCall bool    // it leaves no entry, see [waiter.lastCallAt]
-	probes   bool    // see [lines.isCutOff]
-	ballot   *ballot // of the replies
-	won      atomic.Bool
-	taken    bool // it is a lock now, or was given up; only for the waiter's goroutine
+	w      *waiter
+	number int
+	sent   clock.Instant
 
-	// What follows is guarded by lines.mu.
-	instances  []standing
-	finished   bool  // the waiter has read the ballot
-	drawn      int64 // the greatest ticket in the replies
-	disagreed  bool  // the instances have drawn different tickets
-	full       int   // instances whose queue has no room
-	ahead      int64 // the most waiters before this one in the replies
-	refusals   quorum.Refusals
-	giveBackAt clock.Instant // when the next round gives back what is no majority; 0: there is nothing
+	// h tracks the round's value on the instances. It becomes the held lock, or releases what the round has got.
+	h *hold
+
+	// ballot collects the replies while the round is in flight.
+	ballot *ballot
+
+	// ticket is the one that was sent. With 0 each instance draws one.
+	ticket int64
+
+	// A quick round takes a failure for a brief contest. It does not wait for distant instances, since it would block the
+	// votes that it has meanwhile.
+	quick bool
+
+	// A round can be a last call, a probe, both or neither.
+	lastCall, probes bool
+
+	// won caches [standings.haveWon] for the ballot, and never goes back to false.
+	won atomic.Bool
+
+	// The remaining fields are guarded by lines.mu.
+
+	state     roundState
+	instances standings
+
+	drawn         int64           // This is the greatest ticket in the replies.
+	ticketsDiffer bool            // The instances have drawn different tickets.
+	full          int             // So many instances have no room in their queue.
+	ahead         int64           // No reply has counted more waiters before this one.
+	refusals      quorum.Refusals // They tell which token the next round needs.
+
+	// giveBackAt is when the next round is due, unless this one is won before. It is 0 while there is nothing to give back.
+	giveBackAt clock.Instant
 }
 
-// standing is what a round has got from one instance.
-type standing struct {
-	turn   bool         // the waiter is the first there
-	vote   bool         // and has its vote
-	free   bool         // it was left free, see [waiter.leavesFree]
-	holder string       // the value that was in the way
-	pause  quorum.Pause // that the instance asks of the release
-}
-
-// startRound ends the waiter's latest round, and sends the next.
+// startRound replaces the waiter's latest round with a new one, and sends that.
 func (w *waiter) startRound() *round {
-	q, s := w.q, w.q.s
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	last, leavesFree := w.round, w.leavesFree()
-	r := &round{w: w, number: 1, ticket: w.ticket, sent: clock.Early(), instances: make([]standing, len(s.nodes))}
+	w.q.mu.Lock()
+	defer w.q.mu.Unlock()
+	s, last := w.q.s, w.round
+	r := &round{
+		w: w, number: 1, ticket: w.ticket, sent: clock.Early(), instances: make(standings, len(s.nodes)),
+		lastCall: w.view().lastCallIsDue(), probes: w.q.isCutOff(w.line),
+	}
 	if last != nil {
 		r.number = last.number + 1
 		w.splits++
-		if last.giveBackAt == 0 && last.ballot.count.Refused() {
+		plainlyRefused := last.giveBackAt == 0 && last.ballot.count.Refused()
+		if plainlyRefused {
 			w.splits = 0
 		}
 	}
-	value, token, ttl := quorum.RoundValue(w.Owner, r.number), int64(0), w.TTL
-	var keys []any
-	switch c, _ := keyspace.CompanionsOf(w.Key); {
-	case w.Limit > 0:
-		ttl, keys = 0, []any{c.Named("slots")}
-	case w.asksItself():
-		ttl = 0
-	case w.Fencing:
-		token, keys = w.nextToken(), []any{floorKey}
+	r.quick = w.splits < quickRounds
+	r.h = w.newHold(r.number)
+	r.ballot = s.newBallot(r.isDecided)
+	r.inherit(last)
+	leavesFree := w.leavesFree()
+
+	if w.state == arriving {
+		w.state = unconfirmed
+	}
+	w.round, w.urgent = r, false
+	r.send(leavesFree)
+	return r
+}
+
+// newHold chooses the value and the token of the next round. A waiter that asks itself gets its token in its attempt.
+func (w *waiter) newHold(number int) *hold {
+	value, token := quorum.RoundValue(w.Owner, number), int64(0)
+	if w.Fencing && !w.asksItself() {
+		token = w.nextToken()
 		value = fencedValue(value, token)
 	}
-	r.h, r.quick = s.newHold(w.Key, value, token), w.splits < quickRounds
-	r.ballot = s.newBallot(r.isDecided)
-	r.lastCall = w.lastCallIsDue()
-	r.probes = q.isCutOff(w.line)
-	r.inherit(last)
-	w.round, w.urgent = r, false
-	waited, wants := clock.Now().Sub(w.since).Milliseconds(), strconv.Itoa(w.Limit)+" "+encodeHolds(w.Holds)
-	polls := !q.hearsVotes()
-	proposal := time.Now().UnixMicro() // of a ticket
-	for i, n := range s.nodes {
+	return w.q.s.newHold(w.Key, value, token)
+}
+
+// nextToken returns the token for the next round. It stays as low as it can: once it is granted, each later waiter with a
+// lower token needs an extra round.
+func (w *waiter) nextToken() int64 {
+	s, now, last := w.q.s, time.Now().UnixMicro(), w.round
+	if last == nil {
+		return quorum.Propose(now, s.tokenOffset.Load())
+	}
+	lead, refused := last.refusals.Lead(now)
+	if !refused || last.instances.holder() != "" {
+		return last.h.token + tokenStep
+	}
+	token := quorum.Propose(now, lead)
+
+	// A token that has merely aged in the queue says nothing about our clock, and must not move the tokens of other calls.
+	clockIsBehind, clockIsAhead := lead > s.tokenOffset.Load(), token < last.h.token
+	if clockIsBehind || clockIsAhead {
+		s.tokenOffset.Store(lead)
+	}
+	return token
+}
+
+// leavesFree reports for each instance whether the next round leaves the lock free there. A vote beside a holder's majority is of
+// no use, and would keep the holder from restoring its lock.
+func (w *waiter) leavesFree() []bool {
+	last, leavesFree := w.round, make([]bool, len(w.q.s.nodes))
+	if last == nil || w.asksItself() || !last.instances.showHolder(last.quick) {
+		return leavesFree
+	}
+	holder := last.instances.holder()
+	for i, got := range last.instances {
+		leavesFree[i] = holder == "" || got.holder != holder
+	}
+	return leavesFree
+}
+
+// inherit makes the release of this round clean up after the earlier ones too. last is nil for the first round.
+func (r *round) inherit(last *round) {
+	if last != nil {
+		last.h.obsolete.Store(true)
+		last.h.mu.Lock()
+		defer last.h.mu.Unlock()
+	}
+	for i := range r.h.instances {
+		p := &r.h.instances[i]
+		p.Busy = true
+		if last != nil {
+			p.Touched, p.Unsure = last.h.instances[i].Touched, last.h.instances[i].Unsure
+		}
+	}
+}
+
+// send queues the round's request for each instance. lua/majority/stand.lua describes the keys and arguments.
+func (r *round) send(leavesFree []bool) {
+	w, q := r.w, r.w.q
+	ttl := w.TTL
+	if w.asksItself() {
+		ttl = 0
+	}
+	var keys []any
+	switch {
+	case w.Limit > 0:
+		companions, _ := keyspace.CompanionsOf(w.Key)
+		keys = []any{companions.Named("slots")}
+	case r.h.token != 0:
+		keys = []any{floorKey}
+	}
+	waited := clock.Now().Sub(w.since).Milliseconds()
+	wants := strconv.Itoa(w.Limit) + " " + encodeHolds(w.Holds)
+	countsAhead := !q.hearsVotes()
+	proposedTicket := time.Now().UnixMicro()
+	for i, n := range q.s.nodes {
+		takesNoVote := leavesFree[i] || r.probes
 		stand := r.h.request(opStand, ttl, r)
 		stand.probes = r.probes
 		stand.query = &query{keys: keys, args: []any{
-			w.ticket, waited, w.MaxWaiters, q.channel, wants, i, leavesFree[i] || r.probes, proposal, r.lastCall, r.probes, polls,
+			r.ticket, waited, w.MaxWaiters, q.channel, wants, i, takesNoVote, proposedTicket, r.lastCall, r.probes, countsAhead,
 		}}
 		n.enqueue(stand)
 	}
-	return r
+}
+
+// encodeHolds returns as many of the keys as fit into an entry, without a space. They serve the detection of deadlocks.
+func encodeHolds(keys []string) string {
+	var b strings.Builder
+	for _, key := range keys {
+		name := url.QueryEscape(key) + ","
+		if b.Len()+len(name) <= maxHolds {
+			b.WriteString(name)
+		}
+	}
+	return b.String()
+}
+
+// awaitReplies closes the ballot when the round is decided, the node timeout is over, or ctx is canceled.
+func (r *round) awaitReplies(ctx context.Context) {
+	r.ballot.wait(ctx)
+	if r.ballot.took > 0 {
+		r.w.q.s.measure(r.ballot.took)
+	}
 }
 
 // isDecided reports whether the round needs no more replies.
@@ -161,117 +240,53 @@ func (r *round) isDecided(b *ballot) bool {
 	return byKnownReason(b)
 }
 
-// inherit makes the release of this round clean up after the earlier ones too.
-func (r *round) inherit(last *round) {
-	if last != nil {
-		last.h.obsolete.Store(true)
-		last.h.mu.Lock()
-		defer last.h.mu.Unlock()
-	}
-	for i := range r.h.instances {
-		p := &r.h.instances[i]
-		p.Busy = true
-		if last != nil {
-			p.Touched, p.Unsure = last.h.instances[i].Touched, last.h.instances[i].Unsure
-		}
+// view returns what the decisions of outcome.go depend on; lines.mu is held.
+func (r *round) view(votes tally) roundView {
+	return roundView{
+		votes: votes, instances: r.instances, full: r.full, quick: r.quick, probes: r.probes,
+		asksItself: r.w.asksItself(), seesProgress: r.w.seesProgress(),
+		drewTicket: r.ticket == 0 && r.drawn > 0, ticketsDiffer: r.ticketsDiffer,
 	}
 }
 
-// nextToken returns the token for the next round. It stays as low as it can, and so below those of later waiters.
-func (w *waiter) nextToken() int64 {
-	s, now, last := w.q.s, time.Now().UnixMicro(), w.round
-	if last == nil {
-		return quorum.Propose(now, s.tokenOffset.Load())
-	}
-	lead, refused := last.refusals.Lead(now)
-	if !refused || last.holder() != "" {
-		return last.h.token + tokenStep
-	}
-	token := quorum.Propose(now, lead)
-	if lead > s.tokenOffset.Load() || token < last.h.token { // our clock is behind, or ahead
-		s.tokenOffset.Store(lead)
-	}
-	return token
+// These are the codes in the replies of lua/majority/stand.lua.
+const (
+	standAhead    int64 = iota - 2 // The waiter has the turn, but its token is too far ahead of the instance's clock.
+	standLow                       // The waiter has the turn, but its token is too low.
+	standQueued                    // It is not the waiter's turn.
+	standVote                      // The waiter has the vote.
+	standRepeated                  // The instance has already run this round, or a later one.
+	standFull                      // The queue has no room for a new waiter.
+	standLeftFree                  // The lock is free, and the round has asked to leave it so.
+	standRefused                   // The user lacks permissions for the queue.
+)
+
+// standReply is a whole reply of that script.
+type standReply struct {
+	code   any
+	ticket int64
+	pause  quorum.Pause
+
+	holder  string // This value is in the way.
+	left    int64  // In so many ms the turn may come without a release, as when a lease or a pause ends.
+	seen    int64  // This counter or clock has refused the token; see tokenError.
+	unknown bool   // The instance had no live entry of this process.
+	first   string // This is the value of the first entry, if that belongs to another waiter of this process.
+	ahead   int64  // So many waiters are before this one, if the instance has counted them.
 }
 
-// holder returns the value that was in the way on a quorum, or "".
-func (r *round) holder() string {
-	votes := make(map[string]int)
-	for _, state := range r.instances {
-		votes[state.holder]++
-		if votes[state.holder] >= quorum.Needed(len(r.instances)) {
-			return state.holder
-		}
+func parseStandReply(list []any) standReply {
+	r := standReply{
+		code: list[0], holder: script.Field[string](list, 1), left: script.Field[int64](list, 2),
+		pause: quorum.Pause(script.Field[int64](list, 5)), unknown: script.Field[int64](list, 6) == 1, first: script.Field[string](list, 7),
+		ahead: script.Field[int64](list, 8),
 	}
-	return ""
+	r.ticket, _ = strconv.ParseInt(script.Field[string](list, 3), 10, 64)
+	r.seen, _ = strconv.ParseInt(script.Field[string](list, 4), 10, 64)
+	return r
 }
 
-func (r *round) onQuorum(has func(standing) bool) bool {
-	count := quorum.Count{Of: len(r.instances)}
-	for _, state := range r.instances {
-		if has(state) {
-			count.Yes++
-		}
-	}
-	return count.Won()
-}
-
-// hasTurn reports whether the waiter is the first on a quorum, with or without votes.
-func (r *round) hasTurn() bool { return r.onQuorum(func(s standing) bool { return s.turn }) }
-
-// isBlocked reports whether the lock seems to have a holder, as opposed to rivals that have split the votes. The waiter may
-// not reach all of a holder's majority, so it is enough that some value stays in the way for several rounds.
-func (r *round) isBlocked() bool {
-	if r.holder() != "" {
-		return true
-	}
-	metValue := slices.ContainsFunc(r.instances, func(s standing) bool { return s.holder != "" })
-	couldWin := r.onQuorum(func(s standing) bool { return s.turn || s.free })
-	return !r.quick && metValue && !couldWin
-}
-
-// leavesFree reports for each instance whether the next round leaves the lock free there. A vote beside a holder's majority is of
-// no use, and would keep the holder from restoring its lock.
-func (w *waiter) leavesFree() []bool {
-	last, leavesFree := w.round, make([]bool, len(w.q.s.nodes))
-	if last == nil || w.asksItself() || !last.isBlocked() {
-		return leavesFree
-	}
-	holder := last.holder()
-	for i, state := range last.instances {
-		leavesFree[i] = holder == "" || state.holder != holder
-	}
-	return leavesFree
-}
-
-// pause returns the longest pause that most of the votes ask for. A single instance may lag, and never see the key idle.
-func (r *round) pause() quorum.Pause {
-	var asked []quorum.Pause
-	for _, state := range r.instances {
-		if state.vote {
-			asked = append(asked, state.pause)
-		}
-	}
-	slices.Sort(asked)
-	return asked[(len(asked)-1)/2]
-}
-
-// count takes in that it is the waiter's turn on instance i; lines.mu is held.
-func (r *round) count(i int, n quorum.Notice) {
-	w := r.w
-	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote, pause: n.Pause}
-	r.refusals.Low(n.Counter)
-	if r.giveBackAt == 0 && !w.asksItself() {
-		patience := 2 * max(minSplitPause, w.q.s.quorumTrip())
-		r.giveBackAt = clock.Now().Add(schedule.Backoff(w.splits+1, patience, max(patience, heartbeat)))
-		notify.Wake(w.wake)
-	}
-	wins := r.onQuorum(func(s standing) bool { return s.vote }) && !r.won.Swap(true)
-	if r.finished && (wins || (r.quick && !r.won.Load() && r.hasTurn())) {
-		w.hurry()
-	}
-}
-
+// answered implements [receiver]. It also gets the replies that arrive after the ballot was closed.
 func (r *round) answered(i int, reply *request) {
 	q := r.w.q
 	q.mu.Lock()
@@ -287,25 +302,44 @@ func (r *round) answered(i int, reply *request) {
 	default:
 		parsed := parseStandReply(reply.list)
 		r.repairEntries(i, parsed)
-		r.ballot.add(i, r.vote(i, parsed))
+		r.noteEntry(parsed)
+		r.ballot.add(i, r.noteReply(i, parsed))
 	}
 }
 
-// vote reads the reply of instance i; lines.mu is held.
-func (r *round) vote(i int, reply standReply) answer {
-	r.noteTicket(reply.ticket)
+// noteEntry records where a reply puts the waiter in the queue; lines.mu is held.
+func (r *round) noteEntry(reply standReply) {
 	r.ahead = max(r.ahead, reply.ahead)
-	switch seen := reply.seen; reply.code {
+	if reply.code == standFull {
+		r.full++
+	}
+	if reply.ticket != 0 {
+		if r.drawn != 0 && reply.ticket != r.drawn {
+			r.ticketsDiffer = true
+		}
+		r.drawn = max(r.drawn, reply.ticket)
+	}
+
+	// A late reply may disagree with the quorum that has given the waiter its ticket. The next round corrects that instance.
+	disagrees := reply.code == standFull || (reply.ticket != 0 && reply.ticket != r.w.ticket)
+	if r.w.ticket != 0 && disagrees {
+		r.w.hurry()
+	}
+}
+
+// noteReply records what the round has got from instance i, and returns the answer for the ballot; lines.mu is held.
+func (r *round) noteReply(i int, reply standReply) answer {
+	switch reply.code {
 	case standVote:
-		r.count(i, quorum.Notice{Vote: true, Pause: reply.pause})
+		r.noteTurn(i, quorum.Notice{Vote: true, Pause: reply.pause})
 		return answer{vote: quorum.Yes}
 	case standLow:
-		r.count(i, quorum.Notice{Counter: seen})
-		return answer{vote: quorum.Fault, err: &tokenError{true, r.h.token, seen}}
+		r.noteTurn(i, quorum.Notice{Counter: reply.seen})
+		return answer{vote: quorum.Fault, err: &tokenError{true, r.h.token, reply.seen}}
 	case standAhead:
-		r.refusals.Ahead(seen)
-		r.count(i, quorum.Notice{})
-		return answer{vote: quorum.Fault, err: &tokenError{false, r.h.token, seen}}
+		r.refusals.Ahead(reply.seen)
+		r.noteTurn(i, quorum.Notice{})
+		return answer{vote: quorum.Fault, err: &tokenError{false, r.h.token, reply.seen}}
 	case standRepeated:
 		return answer{vote: quorum.Fault, err: errTwin, ran: true}
 	case standLeftFree:
@@ -313,42 +347,57 @@ func (r *round) vote(i int, reply standReply) answer {
 		return answer{vote: quorum.Fault, err: errLeftFree}
 	case standRefused:
 		return answer{vote: quorum.Fault, err: errNoQueue}
-	case standFull:
-		r.full++
-		if r.w.ticket != 0 { // a quorum has admitted it
-			r.w.hurry()
-		}
-	case standQueued:
-	default:
-		return answer{vote: quorum.Fault, err: errMalformed}
+	case standQueued, standFull:
+		return r.noteRefusal(i, reply)
 	}
-	holder, left := reply.holder, reply.left
-	r.w.line.noteHolder(i, holder)
-	if isTryOf(r.w.Owner, holder) {
+	return answer{vote: quorum.Fault, err: errMalformed}
+}
+
+// noteRefusal is noteReply for an instance on which it is not the waiter's turn.
+func (r *round) noteRefusal(i int, reply standReply) answer {
+	w, holder := r.w, reply.holder
+	w.line.noteHolder(i, holder)
+	if isTryOf(w.Owner, holder) {
 		return answer{vote: quorum.Fault, err: errOwn}
 	}
-	if !r.instances[i].turn { // else a message has overtaken the reply
+
+	// The notice of a later turn may have overtaken this reply.
+	if !r.instances[i].turn {
 		r.instances[i].holder = holder
 	}
-	held := r.w.q.heldBy(r.h.key, holder)
-	if holder != "" || left > 0 {
-		held.TTL = script.Left(left)
+	held := w.q.heldBy(r.h.key, holder)
+	if holder != "" || reply.left > 0 {
+		held.TTL = script.Left(reply.left)
 	}
-	if before := r.w.line.lastSeen.Held; before != nil && identity.IsGroup(holder) { // only an attempt counts the places
+
+	// A round does not count the places of a limit, so the error repeats what the latest attempt has found.
+	if before := w.line.lastSeen.Held; before != nil && identity.IsGroup(holder) {
 		held.Taken, held.Limit = before.Taken, before.Limit
 	}
 	return answer{vote: quorum.No, err: held, value: holder}
 }
 
-// noteTicket records the ticket in a reply, or 0 for none; lines.mu is held.
-func (r *round) noteTicket(ticket int64) {
-	if ticket == 0 {
+// noteTurn records that a reply or a notice has given the waiter the turn on instance i; lines.mu is held.
+func (r *round) noteTurn(i int, n quorum.Notice) {
+	w := r.w
+	r.instances[i] = standing{turn: true, vote: n.Vote || r.instances[i].vote, pause: n.Pause}
+	r.refusals.Low(n.Counter)
+
+	// From its first turn on the round is in the way of others, so it must win soon or give back what it has.
+	if r.giveBackAt == 0 && !w.asksItself() {
+		r.giveBackAt = clock.Now().Add(splitPause(w.splits, w.q.s.quorumTrip()))
+		notify.Wake(w.wake)
+	}
+	if r.won.Load() {
 		return
 	}
-	r.disagreed = r.disagreed || (r.drawn != 0 && ticket != r.drawn)
-	r.drawn = max(r.drawn, ticket)
-	if r.w.ticket != 0 && ticket != r.w.ticket { // the reply has come after those of a quorum
-		r.w.hurry()
+	won := r.instances.haveWon()
+	r.won.Store(won)
+
+	// For a round in flight, [roundView.outcome] draws the same conclusions.
+	nextRoundMayWin := r.quick && r.instances.haveTurn()
+	if r.state != inFlight && (won || nextRoundMayWin) {
+		w.hurry()
 	}
 }
 
@@ -359,23 +408,37 @@ func (r *round) repairEntries(i int, reply standReply) {
 	if lockIsFree || r.lastCall || r.sent.Sub(w.since) >= heartbeat {
 		w.q.dropStray(i, w.Key, reply.first)
 	}
+
+	// A waiter whose value is in the way has missed its notice, or it would have used the vote or given it back.
 	owner, _ := quorum.WaiterOf(reply.holder)
-	if other := w.q.byOwner[owner]; other != nil && other.round != nil && r.sent.Sub(other.round.sent) >= heartbeat {
-		other.hurry() // it has not heard of its vote, or it would have used it or given it back
+	if other := w.q.byOwner[owner]; other != nil {
+		r.hurryIfIdle(other)
 	}
-	if !reply.unknown || r.probes {
-		return
-	}
-	for _, other := range w.line.waiters { // it has lost them, or has taken the process for dead
-		if other.round != nil && r.sent.Sub(other.round.sent) >= heartbeat {
-			other.hurry()
+
+	// The instance has lost the entries of the process, or has taken it for dead. The waiters must write them again, unless
+	// the process is letting them lapse.
+	if reply.unknown && !r.probes {
+		for _, other := range w.line.waiters {
+			r.hurryIfIdle(other)
 		}
 	}
 }
 
-// giveUp removes the waiter's entries and gives back its votes. It returns the ballot of the replies.
+// hurryIfIdle hurries a waiter whose latest round is at least a heartbeat older than r. A younger round may have crossed r
+// on the network, so that the reply to r is no news of it.
+func (r *round) hurryIfIdle(other *waiter) {
+	if other.round != nil && r.sent.Sub(other.round.sent) >= heartbeat {
+		other.hurry()
+	}
+}
+
+// giveUp removes the waiter's entries and gives back its votes, in the background. It returns the ballot of that release.
 func (r *round) giveUp() *ballot {
-	r.taken = true
+	r.w.q.mu.Lock()
+	r.state = spent
+	r.w.q.mu.Unlock()
+
+	// An instance may have voted just now, so a release that fails must be retried for a whole TTL.
 	r.h.mu.Lock()
 	r.h.lasts(r.w.TTL)
 	r.h.mu.Unlock()
@@ -384,7 +447,8 @@ func (r *round) giveUp() *ballot {
 	})
 }
 
-// answeredEarlier takes in the end of a request of an earlier round, which may have run after the release of this one.
+// answeredEarlier tells the hold of the latest round that the request of an earlier round has ended on instance i. That request
+// may have run after the hold's release, which must then be repeated.
 func (h *hold) answeredEarlier(i int, r *request) {
 	if !r.sent {
 		return
@@ -393,20 +457,11 @@ func (h *hold) answeredEarlier(i int, r *request) {
 	defer h.mu.Unlock()
 	p := &h.instances[i]
 	p.Touched = true
-	p.Unsure = p.Unsure || p.releasing || (r.err != nil && r.mayHaveRun())
+	mayRunLater := r.err != nil && r.mayHaveRun()
+	if p.releasing || mayRunLater {
+		p.Unsure = true
+	}
 	if p.Leaving.Definite() && !p.releasing {
 		h.sendRelease(i)
 	}
-}
-
-// encodeHolds returns as many of the keys as fit, without a space.
-func encodeHolds(keys []string) string {
-	var b strings.Builder
-	for _, key := range keys {
-		name := url.QueryEscape(key) + ","
-		if b.Len()+len(name) <= maxHolds {
-			b.WriteString(name)
-		}
-	}
-	return b.String()
 }

@@ -1,0 +1,196 @@
+package redlock
+
+// This file decides what the replies to a round mean. It uses no mutex, clock or I/O. waiter.go defines the terms.
+
+import (
+	"slices"
+
+	"github.com/holdfast-go/holdfast/internal/quorum"
+)
+
+// roundResult says where a finished round leaves its waiter.
+type roundResult uint8
+
+const (
+	lockWon   roundResult = iota // The waiter has the lock.
+	mayAsk                       // The waiter asks itself, and it is its turn.
+	mustWait                     // A quorum has answered, and has refused the round or split its votes.
+	queueFull                    // The queue has no room under WithMaxWaiters, which ends the wait.
+	noQuorum                     // Too few instances have answered.
+)
+
+// roundOutcome is what a finished round means.
+type roundOutcome struct {
+	result roundResult
+
+	// retryNow says that the next round is due at once.
+	retryNow bool
+
+	// contended says that rivals explain the failure. If a quorum has replied, the error then says that the lock is held,
+	// even if too few have refused to prove that.
+	contended bool
+}
+
+// roundView is a copy of what is known when a round finishes. The fields are those of [round] and of its [waiter].
+type roundView struct {
+	votes     tally
+	instances standings
+	full      int
+
+	quick, probes            bool
+	asksItself, seesProgress bool
+
+	// drewTicket says that the waiter had no ticket, and that an instance has drawn one.
+	drewTicket    bool
+	ticketsDiffer bool
+}
+
+func (v roundView) outcome() roundOutcome {
+	o := roundOutcome{result: v.result()}
+	switch o.result {
+	case mayAsk:
+		o.retryNow = v.mustSpreadTicket()
+	case mustWait:
+		o.retryNow, o.contended = v.mustSpreadTicket() || v.nextRoundMayWin(), v.isContended()
+	case noQuorum:
+		o.retryNow, o.contended = v.nextRoundMayWin(), v.isContended()
+	}
+	return o
+}
+
+func (v roundView) result() roundResult {
+	won := v.instances.haveWon()
+	answered := won || v.votes.Refused() || v.votes.replies() >= quorum.Needed(v.votes.Of)
+	mostAreFull := 2*v.full > v.votes.replies() && v.votes.No > 0
+	switch {
+	case won && !v.asksItself:
+		return lockWon
+	case !answered:
+		return noQuorum
+	case mostAreFull:
+		return queueFull
+	case won:
+		return mayAsk
+	}
+	return mustWait
+}
+
+// mustSpreadTicket reports whether a second round must give the waiter's new ticket to all instances. One with a full queue
+// admits a waiter that has a ticket. A waiter that asks itself always makes that round; see [waiter.reuseTurn].
+func (v roundView) mustSpreadTicket() bool {
+	return v.drewTicket && (v.ticketsDiffer || v.full > 0 || v.asksItself)
+}
+
+// nextRoundMayWin reports whether the lock seems to be there for the waiter, although this round has not won it.
+func (v roundView) nextRoundMayWin() bool {
+	// The round has left the lock free for a holder that turns out to be gone.
+	leftFreeForHolder := v.votes.leftFree > 0 && !v.probes
+	holderStays := v.votes.Refused() || v.instances.showHolder(v.quick)
+	if leftFreeForHolder && !holderStays {
+		return true
+	}
+
+	// A quorum keeps the lock for the waiter, which mostly just needs a greater token. After the quick rounds it waits for
+	// giveBackAt, so that a lasting refusal causes no busy loop.
+	return v.quick && v.instances.haveTurn()
+}
+
+func (v roundView) isContended() bool { return v.seesProgress || (v.quick && v.votes.inconclusive) }
+
+// tally counts the replies in the closed ballot of a round. Votes that came by a notice are only in [standings].
+type tally struct {
+	quorum.Count
+
+	passing  int // So many of the faults are of instances that work, and may vote in the next round.
+	leftFree int // So many of those have left the lock free, as the round has asked.
+	denied   int // So many of the faults are missing permissions for the queue.
+
+	// inconclusive says that the ballot was closed early, or has passing faults.
+	inconclusive bool
+}
+
+func tallyOf(b *ballot) tally {
+	return tally{
+		Count: b.count, passing: b.passingFaults(), leftFree: b.matching(errLeftFree), denied: b.matching(errNoQueue),
+		inconclusive: b.isInconclusive(),
+	}
+}
+
+// replies counts the instances that work.
+func (t tally) replies() int { return t.Yes + t.No + t.passing }
+
+// spare returns how many instances a quorum can do without.
+func (t tally) spare() int { return t.Of - quorum.Needed(t.Of) }
+
+// deniesQueue reports whether so many instances deny the use of the queue that no round can ever win.
+func (t tally) deniesQueue() bool { return t.denied > t.spare() }
+
+// needsInstancesWithoutQueue reports whether so many instances have failed that a quorum needs one that denies the use of the
+// queue. Only an ordinary attempt can get its vote.
+func (t tally) needsInstancesWithoutQueue() bool {
+	return t.denied > 0 && t.Faults-t.passing > t.spare()
+}
+
+// standing is what a round has got from one instance, by its reply or by a notice.
+type standing struct {
+	turn   bool         // The waiter has the turn there.
+	vote   bool         // The turn has come with a vote.
+	free   bool         // The instance has left the lock free, as the round has asked.
+	holder string       // This value was in the way.
+	pause  quorum.Pause // The instance asks for this pause after the waiter's release.
+}
+
+// standings has an element for each instance.
+type standings []standing
+
+func (all standings) onQuorum(has func(standing) bool) bool {
+	count := 0
+	for _, s := range all {
+		if has(s) {
+			count++
+		}
+	}
+	return count >= quorum.Needed(len(all))
+}
+
+// haveWon reports whether a quorum has voted for the round.
+func (all standings) haveWon() bool { return all.onQuorum(func(s standing) bool { return s.vote }) }
+
+// haveTurn reports whether the waiter has the turn on a quorum, with or without votes.
+func (all standings) haveTurn() bool { return all.onQuorum(func(s standing) bool { return s.turn }) }
+
+// holder returns the value that was in the way on a quorum, or "".
+func (all standings) holder() string {
+	votes := make(map[string]int)
+	for _, s := range all {
+		votes[s.holder]++
+		if votes[s.holder] >= quorum.Needed(len(all)) {
+			return s.holder
+		}
+	}
+	return ""
+}
+
+// showHolder reports whether the lock seems to have a holder, as opposed to rivals that have split the votes. The waiter may
+// not reach all of a holder's majority. So after the quick rounds it is enough that some value still keeps it from winning.
+func (all standings) showHolder(quick bool) bool {
+	if all.holder() != "" {
+		return true
+	}
+	metValue := slices.ContainsFunc(all, func(s standing) bool { return s.holder != "" })
+	couldWin := all.onQuorum(func(s standing) bool { return s.turn || s.free })
+	return !quick && metValue && !couldWin
+}
+
+// pause returns the longest pause that most of the votes of a won round ask for. A single instance must not decide that: it may
+// lag, and so never see the key idle.
+func (all standings) pause() quorum.Pause {
+	var asked []quorum.Pause
+	for _, s := range all {
+		if s.vote {
+			asked = append(asked, s.pause)
+		}
+	}
+	slices.Sort(asked)
+	return asked[(len(asked)-1)/2]
+}

@@ -1,0 +1,124 @@
+package redlock
+
+// This file decides when a waiter's next round is due. It uses no mutex, clock or I/O. waiter.go defines the terms.
+
+import (
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/schedule"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	// heartbeat is the longest pause between the rounds of a line's first waiter. They keep the entries of the line alive,
+	// and find a lock that was freed without a notice.
+	heartbeat = schedule.MaxPause
+
+	// minSplitPause is the least time for which a waiter with some votes waits for the others.
+	minSplitPause = 2 * time.Millisecond
+)
+
+// waiterView is a copy of what a waiter knows at one moment. Fields without a comment are those of [waiter], of its latest
+// [round] and of its [line].
+type waiterView struct {
+	now   clock.Instant
+	state waiterState
+
+	urgent       bool
+	hasTicket    bool
+	firstInLine  bool
+	wantsPlace   bool // The call has WithLimit.
+	seesProgress bool // The lock has changed hands lately.
+	madeLastCall bool // The latest round was a last call.
+	tooLateToAsk bool // The waiter asks itself, has made its last call, and has less than a round trip left.
+
+	lastCallAt, giveBackAt, polledAt clock.Instant
+}
+
+// nextRound returns when the waiter is to act. If nothing is planned, it sleeps until its view changes or the wait ends.
+// pause is the result of [pollView.pause].
+func (v waiterView) nextRound(pause time.Duration) (at clock.Instant, planned bool) {
+	switch {
+	case v.tooLateToAsk:
+		// The waiter would give up before the reply, and its attempt would only be in the way of others.
+		return 0, false
+	case v.state == arriving, v.urgent, v.owesLastCall():
+		return v.now, true
+	case v.giveBackAt != 0:
+		// The round is split. An earlier poll would give back its votes while the missing ones may be on their way.
+		return v.giveBackAt, true
+	case v.firstInLine:
+		return v.polledAt.Add(pause), true
+	}
+	return 0, false
+}
+
+// lastCallIsDue reports whether a round that starts now is a last call.
+func (v waiterView) lastCallIsDue() bool {
+	hasPosition := v.state == queued && v.hasTicket
+	timeHasCome := v.lastCallAt != 0 && v.now >= v.lastCallAt
+
+	// Behind a holder that stays, a last call would be a wasted round. Places may change hands unnoticed, because the key
+	// has the same value whoever holds them.
+	mayGetTurn := v.seesProgress || v.wantsPlace
+	return hasPosition && timeHasCome && mayGetTurn
+}
+
+// owesLastCall reports whether the waiter still has entries that a last call should remove now.
+func (v waiterView) owesLastCall() bool { return v.lastCallIsDue() && !v.madeLastCall }
+
+// lastCallTime returns when the last call of a wait is due. That leaves time for the last call itself, for one more round and
+// for an attempt, but takes at most a quarter of the wait. trip is the round trip time to a quorum.
+func lastCallTime(since, end clock.Instant, trip time.Duration) clock.Instant {
+	return end.Add(-min(minSplitPause+3*trip, end.Sub(since)/4))
+}
+
+// splitPause returns how long a split round waits for its missing votes. That is one or two round trips at first, and doubles
+// with each further split. It is random, so that rivals do not give their votes back in step.
+func splitPause(splits int, trip time.Duration) time.Duration {
+	first := 2 * max(minSplitPause, trip)
+	return schedule.Backoff(splits+1, first, max(first, heartbeat))
+}
+
+// pollView is what decides about the pause between the rounds of a line's first waiter.
+type pollView struct {
+	state      waiterState
+	asksItself bool
+	hearsVotes bool
+
+	// held is the refusal of the latest attempt. It is nil if there was no attempt, or if it has failed for another reason.
+	held *holdfast.HeldError
+
+	// untilTurn is the pause that suits the speed at which the waiter has moved up so far.
+	untilTurn time.Duration
+}
+
+// backsOff reports whether the waiter has failed, and cannot count on a notice to bring it the lock. It then retries soon at
+// first, and less often later.
+func (v pollView) backsOff() bool {
+	awaitsNotices := v.held != nil && v.hearsVotes && !v.asksItself
+	return v.state != arriving && !awaitsNotices
+}
+
+// pause returns a random pause of at most a heartbeat. polls is how often the waiter has backed off.
+func (v pollView) pause(polls int) time.Duration {
+	pause := schedule.Backoff(1, heartbeat, heartbeat)
+	if v.backsOff() {
+		pause = schedule.Pause(polls)
+	}
+	if v.held == nil {
+		return pause
+	}
+
+	// Without notices the lock lies unused until the waiter asks, so it asks more often as its turn nears.
+	if v.state == queued && !v.hearsVotes {
+		pause = schedule.Backoff(1, v.untilTurn, heartbeat)
+	}
+
+	// No notice tells of a lease that expires.
+	if v.held.TTL > 0 {
+		pause = min(pause, v.held.TTL+time.Millisecond)
+	}
+	return pause
+}
