@@ -240,6 +240,27 @@ func TestStrayEntryIsDroppedByShortWaits(t *testing.T) {
 	}
 }
 
+// Short waits behind a holder keep a forgotten entry of their process alive. The release comes between two of them, when
+// the process does not listen for notices.
+func TestStrayEntryBehindAHolderIsDropped(t *testing.T) {
+	for name, opts := range map[string][]holdfast.Option{"plain": nil, "fenced": {holdfast.WithFencing()}, "place": {holdfast.WithLimit(2)}} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l, k := x.warm(x.locker(holdfast.WithWait(110*time.Millisecond))), x.hold(x.direct(), "k")
+			for i, s := range x.servers {
+				s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
+					[]string{"stray/a.001", "30000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", fmt.Sprint(i), "0"})
+			}
+			for range 3 {
+				require.ErrorIs(t, l.Do(t.Context(), "k", succeed, opts...), holdfast.ErrNotAcquired)
+			}
+			time.Sleep(20 * time.Millisecond)
+			require.NoError(t, k.Release())
+			time.Sleep(200 * time.Millisecond)
+			require.NoError(t, l.Do(t.Context(), "k", succeed, opts...))
+		})
+	}
+}
+
 func TestDeadWaitersFillNoQueue(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k, dead := x.hold(x.direct(), "k"), x.locker()

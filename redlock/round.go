@@ -404,10 +404,9 @@ func (r *round) noteTurn(i int, n quorum.Notice) {
 // repairEntries acts on what instance i has said of the other entries of this process; lines.mu is held.
 func (r *round) repairEntries(i int, reply standReply) {
 	w := r.w
-	lockIsFree := reply.holder == ""
-	if lockIsFree || r.lastCall || r.sent.Sub(w.since) >= heartbeat {
-		w.q.dropStray(i, w.Key, reply.first)
-	}
+
+	// If the first entry has no waiter any more, it must go before a release gives it the lock.
+	w.q.dropStray(i, w.Key, reply.first)
 
 	// A waiter whose value is in the way has missed its notice, or it would have used the vote or given it back.
 	owner, _ := quorum.WaiterOf(reply.holder)

@@ -27,9 +27,6 @@ local QUEUE_TTL, RENEW_EVERY = '3000', 900
 -- After a probe the process keeps its entries for at most so many ms, unless an ordinary round follows.
 local PROBE_WINDOW = 500
 
--- A waiter draws its ticket in one round, and may need a second to give it to all instances.
-local JOINING_ROUNDS = 2
-
 local owner, round = roundOf(ownValue)
 local joins, asksItself = ticket == '0', ttl == '0'
 
@@ -154,10 +151,8 @@ if hasVote then
   value = false
 end
 
--- Serve the first waiter. One that joins behind a holder cannot have the turn, and need not know who that is.
-local joinsBehindHolder = joins and value and not asksItself
-local first, empty
-if not joinsBehindHolder then first, empty = firstAlive() end
+-- Serve the first waiter.
+local first, empty = firstAlive()
 local called = asksItself and first and mayAsk(first, value)
 local runStart = not value and tonumber(redis.call('HGET', entriesKey, RUN_START) or '')
 
@@ -177,10 +172,8 @@ if lastCall then remove(owner, entryOf(owner)) end
 if called then return {GRANTED, '', 0, ticket, '0', NO_PAUSE, unknown} end
 local code = (leavesFree and not value) and LEFT_FREE or QUEUED
 
--- The process may have forgotten an entry of its own that is before the caller. The rounds that join need not check that,
--- unless the entry keeps a free lock from being served: then no notice tells the process of it.
-local hasJoined = lastCall or round > JOINING_ROUNDS
-local blocksFreeLock = not value and first and first.ttl > 0
-local mayBeForgotten = (hasJoined or blocksFreeLock) and first and first.channel == channel and first.owner ~= owner
+-- The process may have forgotten an entry of its own that is before the caller. Each round keeps that entry alive, so each
+-- reply names it.
+local mayBeForgotten = first and first.channel == channel and first.owner ~= owner
 local ownFirst = mayBeForgotten and first.value or ''
 return {code, string.sub(value or '', 1, 256), timeLeft(value, first, empty, runStart), ticket, '0', NO_PAUSE, unknown, ownFirst, ahead}
