@@ -201,3 +201,46 @@ func TestCtrlCWithLeftovers(t *testing.T) {
 		s.see("free")
 	})
 }
+
+func TestLockStaysForAWorkerOfAnotherUser(t *testing.T) {
+	t.Parallel()
+	redistest.Need(t)
+	if os.Getuid() != 0 {
+		t.Skip("only root can change its user")
+	}
+	for name, end := range map[string]func(s *session, worker *os.Process) error{
+		"until it ends": func(_ *session, worker *os.Process) error { return worker.Kill() },
+		"until Ctrl-C": func(s *session, _ *os.Process) error {
+			s.keys(ctrlC)
+			s.see("it keeps running without the lock")
+			return nil
+		},
+		"until the lock is lost": func(s *session, _ *os.Process) error {
+			err := s.server.Admin().Del(s.Context(), "k").Err()
+			s.see("it keeps running without the lock")
+			return err
+		},
+	} {
+		inSession(t, name, func(t *testing.T, s *session) {
+			// Without the capability to kill, root may signal only its own processes, like any other user.
+			s.enter(`cat >job.sh; setpriv --bounding-set -kill holdfast run k --ttl 10s --grace 100ms -- sh job.sh; echo status $?`)
+			s.enter(`setpriv --reuid 65534 sh -c 'trap "" INT; echo ready; exec sleep 600' | { read ready; kill $PPID; }`)
+			s.keys("\x04")
+			s.see("keeping the lock until its processes [")
+			pid, err := strconv.Atoi(s.see("]"))
+			must(t, err)
+			worker, err := os.FindProcess(pid)
+			must(t, err)
+			t.Cleanup(func() { _ = worker.Kill() }) // It may have ended.
+			isHeld := func() bool { return s.server.Admin().Exists(t.Context(), "k").Val() == 1 }
+			if !isHeld() {
+				t.Error("the lock is free beside the worker")
+			}
+			must(t, end(s, worker))
+			s.see("status")
+			if isHeld() {
+				t.Error("the lock is still held")
+			}
+		})
+	}
+}

@@ -3,6 +3,7 @@
 package child
 
 import (
+	"errors"
 	"os"
 	"syscall"
 )
@@ -28,12 +29,14 @@ func isRunning(int) bool { return false }
 
 func (g *group) recordSessions() {}
 
-// workers returns the process group of the command, as descendants does, while it has members.
+// workers returns the process group of the command, as descendants does, while it has members of any user.
 func (g *group) workers() []int {
-	if !g.alive() {
+	pids := g.descendants(true)
+	err := syscall.Kill(pids[0], 0)
+	if errors.Is(err, syscall.ESRCH) {
 		return nil
 	}
-	return g.descendants(true)
+	return pids
 }
 
 // terminateOrphans sends SIGTERM to the process group of the command, once, unless that may be handling another signal.

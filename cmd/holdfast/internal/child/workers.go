@@ -63,24 +63,25 @@ func (s *Supervisor) signalInProgress(ended Status) os.Signal {
 	return s.received
 }
 
-// remainingWorkers returns the workers that this user has permission to signal. If only others are left, it warns of them.
+// remainingWorkers returns the workers that have not ended, also those that this user has no permission to signal.
 func (s *Supervisor) remainingWorkers() []int {
 	defer reap()
 	workers := s.group.workers()
 	if len(workers) == 0 {
 		workers = s.group.workers() // one may have started another and ended while the first list was read
 	}
-	refused := send(workers, 0)
-	if len(refused) == len(workers) {
-		s.warnOfRefusal(refused)
-	}
-	return slices.DeleteFunc(workers, func(pid int) bool { return slices.Contains(refused, pid) })
+	return workers
 }
 
 // killWorkers kills the workers, and waits until they are gone. One may be stuck in the kernel, so another signal ends that wait.
+// It does not wait for those that this user has no permission to kill, but warns of them.
 func (s *Supervisor) killWorkers() {
 	for workers := s.remainingWorkers(); len(workers) > 0; workers = s.remainingWorkers() {
-		send(workers, syscall.SIGKILL)
+		refused := send(workers, syscall.SIGKILL)
+		if len(refused) == len(workers) {
+			s.warnOfRefusal(refused)
+			return
+		}
 		select {
 		case sig := <-s.Signals:
 			if slices.Contains(TerminatingSignals, sig) {
