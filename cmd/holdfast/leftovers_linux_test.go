@@ -39,6 +39,7 @@ const (
 	atOnce       freed = iota // the leftover keeps running
 	whenStopped               // the leftover, if any, has ended without help from the test
 	whenFinished              // not before the test has let the worker finish
+	whenAsked                 // the leftover is left alone until the test sends SIGTERM to holdfast
 )
 
 func TestWhenTheLockIsFree(t *testing.T) {
@@ -66,7 +67,9 @@ func TestWhenTheLockIsFree(t *testing.T) {
 		{"SIGTERM", signal("holdfast", syscall.SIGTERM), 143, [...]freed{whenStopped, whenFinished, whenStopped, atOnce}},
 		{"SIGINT", signal("holdfast", syscall.SIGINT), -1, [...]freed{whenStopped, whenFinished, whenStopped, atOnce}},
 		{"SIGQUIT", signal("holdfast", syscall.SIGQUIT), 131, [...]freed{whenStopped, whenFinished, whenStopped, atOnce}},
-		{"SIGHUP", signal("holdfast", syscall.SIGHUP), 129, [...]freed{whenStopped, whenFinished, whenStopped, atOnce}},
+		{"SIGHUP", signal("holdfast", syscall.SIGHUP), 129, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
+		{"SIGHUP to the script", signal("script", syscall.SIGHUP), 129, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
+		{"trapped SIGHUP", signal("script", syscall.SIGALRM), 4, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
 		{"loss", lose, exitLost, [...]freed{whenStopped, whenStopped, whenStopped, whenStopped}},
 	} {
 		for n, leftover := range leftovers {
@@ -78,7 +81,16 @@ func TestWhenTheLockIsFree(t *testing.T) {
 					redistest.Eventually(t, patience, "nothing is left", func() bool { return !lives(left) })
 				}
 				ending.end(r)
-				if want == whenFinished {
+				if want == whenAsked {
+					redistest.Eventually(t, patience, "holdfast says that it waits", func() bool {
+						return strings.Contains(r.read("log"), "keeping the lock")
+					})
+					if r.lockIsFree() || !lives(left) || r.read("finishing") != "" {
+						t.Fatal("the leftover does not keep running under the lock")
+					}
+					must(t, r.cmd.Process.Signal(syscall.SIGTERM))
+				}
+				if want == whenFinished || (want == whenAsked && leftover.script == leavesWorker) {
 					r.pid("finishing")
 					if r.lockIsFree() {
 						t.Error("the lock is free while the worker is finishing")
@@ -126,6 +138,7 @@ type scriptRun struct {
 
 func startScript(t *testing.T, server *redistest.Server, leftover string) *scriptRun {
 	const script = `ulimit -c 0; trap "exit 0" USR1; trap "exit 3" USR2; echo $PPID >holdfast; echo $$ >script
+		trap 'trap "exit 4" HUP; kill -HUP $PPID' ALRM
 		sh -c "$0" & while :; do sleep 0.02; done`
 	return startShell(t, server, "100ms", script, leftover)
 }
@@ -134,7 +147,11 @@ func startScript(t *testing.T, server *redistest.Server, leftover string) *scrip
 func startShell(t *testing.T, server *redistest.Server, grace, script, leftover string) *scriptRun {
 	r := &scriptRun{t: t, server: server, dir: t.TempDir()}
 	r.cmd = r.holdfast("run", t.Name(), "--grace", grace, "--", "sh", "-c", script, leftover)
+	log, err := os.Create(filepath.Join(r.dir, "log"))
+	must(t, err)
+	r.cmd.Stderr = log
 	must(t, r.cmd.Start())
+	must(t, log.Close())
 	t.Cleanup(func() { // its processes are those that work in its directory
 		links, _ := filepath.Glob("/proc/[0-9]*/cwd")
 		for _, link := range links {
@@ -158,11 +175,16 @@ func (r *scriptRun) holdfast(args ...string) *exec.Cmd {
 	return cmd
 }
 
+// read returns the text of a file, which is empty if there is no such file.
+func (r *scriptRun) read(file string) string {
+	text, _ := os.ReadFile(filepath.Join(r.dir, file))
+	return strings.TrimSpace(string(text))
+}
+
 // pid waits until a process has written its ID to a file.
 func (r *scriptRun) pid(file string) (pid int) {
 	redistest.Eventually(r.t, patience, "the file "+file+" is written", func() bool {
-		text, _ := os.ReadFile(filepath.Join(r.dir, file))
-		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
+		pid, _ = strconv.Atoi(r.read(file))
 		return pid > 0
 	})
 	return pid

@@ -19,9 +19,13 @@ const (
 // are lost. A shell dies at once, while the program that it has called may still be finishing.
 func (s *Supervisor) awaitWorkers(ended Status) {
 	handling := s.signalInProgress(ended)
+	// A program that survives a hang-up is meant to, as under nohup. The terminal's signal may end the command before we receive it.
+	hungUp := s.received == syscall.SIGHUP || ended.Signal == syscall.SIGHUP
 	graceOver, announce := time.After(s.Grace), time.After(announceAfter)
 	for pause := pollInterval; ; pause = min(2*pause, maxPollInterval) {
-		s.group.terminateOrphans(handling)
+		if !hungUp {
+			s.group.terminateOrphans(handling)
+		}
 		workers := s.remainingWorkers()
 		if len(workers) == 0 {
 			return
@@ -36,6 +40,9 @@ func (s *Supervisor) awaitWorkers(ended Status) {
 			if announced && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 				s.killWorkers()
 				return
+			}
+			if sig == syscall.SIGHUP {
+				hungUp = true
 			}
 			if slices.Contains(TerminatingSignals, sig) {
 				s.group.forwardToWorkers(sig)
