@@ -114,8 +114,9 @@ than Linux it signals the command's process group, or on a terminal only the com
 holdfast stops the command early enough that it is gone before the lease expires, provided that --grace
 is at most half the TTL. A lock that was broken or deleted can have a new holder at once.
 
-If a signal or a crash ends the command, the programs that it leaves get SIGTERM, except for daemons.
-The lock stays until they have ended. Once holdfast has said so, Ctrl-C kills them.
+If a signal or a crash ends the command, the lock stays until the programs that it leaves have ended,
+except for daemons. They get SIGTERM after --grace, but not after SIGHUP. Once holdfast has said that
+it waits for them, Ctrl-C kills them.
 
 On Linux a helper process, hold-guard, stops the command if holdfast itself is killed, for example by
 the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or gosu, run

@@ -116,6 +116,8 @@ func TestWorkerThatItsScriptHasStoppedMayFinish(t *testing.T) {
 	const await = `await() { until test -s $1; do sleep 0.02; done; }; sh -c "$0" & await left; `
 	for name, ending := range map[string]string{
 		"at SIGINT":      `trap 'kill $!; await finishing; exit 130' INT; kill -INT $PPID; wait`,
+		"as bash does":   `trap 'kill $!; await finishing; trap - INT; kill -INT $$' INT; kill -INT $PPID; wait`,
+		"before a crash": `kill $!; await finishing; kill -KILL $$`,
 		"with its group": `trap : TERM; kill 0; await finishing; trap - TERM; kill $$`,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -207,11 +209,11 @@ func TestCtrlCWithLeftovers(t *testing.T) {
 	t.Parallel()
 	redistest.Need(t)
 
-	inSession(t, "A helper is stopped, a cleanup goes on, and a second Ctrl-C kills that", func(t *testing.T, s *session) {
-		s.enter(`cat >job.sh; holdfast run k --grace 10min --ttl 1h -- sh job.sh`)
+	inSession(t, "A helper is stopped after the grace, a cleanup goes on, and a second Ctrl-C kills that", func(t *testing.T, s *session) {
+		s.enter(`cat >job.sh; holdfast run k --grace 100ms --ttl 1h -- sh job.sh`)
 		s.enter(`sh -c 'trap "echo helper stopped; exit" TERM; >ready; while :; do sleep 0.05; done' &
 			until test -e ready; do sleep 0.02; done
-			env --default-signal sh -c 'trap : INT; echo $$ >left; echo begun; while :; do sleep 0.05; done' &
+			env --default-signal sh -c 'trap : INT TERM; echo $$ >left; echo begun; while :; do sleep 0.05; done' &
 			wait`)
 		s.keys("\x04")
 		s.see("begun")

@@ -23,18 +23,17 @@ type procStat struct {
 	pid, parent, group, session int
 	ended, running              bool
 	start                       uint64 // in ticks since the machine has started
-	ignored                     int    // bit n-1 is set if it ignores signal n
 }
 
 func readProcStat(pid int) (r procStat, ok bool) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) // before that: a name, which may be anything
-	if err != nil || len(fields) < 31 {
+	if err != nil || len(fields) < 20 {
 		return r, false // it has gone meanwhile
 	}
 	number := func(n int) int { v, _ := strconv.Atoi(string(fields[n])); return v }
 	state := fields[0][0]
-	return procStat{pid, number(1), number(2), number(3), state == 'Z' || state == 'X', state == 'R', uint64(number(19)), number(30)}, true
+	return procStat{pid, number(1), number(2), number(3), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
 }
 
 // isRunning reports whether a process is on a processor, or waits for one.
@@ -115,10 +114,8 @@ func (g *group) workers() []int {
 }
 
 // terminateOrphans sends SIGTERM, once, to each worker that has lost its parent, and to its descendants in the same process
-// group. Any other worker is left to its parent, which may need it to finish. If the command's process
-// group is handling a signal, its members are spared unless they ignore that.
-func (g *group) terminateOrphans(handling os.Signal) {
-	sig, _ := handling.(syscall.Signal)
+// group. Any other worker is left to its parent, which may need it to finish.
+func (g *group) terminateOrphans() {
 	groups, chosen := map[int]int{}, map[int]bool{} // by process
 	var pids []int
 	for _, pid := range g.workers() {
@@ -130,8 +127,7 @@ func (g *group) terminateOrphans(handling os.Signal) {
 		case hasParent:
 			chosen[pid] = chosen[r.parent] && r.group == parentGroup
 		default:
-			spared := sig != 0 && r.group == g.id && !r.ignores(sig)
-			chosen[pid] = !spared
+			chosen[pid] = true
 		}
 		if chosen[pid] {
 			pids = append(pids, pid)
@@ -139,5 +135,3 @@ func (g *group) terminateOrphans(handling os.Signal) {
 	}
 	g.deliver(pids, syscall.SIGTERM)
 }
-
-func (r procStat) ignores(sig syscall.Signal) bool { return r.ignored&(1<<(sig-1)) != 0 }

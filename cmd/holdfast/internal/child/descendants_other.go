@@ -4,7 +4,6 @@ package child
 
 import (
 	"errors"
-	"os"
 	"syscall"
 )
 
@@ -39,9 +38,9 @@ func (g *group) workers() []int {
 	return pids
 }
 
-// terminateOrphans sends SIGTERM to the process group of the command, once, unless that may be handling another signal.
-func (g *group) terminateOrphans(handling os.Signal) {
-	if handling == nil && !g.terminated[-g.id] {
+// terminateOrphans sends SIGTERM to the process group of the command, once.
+func (g *group) terminateOrphans() {
+	if !g.terminated[-g.id] {
 		g.deliver(g.workers(), syscall.SIGTERM)
 	}
 }

@@ -1,7 +1,6 @@
 package child
 
 import (
-	"os"
 	"slices"
 	"syscall"
 	"time"
@@ -15,16 +14,19 @@ const (
 	announceAfter = time.Second
 )
 
-// awaitWorkers sends SIGTERM to the programs of a command that a signal has ended, and waits for them, or until the locks
-// are lost. A shell dies at once, while the program that it has called may still be finishing.
+// awaitWorkers waits for the programs of a command that a signal has ended, or until the locks are lost. A shell dies
+// at once, while the program that it has called may still be finishing.
+//
+// The programs get SIGTERM only after the grace. They may be handling a signal from the terminal or from a trap of
+// their script, and a second one would abort their cleanup.
 func (s *Supervisor) awaitWorkers(ended Status) {
-	handling := s.signalInProgress(ended)
 	// A program that survives a hang-up is meant to, as under nohup. The terminal's signal may end the command before we receive it.
 	hungUp := s.received == syscall.SIGHUP || ended.Signal == syscall.SIGHUP
-	graceOver, announce := time.After(s.Grace), time.After(announceAfter)
+	graceEnd, announce := time.Now().Add(s.Grace), time.After(announceAfter)
 	for pause := pollInterval; ; pause = min(2*pause, maxPollInterval) {
-		if !hungUp {
-			s.group.terminateOrphans(handling)
+		graceIsOver := !time.Now().Before(graceEnd)
+		if graceIsOver && !hungUp {
+			s.group.terminateOrphans()
 		}
 		workers := s.remainingWorkers()
 		if len(workers) == 0 {
@@ -47,27 +49,12 @@ func (s *Supervisor) awaitWorkers(ended Status) {
 			if slices.Contains(TerminatingSignals, sig) {
 				s.group.forwardToWorkers(sig)
 			}
-		case <-graceOver:
-			handling = nil
 		case <-announce:
 			announce = nil
 			s.Warnf("the command has ended; keeping the lock until its processes %v have ended too (Ctrl-C or SIGINT kills them)", workers)
 		case <-time.After(pause):
 		}
 	}
-}
-
-// signalInProgress returns the signal that the command's programs may be handling, or nil. They get the grace
-// for that, because SIGTERM would abort their cleanup.
-func (s *Supervisor) signalInProgress(ended Status) os.Signal {
-	switch ended.Signal {
-	case syscall.SIGINT: // a terminal's signal may end the command before we receive it
-		return ended.Signal
-	case nil, syscall.SIGTERM:
-		// A script's trap may have sent SIGTERM to its programs, or somebody has sent it to the whole group.
-		return syscall.SIGTERM
-	}
-	return s.received
 }
 
 // remainingWorkers returns the workers that have not ended, also those that this user has no permission to signal.
