@@ -17,12 +17,10 @@ const maxProbeDelay = time.Second
 var probeScript string
 
 // doAndWarnOfMajority runs the subcommand, and warns if its only server belongs to a majority. It looks concurrently, so
-// that no lock is delayed, and on a connection of its own, because a proxy may close one that sends a script without keys.
+// that no answer is delayed, and on a connection of its own, because a proxy may close one that sends a script without keys.
 func (i *invocation) doAndWarnOfMajority(ctx context.Context) error {
 	oneServer := len(i.targets) == 1 && i.targets[0].Kind == connect.SingleServer
-	// The server may have locks of its own too, so the warning is no reason to alert cron or a monitor at each call.
-	outputIsAlarm := i.quiet || (i.json && i.command.name == "deadlocks")
-	if !oneServer || outputIsAlarm {
+	if !oneServer || !i.looksForMajority() {
 		return i.command.do(ctx, i)
 	}
 	target := i.targets[0]
@@ -44,6 +42,18 @@ func (i *invocation) doAndWarnOfMajority(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// looksForMajority reports whether the subcommand is one by which a person examines a server. Jobs and monitors do not look,
+// because that costs a connection and a walk of all channels, and because the server may have locks of its own too.
+func (i *invocation) looksForMajority() bool {
+	switch i.command.name {
+	case "doctor":
+		return true
+	case "ls", "inspect", "break", "deadlocks":
+		return !i.json
+	}
+	return false
 }
 
 // servesMajority reports whether a holder or waiter of a majority is subscribed to the server. Keys would be no
