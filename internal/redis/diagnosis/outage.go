@@ -66,10 +66,18 @@ func (f failureTimeout) judge(value time.Duration, s Settings) Finding {
 	return Finding{Check: checkOutage, Level: Warning, Text: text + " " + f.advice(s)}
 }
 
-// unread returns the finding for a setting that cannot be read.
-func (f failureTimeout) unread(why string, s Settings) Finding {
+// unknown returns the warning for a setting whose value is not known.
+func (f failureTimeout) unknown(why string, s Settings) Finding {
 	text := fmt.Sprintf("Not known: %s. By default %s %s", why, f.compare(f.byDefault, s), f.advice(s))
 	return Finding{Check: checkOutage, Level: Warning, Text: text, Unknown: true}
+}
+
+// unread returns the finding for a setting that cannot be read. It is no warning if the locks outlast the default,
+// because no setting could end that warning.
+func (f failureTimeout) unread(why string, s Settings) Finding {
+	finding := f.unknown(why, s)
+	finding.Level = f.judge(f.byDefault, s).Level
+	return finding
 }
 
 func survival(s Settings) string {
@@ -109,14 +117,14 @@ func (s *server) checkNodeTimeout(ctx context.Context) {
 	case why != "":
 		s.report(nodeTimeout.unread(why, s.x.Settings))
 	case err != nil:
-		s.report(nodeTimeout.unread("CONFIG GET has returned "+value, s.x.Settings))
+		s.report(nodeTimeout.unknown("CONFIG GET has returned "+value, s.x.Settings))
 	default:
 		s.report(nodeTimeout.judge(time.Duration(millis)*time.Millisecond, s.x.Settings))
 	}
 }
 
 // checkHiddenSentinels looks for Sentinels that monitor the server without the client's knowledge, as behind a balancer.
-// Their subscriptions show them.
+// Their subscriptions show them. Without the permission to look it says nothing, because there may be none.
 func (s *server) checkHiddenSentinels(ctx context.Context) {
 	// A proxy that hides the replicas may close the connection at PUBSUB.
 	if s.hasNoReplica() || s.info["connected_slaves"] == "" {
@@ -124,12 +132,8 @@ func (s *server) checkHiddenSentinels(ctx context.Context) {
 	}
 	reply := s.c.Send(ctx, wire.New("pubsub", "numsub", failover.HelloChannel))
 	subscribers, _ := strconv.Atoi(reply.Hash()[failover.HelloChannel]) // it is 0 after an error
-	switch {
-	case subscribers > 0:
+	if subscribers > 0 {
 		s.reportSentinels()
-	case isForbidden(reply.Err):
-		why := "whether Sentinels monitor it, because " + s.refused("PUBSUB NUMSUB", reply.Err, "+pubsub")
-		s.report(downAfter.unread(why, s.x.Settings))
 	}
 }
 

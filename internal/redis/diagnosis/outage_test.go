@@ -42,4 +42,5 @@ func TestNodeTimeoutIsComparedWithTheTTL(t *testing.T) {
 	aclUser(t, s, documentedRights...)
 	limited := s.Client(func(o *redis.Options) { o.Addr, o.Username, o.Password = p.Addr(), "app", "secret" })
 	requireFinding(t, diagnosed(t, limited, holdfast.WithPrefix("locks:")), "outage", holdfast.DiagnosisWarning, "Not known", "+config|get", "at most 8000")
+	requireFinding(t, diagnosed(t, limited, holdfast.WithPrefix("locks:"), holdfast.WithTTL(time.Minute)), "outage", holdfast.DiagnosisOK, "Not known")
 }

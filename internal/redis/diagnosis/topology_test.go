@@ -147,9 +147,11 @@ func TestDiagnoseReplicas(t *testing.T) {
 	requireFinding(t, d, "min-replicas", holdfast.DiagnosisWarning, "is off")
 	for _, client := range []redis.UniversalClient{set.Client(), struct{ *redis.Client }{set.Client()}, set.Primary.Client()} {
 		requireFinding(t, diagnosed(t, client), "outage", holdfast.DiagnosisWarning, "Not known", "down-after-milliseconds to at most 12000")
+		requireFinding(t, diagnosed(t, client, holdfast.WithTTL(time.Minute)), "outage", holdfast.DiagnosisWarning, "Not known")
+		requireFinding(t, diagnosed(t, client, holdfast.WithTTL(70*time.Second)), "outage", holdfast.DiagnosisOK, "Not known")
 	}
 	service := aclUser(t, set.Primary, append([]string{"+info"}, documentedRights...)...)
-	requireFinding(t, diagnosed(t, service, holdfast.WithPrefix("locks:")), "outage", holdfast.DiagnosisWarning, "Not known", "+pubsub", "at most 12000")
+	requireNo(t, diagnosed(t, service, holdfast.WithPrefix("locks:")), "outage", holdfast.DiagnosisWarning)
 	requireFinding(t, d, "rights", holdfast.DiagnosisOK)
 	require.NoError(t, set.Primary.Admin().ConfigSet(t.Context(), "min-replicas-to-write", "1").Err())
 	d = diagnosed(t, set.Client(), holdfast.WithReplicas(1, time.Second))
