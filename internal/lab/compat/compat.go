@@ -18,6 +18,7 @@ var Commits = map[string]string{
 	"release4": "f58029ed49a7e182688e5f7bb5c5ad676d850d0d",
 	"release5": "a28e618850ffa7e35e0aee9bfbb9c5c5d2334be9",
 	"release6": "96f6543759245bf2904544c6ba1238ba4f3050f6",
+	"release7": "b4fa4b6df9552988ce8d70cd8ee3b93eb22bb640",
 }
 
 // Extract returns a directory with the source of a release. It needs a clone with the whole history.

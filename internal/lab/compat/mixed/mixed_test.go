@@ -8,6 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
@@ -55,8 +59,9 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Restart", restored, 4, []int{1}},
 		{"Order", order, 6, []int{3}},
 		{"Deadlock", deadlock, 6, []int{3}},
+		{"Break", broken, 7, []int{1, 3}},
 	} {
-		for _, release := range []string{"release1", "release2", "release3", "release4", "release5", "release6"}[scene.since-1:] {
+		for _, release := range []string{"release1", "release2", "release3", "release4", "release5", "release6", "release7"}[scene.since-1:] {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
@@ -385,6 +390,27 @@ func restored(t *testing.T, a, b *process) {
 		must(t, h.release())
 	}
 	must(t, first.release())
+}
+
+// Since release 7 a Break leaves a mark. Both processes write it where the checkout reads it, and neither takes it for a lock.
+func broken(t *testing.T, a, b *process) {
+	first := a.take(writer)
+	var owner string
+	must(t, b.send("Break", "k", &owner)())
+	marks := 0
+	for _, socket := range a.sockets {
+		client := redis.NewClient(&redis.Options{Network: "unix", Addr: socket, ReadTimeout: patience})
+		n, err := client.Exists(t.Context(), keyspace.BreakMark("lock:k", owner)).Result()
+		must(t, errors.Join(err, client.Close()))
+		marks += int(n)
+	}
+	require.Greater(t, marks, len(a.sockets)/2, "servers with the mark")
+
+	above(t, b.take(writer), first)
+	require.ErrorContains(t, first.release(), "lost")
+	var keys []string
+	must(t, a.send("List", "*", &keys)())
+	equal(t, "the locks that "+a.name+" lists", keys, []string{"k"})
 }
 
 func (p *process) refusedInGrace(c Call) {
