@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
+	"log"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -14,35 +14,38 @@ import (
 	"github.com/holdfast-go/holdfast/redlock"
 )
 
-// clients and ctx are what the examples take for given. In a program:
+var ctx = context.Background()
+
+// startServers starts n servers inside this process, and returns them with a client for each. In a program:
 //
 //	for _, addr := range []string{"a:6379", "b:6379", "c:6379"} {
 //		clients = append(clients, redis.NewClient(&redis.Options{Addr: addr}))
 //	}
-var (
-	servers, clients = memoryServers(3)
-	ctx              = context.Background()
-)
-
-// memoryServers returns servers inside this process and their clients, which keep no
-// connections, so that no goroutine is left when nobody uses them.
-func memoryServers(n int) (servers []*miniredis.Miniredis, clients []redis.UniversalClient) {
+func startServers(n int) (servers []*miniredis.Miniredis, clients []redis.UniversalClient, stop func()) {
 	for range n {
-		m := miniredis.NewMiniRedis()
-		m.ClockTTL(true)
-		servers = append(servers, m)
-		clients = append(clients, redis.NewClient(&redis.Options{
-			Dialer:       func(context.Context, string, string) (net.Conn, error) { return m.Dial() },
-			MaxIdleConns: -1, Protocol: 2, DisableIdentity: true,
-		}))
+		server, err := miniredis.Run()
+		if err != nil {
+			log.Fatal(err)
+		}
+		server.ClockTTL(true)
+		servers = append(servers, server)
+		clients = append(clients, redis.NewClient(&redis.Options{Addr: server.Addr()}))
 	}
-	return servers, clients
+	return servers, clients, func() {
+		for i, server := range servers {
+			_ = clients[i].Close()
+			server.Close()
+		}
+	}
 }
 
 // ship stands for the work that a lock protects.
 func ship(ctx context.Context, order int) error { return ctx.Err() }
 
 func ExampleNew() {
+	servers, clients, stop := startServers(3)
+	defer stop()
+
 	// A short TTL: an instance that has just been started has no vote for so long. These
 	// tell nobody how long they have been up, and never restart.
 	locker, err := redlock.New(clients, holdfast.WithTTL(10*time.Second), redlock.WithDurableInstances())
@@ -66,6 +69,9 @@ func ExampleNew() {
 
 // An error says what each instance has answered.
 func ExampleQuorumError() {
+	servers, clients, stop := startServers(3)
+	defer stop()
+
 	locker, err := redlock.New(clients, redlock.WithNodeTimeout(5*time.Second), redlock.WithDurableInstances())
 	if err != nil {
 		fmt.Println(err)

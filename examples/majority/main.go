@@ -36,7 +36,7 @@ func main() {
 	logging.Disable() // of go-redis, about the connections to what is stopped
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	if err := run(ctx); err != nil {
+	if err := run(ctx, listenOnLoopback); err != nil {
 		fmt.Fprintln(os.Stderr, "majority:", err)
 		os.Exit(1)
 	}
@@ -47,9 +47,12 @@ func say(format string, args ...any) {
 	fmt.Printf("%5.2fs  %s\n", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
 }
 
-func run(ctx context.Context) error {
-	f := newFleet(5)
+func run(ctx context.Context, listen listenFunc) error {
+	f := newFleet(5, listen)
 	defer f.close()
+	if err := f.start(0, 1, 2, 3, 4); err != nil {
+		return err
+	}
 	// Stopped here, a miniredis keeps its data; a server that may forget them in a restart
 	// needs no option, and has no vote until it has been up for a TTL.
 	locker, err := redlock.New(f.clients, holdfast.WithTTL(ttl), redlock.WithDurableInstances(),
@@ -92,8 +95,10 @@ func survive(ctx context.Context, f *fleet, lock *holdfast.Lock) error {
 		return context.Cause(lock.Context())
 	}
 	say("one and a half leases later it is held: three of five renew it")
-	f.start(0, 1)
 	f.forget(0, key)
+	if err := f.start(0, 1); err != nil {
+		return err
+	}
 	if err := f.until(ctx, 5); err != nil {
 		return err
 	}
@@ -110,35 +115,50 @@ func lose(f *fleet, lock *holdfast.Lock) error {
 		return fmt.Errorf("want the lock lost, got: %w", cause)
 	}
 	say("its context ends before the lease on the others: %v", lock.Err())
-	f.start(0, 1, 2)
-	return nil
+	return f.start(0, 1, 2)
 }
 
-// server is a miniredis without a port.
+// A listenFunc starts a server, and returns the function that connects to it.
+type listenFunc func(*miniredis.Miniredis) (connectFunc, error)
+
+type connectFunc func(context.Context) (net.Conn, error)
+
+func listenOnLoopback(m *miniredis.Miniredis) (connectFunc, error) {
+	if err := m.StartAddr("127.0.0.1:0"); err != nil {
+		return nil, err
+	}
+	addr := m.Addr()
+	return func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", addr) }, nil
+}
+
+// server is a miniredis that can be stopped and started again.
 type server struct {
 	*miniredis.Miniredis
-	stopped atomic.Bool
+	connect atomic.Pointer[connectFunc] // nil while the server is stopped
 }
 
-func (s *server) dial(context.Context, string, string) (net.Conn, error) {
-	if s.stopped.Load() {
+func (s *server) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	connect := s.connect.Load()
+	if connect == nil {
 		return nil, errors.New("the server is stopped")
 	}
-	return s.Dial()
+	return (*connect)(ctx)
 }
 
 // fleet is a number of servers and their clients.
 type fleet struct {
+	listen  listenFunc
 	servers []*server
 	clients []redis.UniversalClient
 }
 
-func newFleet(n int) *fleet {
-	f := &fleet{}
+func newFleet(n int, listen listenFunc) *fleet {
+	f := &fleet{listen: listen}
 	for i := range n {
 		s := &server{Miniredis: miniredis.NewMiniRedis()}
 		s.ClockTTL(true) // its keys expire as those of a real server do
 		f.servers = append(f.servers, s)
+		// The address is only a name, because the server gets a new port at each start.
 		f.clients = append(f.clients, redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", 6380+i), Dialer: s.dial}))
 	}
 	return f
@@ -153,15 +173,20 @@ func (f *fleet) close() {
 
 func (f *fleet) stop(indexes ...int) {
 	for _, i := range indexes {
-		f.servers[i].stopped.Store(true)
+		f.servers[i].connect.Store(nil)
 		f.servers[i].Close()
 	}
 }
 
-func (f *fleet) start(indexes ...int) {
+func (f *fleet) start(indexes ...int) error {
 	for _, i := range indexes {
-		f.servers[i].stopped.Store(false)
+		connect, err := f.listen(f.servers[i].Miniredis)
+		if err != nil {
+			return err
+		}
+		f.servers[i].connect.Store(&connect)
 	}
+	return nil
 }
 
 // forget makes a server lose a key.

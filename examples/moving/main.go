@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"net"
 	"os"
 	"time"
 
@@ -22,30 +21,28 @@ import (
 )
 
 func main() {
-	if err := run(os.Stdout); err != nil {
+	var clients []redis.UniversalClient // They and their servers last as long as the process.
+	for range 6 {
+		server, err := miniredis.Run()
+		if err != nil {
+			log.Fatal(err)
+		}
+		server.ClockTTL(true)
+		clients = append(clients, redis.NewClient(&redis.Options{Addr: server.Addr()}))
+	}
+	if err := run(os.Stdout, clients); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(out io.Writer) error {
-	var clients []redis.UniversalClient
-	for i := range 6 {
-		server := miniredis.NewMiniRedis()
-		server.ClockTTL(true)
-		defer server.Close()
-		client := redis.NewClient(&redis.Options{
-			Addr:   fmt.Sprint("127.0.0.1:", 6379+i), // This is only a name.
-			Dialer: func(context.Context, string, string) (net.Conn, error) { return server.Dial() },
-		})
-		defer client.Close()
-		clients = append(clients, client)
-	}
+// run moves the shop from the server of the first client to those of the others.
+func run(out io.Writer, clients []redis.UniversalClient) error {
 	s := &shop{
 		out:     out,
 		openOld: func() (*holdfast.Locker, error) { return holdfast.New(clients[0]) },
 		openNew: func() (*holdfast.Locker, error) {
-			// These servers never restart, so they may vote at once. They run scripts far more slowly than Redis does.
-			return redlock.New(clients[1:], redlock.WithDurableInstances(), redlock.WithNodeTimeout(5*time.Second))
+			// These servers never restart, so they may vote at once.
+			return redlock.New(clients[1:], redlock.WithDurableInstances())
 		},
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)

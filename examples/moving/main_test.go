@@ -19,6 +19,8 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/redlock"
 	"github.com/holdfast-go/holdfast/store/etcd"
@@ -32,8 +34,15 @@ func TestMain(m *testing.M) {
 func TestRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		require.NoError(t, run(t.Output()))
-		time.Sleep(time.Minute) // for the goroutines of go-redis
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // for the goroutines of go-redis
+		network := faultproxy.NewMemory()
+		var clients []redis.UniversalClient
+		for i := range 6 {
+			addr := fmt.Sprint("127.0.0.1:", i+1)
+			memredis.Miniredis(t, network, addr)
+			clients = append(clients, memredis.Client(t, network, addr))
+		}
+		require.NoError(t, run(t.Output(), clients))
 	})
 }
 

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -33,7 +32,11 @@ var start = time.Now()
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if err := run(ctx); err != nil {
+	options, err := server()
+	if err == nil {
+		err = run(ctx, options)
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "quickstart:", err)
 		os.Exit(1)
 	}
@@ -44,13 +47,7 @@ func say(format string, args ...any) {
 	fmt.Printf("%5.2fs  %s\n", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
 }
 
-func run(ctx context.Context) error {
-	options, stop, err := server()
-	if err != nil {
-		return err
-	}
-	defer stop()
-
+func run(ctx context.Context, options redis.Options) error {
 	// Each worker stands for a process: a client and a Locker of its own.
 	network := &cable{mended: make(chan struct{})}
 	first, err := newWorker("first", options, network)
@@ -212,21 +209,23 @@ func (w *worker) close() {
 	}
 }
 
-// server returns the options of a client, and what stops an embedded server.
-func server() (o redis.Options, stop func(), err error) {
+// server returns the options of a client, and starts an embedded server if need be. That runs until the process exits.
+func server() (o redis.Options, err error) {
 	if url := os.Getenv("REDIS_URL"); url != "" {
 		parsed, err := redis.ParseURL(url)
 		if err != nil {
-			return o, nil, err
+			return o, err
 		}
 		say("server: %s", parsed.Addr)
-		return *parsed, func() {}, nil
+		return *parsed, nil
 	}
-	m := miniredis.NewMiniRedis()
+	m, err := miniredis.Run()
+	if err != nil {
+		return o, err
+	}
 	m.ClockTTL(true) // its keys expire as those of a real server do
 	say("server: miniredis in this process")
-	dial := func(context.Context, string, string) (net.Conn, error) { return m.Dial() } // without a port
-	return redis.Options{Addr: "127.0.0.1:0", Dialer: dial}, m.Close, nil
+	return redis.Options{Addr: m.Addr()}, nil
 }
 
 // cable is the network of one client, as a hook: while it is cut, commands wait

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
@@ -32,11 +31,13 @@ func addSale(ctx context.Context, locker *holdfast.Locker, client *redis.Client,
 
 // A value in Redis that refuses the writes of whoever has lost the lock.
 func Example() {
-	server := miniredis.NewMiniRedis() // in a program: redis.NewClient(&redis.Options{Addr: "localhost:6379"})
-	client := redis.NewClient(&redis.Options{
-		Dialer:       func(context.Context, string, string) (net.Conn, error) { return server.Dial() },
-		MaxIdleConns: -1, Protocol: 2, DisableIdentity: true,
-	})
+	server, err := miniredis.Run()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer server.Close()
+	client := redis.NewClient(&redis.Options{Addr: server.Addr()}) // in a program: "localhost:6379"
 	defer client.Close()
 	totals, err := redisfence.New(client)
 	if err != nil {
