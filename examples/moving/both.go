@@ -31,7 +31,8 @@ func (b Both) single() *holdfast.Locker {
 	return nil
 }
 
-// Do is [holdfast.Locker.Do] on both stores. WithWait applies to each in turn.
+// Do is [holdfast.Locker.Do] on both stores. WithWait applies to each in turn. The old lock is held during the
+// wait on the new store, so that wait blocks other processes and counts towards the maximum hold.
 func (b Both) Do(ctx context.Context, key string, fn func(context.Context) error, opts ...holdfast.Option) error {
 	if locker := b.single(); locker != nil {
 		return locker.Do(ctx, key, fn, opts...)

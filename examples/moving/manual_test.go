@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
+	"github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
@@ -46,7 +48,17 @@ func openLockers(client redis.UniversalClient, opts ...holdfast.Option) (b Both,
 		clients = append(clients, redis.NewClient(options))
 	}
 	b.New, err = redlock.New(clients, opts...) // or the constructor of another store
-	return b, err
+	if stage == "new" || err != nil {
+		return b, err
+	}
+
+	// A process that cannot reach the new store must not start: it would block the others on the old store.
+	nothing := func(context.Context) error { return nil }
+	err = b.New.Do(context.Background(), "trial:"+rand.Text(), nothing, holdfast.WithWait(10*time.Second))
+	if err != nil {
+		return Both{}, errors.Join(fmt.Errorf("trial lock on the new store: %w", err), b.Close())
+	}
+	return b, nil
 }
 
 // service stands for that of examples/service.
@@ -60,10 +72,21 @@ func (s *service) run(stop context.Context) error {
 	return nil
 }
 
+// upForADay makes a miniredis reply to INFO as a server that is old enough to vote.
+func upForADay(c *server.Peer, command string, _ ...string) (replied bool) {
+	if !strings.EqualFold(command, "info") {
+		return false
+	}
+	c.WriteBulk("redis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:1\r\nuptime_in_seconds:86400\r\nrole:master\r\n")
+	return true
+}
+
 func TestOpenLockers(t *testing.T) {
 	client := redis.NewClient(&redis.Options{Addr: miniredis.RunT(t).Addr()})
 	defer client.Close()
-	t.Setenv("NEW_REDIS_URLS", "redis://"+miniredis.RunT(t).Addr())
+	newServer := miniredis.RunT(t)
+	newServer.Server().SetPreHook(upForADay)
+	t.Setenv("NEW_REDIS_URLS", "redis://"+newServer.Addr())
 	t.Setenv("COPY_JOBS", "1")
 	for stage, want := range map[string][2]bool{"old": {true, false}, "both": {true, true}, "new": {false, true}, "": {}} {
 		t.Setenv("LOCKS", stage)
@@ -75,6 +98,11 @@ func TestOpenLockers(t *testing.T) {
 		}
 		require.NoError(t, b.Close())
 	}
+
+	newServer.RequireAuth("a password that this process lacks")
+	t.Setenv("LOCKS", "both")
+	_, err := openLockers(client)
+	require.ErrorContains(t, err, "trial lock on the new store")
 }
 
 // clockTokens counts in the table of sqlfence, but never below the clock, as Redis does.
