@@ -75,6 +75,9 @@ func TestSmoke(t *testing.T) {
 		if strings.HasPrefix(w.id, "busy-") && w.id != "busy-far-100" { // they differ only in numbers
 			continue
 		}
+		if strings.HasSuffix(w.id, "-10x") { // So do the rushes.
+			continue
+		}
 		t.Run(w.id, func(t *testing.T) {
 			t.Parallel()
 			b, text := smoke(t, w)
@@ -101,7 +104,7 @@ func smoke(t *testing.T, w workload) (*bench, string) {
 		if w.measure == nil {
 			b.scale.cycles /= 10
 		}
-		for _, d := range []*time.Duration{&b.scale.cycles, &b.scale.silentTTL, &b.scale.silentWait, &b.scale.leaderTTL} {
+		for _, d := range []*time.Duration{&b.scale.cycles, &b.scale.serving, &b.scale.silentTTL, &b.scale.silentWait, &b.scale.leaderTTL} {
 			*d *= stretch
 		}
 		text, err := b.do(t.Context())
@@ -119,7 +122,7 @@ func smoke(t *testing.T, w workload) (*bench, string) {
 // showsNothing reports whether a run was over before its subject got to work.
 func showsNothing(f figures) bool {
 	is := func(name figure, v float64) bool { got, ok := f[name]; return ok && got == v }
-	return f == nil || is(figRate, 0) || is(figCycles, 0) || math.IsNaN(f[figGapP50])
+	return f == nil || is(figRate, 0) || is(figCycles, 0) || is(figServed, 0) || math.IsNaN(f[figGapP50])
 }
 
 func checkSubject(t *testing.T, b *bench, block *block, d description) {
@@ -226,6 +229,10 @@ func checkWorkload(t *testing.T, id string, d description, values func(figure) f
 	case handOverID:
 		require.Zero(t, values(figOverlaps))
 		require.Greater(t, values(figServerCommands), twoCommands)
+	case "rush":
+		if own {
+			require.Positive(t, values(figServed))
+		}
 	case "busy":
 		require.Zero(t, values(figOverlaps))
 		require.Positive(t, values(figWaitP99))

@@ -42,6 +42,7 @@ type job struct {
 
 	Interval        time.Duration // the mean time between two requests at an instance of a service
 	Round, Instance int           // seed these requests
+	WarmUp          time.Duration // the first part of a rush, in which the queue builds up and nothing is counted
 
 	// For the parent only.
 	processes int           // that do the job; 0: one
@@ -60,6 +61,8 @@ type report struct {
 	Heap       int64
 	Stack      int64
 	Lost       int
+	Served     int // requests of a rush whose work was done in time
+	Canceled   int // requests of a rush whose caller gave up during the work
 	Stuck      int // calls that did not come back within the limit
 	Failures   int // calls that failed
 	Failure    string
@@ -73,7 +76,7 @@ func (r *report) fail(err error) {
 // jobs are the kinds of work that a child can do.
 var jobs = map[string]func(job) *report{
 	"alternate": runAlternate, "slices": runSlices, "cycles": runCycles, "wake": runWake, "held": runHeld, "silent": runSilent, "majority": runMajority,
-	"leader": runLeader, "followers": runFollowers, "service": runService,
+	"leader": runLeader, "followers": runFollowers, "service": runService, "rush": runRush,
 }
 
 // ready sends the parent an empty report, sleeps until the time that it answers with, and returns
@@ -120,7 +123,9 @@ type opened struct {
 // open opens the job's subject, and warms it up for so many goroutines.
 func (j job) open(goroutines int) *opened {
 	list := serviceSubjects // all that lock on one Redis
-	if len(j.Addrs) > 1 && j.Topology == "" {
+	if j.Kind == "rush" {
+		list = rushSubjects(len(j.Addrs))
+	} else if len(j.Addrs) > 1 && j.Topology == "" {
 		list = slices.Concat(majoritySubjects, busySubjects)
 	}
 	d, err := find(list, j.Subject)

@@ -37,6 +37,9 @@ const (
 	figCPU            figure = "CPU of the processes per acquisition, µs"
 	figServerCPU      figure = "CPU of Redis per acquisition, µs"
 
+	figServed   figure = "requests served, % of what is possible"
+	figCanceled figure = "requests canceled during their work"
+
 	figAtOnce     figure = "most holders at once"
 	figNextLeader figure = "leader's end to the next one's work, ms"
 	figAfterLease figure = "end of its lease to the next one's work, ms"
