@@ -3,7 +3,9 @@ package tests_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -29,6 +31,14 @@ func withProcesses(t *testing.T, f func(t *testing.T, start func() *holdfast.Loc
 			return l
 		})
 	})
+}
+
+func reportIsDue(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Schedule) bool {
+	jobs, err := locker.Jobs(ctx, "report")
+	if err != nil || len(jobs) == 0 || jobs[0].LastTick.IsZero() {
+		return true // No success is known, so let Do decide.
+	}
+	return !schedule.Next(jobs[0].LastTick).After(time.Now())
 }
 
 func catchUp(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Schedule, run func(context.Context, time.Time) error) error {
@@ -64,6 +74,26 @@ func TestManualCatchesUp(t *testing.T) {
 		require.NoError(t, catchUp(t.Context(), start(), everyHour{}, run))
 		require.ErrorIs(t, catchUp(t.Context(), start(), everyHour{}, run), holdfast.ErrTickSkipped)
 		require.Equal(t, []int{0, 1, 2, 3}, hours)
+	})
+}
+
+// Deployments catch up on missed runs, and get no warning about time zones if there are none.
+func TestManualCatchesUpAtTheStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var logs strings.Builder
+		var hours []int
+		run := func(_ context.Context, tick time.Time) error { hours = append(hours, tick.UTC().Hour()); return nil }
+		for _, pause := range []time.Duration{20 * time.Minute, 10 * time.Minute, 2 * time.Hour, 10 * time.Minute} {
+			time.Sleep(pause)
+			locker := server.Locker(holdfast.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+			if reportIsDue(t.Context(), locker, everyHour{}) {
+				assert.NoError(t, catchUp(t.Context(), locker, everyHour{}, run))
+			}
+			require.NoError(t, locker.Close())
+		}
+		require.Equal(t, []int{0, 1, 2}, hours)
+		require.NotContains(t, logs.String(), "time zone")
 	})
 }
 
