@@ -5,7 +5,7 @@
 //
 //   - [New], once for the process, with [WithPrefix].
 //   - [Locker.Do] runs a function under a lock.
-//   - [WithWait] limits how long it waits for the lock.
+//   - [WithWait] limits how long it waits for the lock. In a handler, add [WithMaxWaiters].
 //   - [OnSchedule] makes it run a scheduled job on one replica.
 //   - [Locker.Lead] elects a leader, for work that never ends.
 //   - [Locker.Shutdown] lets the running work finish.
@@ -25,7 +25,8 @@
 // # Run work under a lock
 //
 // [Locker.Do] waits for the lock, renews it while the function runs, and releases it. Waiters of all processes are
-// served in order of arrival. Only ctx limits the wait, unless the call has [WithWait].
+// served in order of arrival. Only ctx limits the wait, unless the call has [WithWait]. The wait plus the work must fit
+// into the caller's timeout. If they do not, keep the queue short with [WithMaxWaiters].
 //
 // A lock is a lease. Its TTL ([WithTTL], 30 seconds) is how long the lock of a crashed process stays; the work may
 // take longer, up to [WithMaxHold] (10 minutes).

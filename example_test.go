@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os/signal"
@@ -25,19 +24,19 @@ import (
 //
 //	client := redis.NewClient(&redis.Options{Addr: "localhost:6379"})
 var (
-	client = memoryRedis()
-	ctx    = context.Background()
+	redisServer = startRedis()
+	client      = redis.NewClient(&redis.Options{Addr: redisServer.Addr()})
+	ctx         = context.Background()
 )
 
-// memoryRedis returns a client of a server inside this process. It keeps no
-// connections, so that no goroutine is left when nobody uses it.
-func memoryRedis() redis.UniversalClient {
-	m := miniredis.NewMiniRedis()
-	m.ClockTTL(true)
-	return redis.NewClient(&redis.Options{
-		Dialer:       func(context.Context, string, string) (net.Conn, error) { return m.Dial() },
-		MaxIdleConns: -1, Protocol: 2, DisableIdentity: true,
-	})
+// startRedis starts a server inside this process.
+func startRedis() *miniredis.Miniredis {
+	server, err := miniredis.Run()
+	if err != nil {
+		log.Fatal(err)
+	}
+	server.ClockTTL(true)
+	return server
 }
 
 // ship stands for the work that a lock protects.
@@ -316,7 +315,7 @@ func Example_handler() {
 		order := r.FormValue("order")
 		err := locker.Do(r.Context(), "order:"+order, func(ctx context.Context) error {
 			return ship(ctx, order)
-		}, holdfast.WithWait(2*time.Second))
+		}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10)) // A short queue leaves each request time for its work.
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
@@ -408,7 +407,7 @@ func Example_schedule() {
 		case <-time.After(time.Until(planned)):
 		}
 		err := locker.Do(stop, "report", writeReport, holdfast.ForTick(planned))
-		if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) {
+		if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) && stop.Err() == nil {
 			log.Print("report: ", err)
 		}
 	}

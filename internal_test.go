@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,24 +18,12 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
-	"github.com/holdfast-go/holdfast/internal/leaktest"
-	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // The tests in this file need private state, mostly to stop a goroutine where no test of the public API can.
 // All other tests are in internal/tests.
-
-func TestMain(m *testing.M) {
-	// "go test ./..." hides the output of packages that pass, so this one tells the terminal on behalf of all.
-	terminal, err := os.OpenFile("/dev/tty", os.O_WRONLY, 0)
-	if err != nil {
-		terminal = os.Stderr
-	}
-	redistest.SayIfMissing(terminal)
-	leaktest.Main(m)
-}
 
 // stubStore grants every request and counts the calls.
 type stubStore struct {

@@ -141,11 +141,12 @@ func (s *service) serve(stop context.Context) error {
 	return err
 }
 
-// shipOrder ships an order under its lock. The wait is long enough for a planned failover.
+// shipOrder ships an order under its lock. The wait is long enough for a planned failover. The queue is short, so that
+// in a rush a request gets the lock while it still has time for its work. docs/usage.md says how to choose its length.
 func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
 	err := s.locker.Do(r.Context(), "order:"+r.PathValue("id"), func(ctx context.Context) error {
 		return s.ship(ctx, r.PathValue("id"))
-	}, holdfast.WithWait(10*time.Second))
+	}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10))
 	switch {
 	case err == nil:
 		w.WriteHeader(http.StatusNoContent)
@@ -164,7 +165,10 @@ func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
 func (s *service) report() {
 	err := s.locker.Do(context.Background(), "report", s.writeReport,
 		holdfast.OnSchedule(s.schedule), holdfast.WithWait(5*time.Minute))
-	if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) { // skipped: another replica has done it
+	switch {
+	case errors.Is(err, holdfast.ErrTickSkipped): // Another replica has run the job, or is still running it.
+	case errors.Is(err, holdfast.ErrClosed): // This replica is shutting down.
+	case err != nil:
 		log.Print("report: ", err)
 	}
 }

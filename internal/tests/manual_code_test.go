@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"time"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // This file compiles and runs the functions that the manual shows. See TestManualShowsCodeThatCompiles.
@@ -27,8 +28,11 @@ var ctx = context.Background()
 func memoryRedis() redis.UniversalClient {
 	m := miniredis.NewMiniRedis()
 	m.ClockTTL(true)
+	const addr = "127.0.0.1:1"
+	network := faultproxy.NewMemory()
+	memredis.Host(network, addr, m)
 	return redis.NewClient(&redis.Options{
-		Dialer:       func(context.Context, string, string) (net.Conn, error) { return m.Dial() },
+		Addr: addr, Dialer: network.Dial,
 		MaxIdleConns: -1, Protocol: 2, DisableIdentity: true,
 	})
 }
@@ -53,7 +57,8 @@ func startService() {
 }
 
 func shipOrder(w http.ResponseWriter, r *http.Request) {
-	lock, err := locker.Acquire(r.Context(), "order:"+r.PathValue("id"), holdfast.WithWait(10*time.Second))
+	lock, err := locker.Acquire(r.Context(), "order:"+r.PathValue("id"),
+		holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10))
 	if err != nil {
 		http.Error(w, "try again", http.StatusServiceUnavailable)
 		return
@@ -196,7 +201,8 @@ func step(text string) func(context.Context) error {
 }
 
 func callAPI(ctx context.Context, call func(context.Context) error) error {
-	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20), holdfast.WithWait(5*time.Second))
+	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20),
+		holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(40))
 }
 
 func Example_withLimit() {
@@ -262,7 +268,7 @@ func Example_shared() {
 func pay(ctx context.Context, from, to string) error {
 	return locker.DoAll(ctx, []string{"account:" + from, "account:" + to}, func(ctx context.Context) error {
 		return move(ctx, from, to) // ctx is canceled if either lock is lost
-	}, holdfast.WithWait(5*time.Second))
+	}, holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(10))
 }
 
 func Example_doAll() {

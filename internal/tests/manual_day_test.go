@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -130,6 +132,52 @@ func TestRecipesForADay(t *testing.T) {
 				require.NotZero(t, doneLate, "the work resumes")
 			})
 		})
+	}
+}
+
+// A key gets 2 or 10 times the requests that it can serve, and callers give up after 2 s.
+func TestManualHandlersInARush(t *testing.T) {
+	const rush = 20 * time.Second
+	for name, c := range map[string]struct {
+		holders int
+		hold    time.Duration
+		call    func(context.Context, recipeWork)
+	}{
+		"README": {1, 100 * time.Millisecond, func(ctx context.Context, _ recipeWork) {
+			shipOrder(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil))
+		}},
+		"several keys": {1, 100 * time.Millisecond, func(ctx context.Context, _ recipeWork) { _ = pay(ctx, "a", "b") }},
+		"limit":        {20, 500 * time.Millisecond, func(ctx context.Context, work recipeWork) { _ = callAPI(ctx, work) }},
+	} {
+		for _, load := range []int{2, 10} {
+			t.Run(fmt.Sprint(name, "/", load), func(t *testing.T) {
+				aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
+					var served atomic.Int32
+					work := func(ctx context.Context) error {
+						err := sleepUnder(ctx, c.hold)
+						if err == nil && sinceMidnight() <= rush {
+							served.Add(1)
+						}
+						return err
+					}
+					ship = func(ctx context.Context, _ string) error { return work(ctx) }
+					move = func(ctx context.Context, _, _ string) error { return work(ctx) }
+
+					possible := c.holders * int(rush/c.hold)
+					var callers sync.WaitGroup
+					for range load * possible {
+						callers.Go(func() {
+							ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+							defer cancel()
+							c.call(ctx, work)
+						})
+						time.Sleep(rush / time.Duration(load*possible))
+					}
+					callers.Wait()
+					require.GreaterOrEqual(t, int(served.Load()), possible*9/10)
+				})
+			})
+		}
 	}
 }
 
