@@ -208,8 +208,9 @@ func unknownChecks(found *reading) (checks []string) {
 		return nil
 	}
 	for _, f := range found.diagnosis.value.Findings {
-		unknown := f.Check == checkFailover || f.Unknown
-		if unknown && f.Level == holdfast.DiagnosisWarning {
+		unknown := f.Unknown && f.Level != holdfast.DiagnosisBad
+		unprotected := f.Check == checkFailover && f.Level == holdfast.DiagnosisWarning
+		if unknown || unprotected {
 			checks = append(checks, f.Check)
 		}
 	}

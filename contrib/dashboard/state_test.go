@@ -382,7 +382,11 @@ func TestSaysWhatItHasNotChecked(t *testing.T) {
 	}
 
 	// This is the state of every healthy primary with Sentinels.
-	checked, unchecked := coverageOf(&reading{oneRedis: true, diagnosis: warning("outage", "Not known: a client cannot read it.")})
-	require.Contains(t, checked, all)
-	require.Contains(t, unchecked, "how long a failover takes")
+	for _, level := range []holdfast.Level{holdfast.DiagnosisWarning, holdfast.DiagnosisOK} {
+		diagnosis := warning("outage", "Not known: a client cannot read it.")
+		diagnosis.value.Findings[0].Level = level
+		checked, unchecked := coverageOf(&reading{oneRedis: true, diagnosis: diagnosis})
+		require.Contains(t, checked, all)
+		require.Contains(t, unchecked, "how long a failover takes")
+	}
 }

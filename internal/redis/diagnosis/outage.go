@@ -66,16 +66,16 @@ func (f failureTimeout) judge(value time.Duration, s Settings) Finding {
 	return Finding{Check: checkOutage, Level: Warning, Text: text + " " + f.advice(s)}
 }
 
-// unknown returns the warning for a setting whose value is not known.
-func (f failureTimeout) unknown(why string, s Settings) Finding {
+// warnUnknown returns the warning for a setting whose value is not known.
+func (f failureTimeout) warnUnknown(why string, s Settings) Finding {
 	text := fmt.Sprintf("Not known: %s. By default %s %s", why, f.compare(f.byDefault, s), f.advice(s))
 	return Finding{Check: checkOutage, Level: Warning, Text: text, Unknown: true}
 }
 
-// unread returns the finding for a setting that cannot be read. It is no warning if the locks outlast the default,
+// judgeByDefault returns the finding for a setting that cannot be read. It is no warning if the locks outlast the default,
 // because no setting could end that warning.
-func (f failureTimeout) unread(why string, s Settings) Finding {
-	finding := f.unknown(why, s)
+func (f failureTimeout) judgeByDefault(why string, s Settings) Finding {
+	finding := f.warnUnknown(why, s)
 	finding.Level = f.judge(f.byDefault, s).Level
 	return finding
 }
@@ -103,7 +103,7 @@ func (s *server) checkFailoverTime(ctx context.Context) {
 // reportSentinels says that their setting is not known. Their messages on the server have addresses, but anybody may publish
 // those, and no client reveals how it logs in there. The command has both in its URL.
 func (s *server) reportSentinels() {
-	s.report(downAfter.unread("a client cannot read the Sentinels' settings, but holdfast doctor with their URL can", s.x.Settings))
+	s.report(downAfter.judgeByDefault("a client cannot read the Sentinels' settings, but holdfast doctor with their URL can", s.x.Settings))
 }
 
 func (s *server) checkNodeTimeout(ctx context.Context) {
@@ -115,9 +115,9 @@ func (s *server) checkNodeTimeout(ctx context.Context) {
 	switch {
 	case s.silent:
 	case why != "":
-		s.report(nodeTimeout.unread(why, s.x.Settings))
+		s.report(nodeTimeout.judgeByDefault(why, s.x.Settings))
 	case err != nil:
-		s.report(nodeTimeout.unknown("CONFIG GET has returned "+value, s.x.Settings))
+		s.report(nodeTimeout.warnUnknown("CONFIG GET has returned "+value, s.x.Settings))
 	default:
 		s.report(nodeTimeout.judge(time.Duration(millis)*time.Millisecond, s.x.Settings))
 	}
