@@ -7,6 +7,7 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -83,7 +84,8 @@ func update(ctx context.Context, store Versioned, name string, token Token, rule
 	if store == nil {
 		return errors.New("fencing: nil store")
 	}
-	var tried []string // stamps of this call
+	name, c.Owner = strings.Clone(name), strings.Clone(c.Owner) // A store in memory keeps both.
+	var tried []string                                          // stamps of this call
 	for n := 0; ; n++ {
 		o, err := store.Read(ctx, name)
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,7 +42,7 @@ var _ gocron.Elector = (*Elector)(nil)
 // NewElector returns an Elector for the leader of key. opts are those of [holdfast.Locker.Lead]. Give a prefix to
 // the constructor of l, not here.
 func NewElector(l *holdfast.Locker, key string, opts ...holdfast.Option) *Elector {
-	return &Elector{locker: l, key: key, opts: opts}
+	return &Elector{locker: l, key: strings.Clone(key), opts: opts}
 }
 
 // Run stands for election until ctx is canceled, and returns the error of [holdfast.Locker.Lead]. It hands

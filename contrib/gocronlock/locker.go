@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 
 	"github.com/go-co-op/gocron/v2"
@@ -45,6 +46,7 @@ func NewLocker(l *holdfast.Locker, tick holdfast.Option, opts ...holdfast.Option
 // [holdfast.Locker.Do]: [holdfast.ErrTickSkipped] if the tick has succeeded or the job is running elsewhere, and
 // [holdfast.ErrUnavailable] in an outage.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	name = strings.Clone(name)
 	r := &run{l: l, name: name, unlocked: make(chan struct{}), done: make(chan struct{})}
 	locked := make(chan struct{})
 	go func() { // ends with Unlock, or without the lock
@@ -68,6 +70,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 // name must be that of [gocron.WithName]. Other tasks work too, but gocron does not pass on their results, so each of
 // their runs counts as a success.
 func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
+	name = strings.Clone(name)
 	l.tasks.Store(name, true)
 	return gocron.NewTask(func() error {
 		found, ok := l.runs.Load(name)

@@ -56,7 +56,7 @@ func New(path string) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o777); err != nil {
 		return nil, fmt.Errorf("filefence: %w", err)
 	}
-	return &Dir{path}, nil
+	return &Dir{strings.Clone(path)}, nil
 }
 
 // Read returns the object of a name, the zero Object if there is none.

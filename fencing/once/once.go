@@ -247,7 +247,7 @@ func (r *Runner) Resolve(ctx context.Context, id string, result []byte) error {
 	if len(result) > MaxResult {
 		return fmt.Errorf("once: resolve %q: result of %d bytes, more than %d", id, len(result), MaxResult)
 	}
-	if err := r.store.Resolve(ctx, strings.Clone(id), result); err != nil {
+	if err := r.store.Resolve(ctx, strings.Clone(id), bytes.Clone(result)); err != nil {
 		return fmt.Errorf("once: resolve %q: %w", id, plain.Error(err))
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -69,6 +70,7 @@ func WithKeep(d time.Duration) RedisOption {
 
 // WithPrefix puts prefix before every id, to make its key. The default is "once:".
 func WithPrefix(prefix string) RedisOption {
+	prefix = strings.Clone(prefix)
 	return redisOption(func(s *RedisStore) error { s.prefix = prefix; return nil })
 }
 

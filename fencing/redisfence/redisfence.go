@@ -53,6 +53,7 @@ func (f optionFunc) apply(x *Fence) { f(x) }
 
 // WithPrefix puts prefix before every key, of values and so of marks. The default is none.
 func WithPrefix(prefix string) Option {
+	prefix = strings.Clone(prefix)
 	return optionFunc(func(f *Fence) { f.prefix = prefix })
 }
 

@@ -57,7 +57,7 @@ func New(api API, bucket string) (*Bucket, error) {
 	if bucket == "" {
 		return nil, errors.New("s3fence: empty name of a bucket")
 	}
-	return &Bucket{api, bucket}, nil
+	return &Bucket{api, strings.Clone(bucket)}, nil
 }
 
 // Read returns the object of a name, its key in the bucket, or the zero Object if there is

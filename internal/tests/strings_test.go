@@ -163,10 +163,11 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 				r.end()
 			}
 		},
-		"a StaleError": func(t *testing.T, r *reusedRequest) {
-			f, err := redisfence.New(memClient(t, r.server))
+		"redisfence": func(t *testing.T, r *reusedRequest) {
+			f, err := redisfence.New(memClient(t, r.server), redisfence.WithPrefix(r.param("tenant:")))
 			require.NoError(t, err)
 			require.NoError(t, f.Enter(t.Context(), "k", 2))
+			r.end()
 			err = f.Enter(t.Context(), r.param("k"), 1)
 			r.end()
 			require.Equal(t, "k", errorAs[*fencing.StaleError](t, err).Resource)
