@@ -21,7 +21,9 @@ const (
 // their script, and a second one would abort their cleanup.
 func (s *Supervisor) awaitWorkers(ended Status) {
 	// A program that survives a hang-up is meant to, as under nohup. The terminal's signal may end the command before we receive it.
-	hungUp := s.received == syscall.SIGHUP || ended.Signal == syscall.SIGHUP
+	// If another signal has ended the command, an earlier SIGHUP has only asked for a reload.
+	exitedAfterHangUp := ended.Signal == nil && s.received == syscall.SIGHUP
+	hungUp := ended.Signal == syscall.SIGHUP || exitedAfterHangUp
 	graceEnd, announce := time.Now().Add(s.Grace), time.After(announceAfter)
 	for pause := pollInterval; ; pause = min(2*pause, maxPollInterval) {
 		graceIsOver := !time.Now().Before(graceEnd)
