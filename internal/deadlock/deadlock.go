@@ -28,8 +28,8 @@ const (
 	// suspicionProbes is how long a cycle must last, in probes, if it rests on the wait of a background task.
 	suspicionProbes = 20
 
-	// maxLastStretch bounds the last stretch of a wait, see [Wait.lastStretch].
-	maxLastStretch = time.Second
+	// maxEarly is how long before its timeout a wait in a suspected cycle gives up at most, see [Wait.giveUpAt].
+	maxEarly = time.Second
 
 	unnoteLimit = 250 * time.Millisecond
 	unnoteWait  = 25 * time.Millisecond // how long Stop waits for the records to be removed
@@ -112,14 +112,16 @@ type Wait struct {
 	GiveUp func(cycle []Record)
 }
 
-// lastStretch returns from when on the wait is about to time out, or 0 if it has no limit. That is its last tenth, which
+// giveUpAt returns from when on the wait is about to time out, or 0 if it has no limit. That is its last tenth, which
 // leaves the other flows of a cycle the time to get their locks if this one gives up.
-func (w *Wait) lastStretch() clock.Instant {
+func (w *Wait) giveUpAt() clock.Instant {
 	if w.End == 0 {
 		return 0
 	}
-	return w.End.Add(-min(w.End.Sub(w.Since)/10, maxLastStretch))
+	return w.End.Add(-min(w.End.Sub(w.Since)/10, maxEarly))
 }
+
+func (w *Wait) aboutToTimeOut() bool { return w.End != 0 && clock.Now() >= w.giveUpAt() }
 
 // Lock is a lock in a Wait.
 type Lock struct {
@@ -196,7 +198,7 @@ func (p *Prober) run() {
 
 // pauseAfterLook returns the time until the next look. One look is due as soon as the wait is about to time out.
 func (p *Prober) pauseAfterLook(began clock.Instant) time.Duration {
-	due := p.wait.lastStretch()
+	due := p.wait.giveUpAt()
 	if due == 0 || began >= due {
 		return p.wait.Every
 	}
@@ -238,15 +240,22 @@ func (p *Prober) look() (over bool) {
 		p.failed = true
 		p.wait.Failed(err)
 	}
-	if err != nil || !same(first, second) || !p.yields(first) || !p.stillQueued(ctx, first.proof) {
+	if err != nil || !same(first, second) {
+		return false
+	}
+	resolves := first.certainty != suspected && p.isYoungest(first.rivals)
+	// Each member times its own suspicion, so the youngest may not yet act on a cycle that this one counts as lasting.
+	givesUp := first.certainty != certain && p.wait.aboutToTimeOut() && p.timesOutFirst(first.rivals)
+	acts := resolves || givesUp
+	if !acts || !p.stillQueued(ctx, first.proof) {
 		return false
 	}
 	cycle := append([]Record{p.record(first.closing)}, first.path...)
-	if first.onlySuspected {
-		p.wait.GiveUp(cycle)
-		return true
+	if resolves {
+		return p.wait.Resolve(cycle)
 	}
-	return p.wait.Resolve(cycle)
+	p.wait.GiveUp(cycle)
+	return true
 }
 
 // search returns a deadlock that is certain. Otherwise it returns a suspected one, if that has lasted long enough or
@@ -264,13 +273,16 @@ func (p *Prober) search(ctx context.Context) (*finding, error) {
 	if !slices.ContainsFunc(found.proof, inBackground) && !slices.ContainsFunc(p.records(false), inBackground) {
 		return found, nil
 	}
-	certain, err := p.walk(ctx, certainWaits)
-	if certain != nil || err != nil {
-		return certain, err
+	withoutTasks, err := p.walk(ctx, certainWaits)
+	if withoutTasks != nil || err != nil {
+		return withoutTasks, err
 	}
-	found.onlySuspected = p.suspect(found)/suspicionProbes < p.wait.Every
-	aboutToTimeOut := p.wait.End != 0 && clock.Now() >= p.wait.lastStretch()
-	if found.onlySuspected && !aboutToTimeOut {
+	switch {
+	case p.suspect(found)/suspicionProbes >= p.wait.Every:
+		found.certainty = lasting
+	case p.wait.aboutToTimeOut():
+		found.certainty = suspected
+	default:
 		return nil, nil
 	}
 	return found, nil
@@ -310,12 +322,12 @@ func (p *Prober) note(ctx context.Context) error {
 			return err
 		}
 		first := p.wait.Held[len(p.wait.Held)-1].Since
-		before := func(at clock.Instant) int64 { return now.Add(-clock.Now().Sub(at)).UnixMicro() }
+		serverTime := func(at clock.Instant) int64 { return now.Add(-clock.Now().Sub(at)).UnixMicro() }
 		p.mine = Record{
-			ID: identity.Random(16), Place: p.wait.Owner, For: p.wait.Key, ForName: p.wait.Name, Since: before(p.wait.Since), Born: before(first),
+			ID: identity.Random(16), Place: p.wait.Owner, For: p.wait.Key, ForName: p.wait.Name, Since: serverTime(p.wait.Since), Born: serverTime(first),
 		}
 		if p.wait.End != 0 {
-			p.mine.Until = before(p.wait.End)
+			p.mine.Until = serverTime(p.wait.End)
 		}
 	}
 	p.noted = true // it may be there from here on
@@ -329,14 +341,6 @@ func (p *Prober) unnote() error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(p.ctx), unnoteLimit)
 	defer cancel()
 	return p.graph.Unnote(ctx, p.mine.ID, p.records(true))
-}
-
-// yields reports whether this flow is the one to end a cycle.
-func (p *Prober) yields(f *finding) bool {
-	if f.onlySuspected {
-		return p.timesOutFirst(f.rivals)
-	}
-	return p.isYoungest(f.rivals)
 }
 
 // timesOutFirst reports whether this wait is the first of a cycle to time out. That wait would fail soon in any case, so

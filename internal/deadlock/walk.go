@@ -37,6 +37,15 @@ const (
 
 func (s scope) includes(background bool) bool { return s == allWaits || !background }
 
+// certainty says how sure it is that a cycle cannot end by itself.
+type certainty uint8
+
+const (
+	certain   certainty = iota // No background task is part of the cycle.
+	lasting                    // One is, but the cycle has lasted long enough to count as a deadlock.
+	suspected                  // One is, and the holder may still release its lock without waiting for that task.
+)
+
 // finding is a deadlock as one walk has seen it.
 type finding struct {
 	scope   scope    // of the walk
@@ -45,8 +54,7 @@ type finding struct {
 	proof   []Record // all waits that it rests on
 	rivals  []Record // the waits of which one must yield, besides this flow's
 
-	// onlySuspected says that the cycle rests on a background task, and has not yet lasted long enough to count as a deadlock.
-	onlySuspected bool
+	certainty certainty
 }
 
 // walk reads the waits that this one depends on, and returns the deadlock that it is part of, or nil.
