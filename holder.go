@@ -149,13 +149,14 @@ func (l *Locker) breakHolder(ctx context.Context, holder string) (n int, err err
 		if err != nil {
 			return n, err
 		}
-		breakOwner := l.roles.Entries.BreakSeveral()
+		full := l.config.prefix + info.Key
+		breaks := l.roles.Entries.ForManyBreaks(ctx, full)
 		for _, h := range slices.Concat(l.lastingWaiters(info), info.Holders) {
 			// What the holder has released, or left to another, is not its own any more.
 			if h.Holder != holder || identity.GivenUp(h.Owner) || l.owns(h.Owner) {
 				continue
 			}
-			err := l.breakWith(ctx, breakOwner, Lease{Key: l.config.prefix + info.Key, Owner: h.Owner, Kind: h.Kind})
+			err := l.breakLease(breaks, Lease{Key: full, Owner: h.Owner, Kind: h.Kind})
 			switch {
 			case err == nil:
 				n++

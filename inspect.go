@@ -302,15 +302,10 @@ func (l *Locker) inspectForBreak(ctx context.Context, key, owner string) (LockIn
 
 // breakLease takes a lock away, within inspectLimit, and returns the store's error.
 func (l *Locker) breakLease(ctx context.Context, lease Lease) error {
-	return l.breakWith(ctx, l.store.(store.Breaker).Break, lease)
-}
-
-// breakWith is breakLease with a function in place of the store's Break.
-func (l *Locker) breakWith(ctx context.Context, breakOwner contract.BreakFunc, lease Lease) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
 	defer cancel()
 	defer l.turns.Wake(lease.Key)
-	return refusal.Contain(func() error { return breakOwner(ctx, lease) })
+	return refusal.Contain(func() error { return l.store.(store.Breaker).Break(ctx, lease) })
 }
 
 // kindOf returns the kind of owner's lock. If owner is not among the holders it returns that of the first.

@@ -88,7 +88,7 @@ func (noKeeper) RememberToken(string, fencing.Token, bool)            {}
 func (noKeeper) Subscribe(string) string                              { return "" }
 func (noKeeper) Unsubscribe(string)                                   {}
 
-type noEntries struct{ store store.Store }
+type noEntries struct{}
 
-func (noEntries) WatchLeader(string)        {}
-func (e noEntries) BreakSeveral() BreakFunc { return e.store.(store.Breaker).Break }
+func (noEntries) WatchLeader(string)                                          {}
+func (noEntries) ForManyBreaks(ctx context.Context, _ string) context.Context { return ctx }

@@ -11,13 +11,10 @@ type Entries interface {
 	// WatchLeader makes sure that a leader is notified of a Break, however many locks its Locker holds. It does no network I/O.
 	WatchLeader(owner string)
 
-	// BreakSeveral returns a function for breaking several owners of one lock, which need not read the lock's queue for
-	// each of them. The owners must have joined that queue by now. The store must be a [store.Breaker].
-	BreakSeveral() BreakFunc
+	// ForManyBreaks returns a context for calls of Break, one after the other, that need not each read the queue of key.
+	// Their owners must have joined that queue by now.
+	ForManyBreaks(ctx context.Context, key string) context.Context
 }
-
-// BreakFunc is a function like [store.Breaker.Break].
-type BreakFunc func(ctx context.Context, l store.Lease) error
 
 // EntriesPlayer gives the role [Entries] to each store that embeds it. Unlike a [RolePlayer] it has no exported method, so
 // a public type can embed it, and pass the role on to stores in other modules, without a new name in the API.
@@ -33,5 +30,5 @@ func entriesOf(s store.Store) Entries {
 	if player, ok := s.(interface{ entries() Entries }); ok {
 		return player.entries()
 	}
-	return noEntries{s}
+	return noEntries{}
 }

@@ -19,7 +19,7 @@ type Roles struct {
 	Leaders   LeaderFeed
 	Directory Directory
 	Keeper    Keeper
-	Entries   Entries
+	Entries   Entries // comes from an [EntriesPlayer]
 
 	// HasCompanions reports whether there is room beside key for its tokens and its groups of holders. The Locker refuses
 	// those features for other keys. nil: there always is.
@@ -47,7 +47,7 @@ func RolesOf(s store.Store) (r Roles) {
 	r.Leaders = cmp.Or[LeaderFeed](r.Leaders, polledLeaders{s})
 	r.Directory = cmp.Or[Directory](r.Directory, noDirectory{})
 	r.Keeper = cmp.Or[Keeper](r.Keeper, noKeeper{})
-	r.Entries = cmp.Or(r.Entries, entriesOf(s))
+	r.Entries = entriesOf(s)
 	r.MaxReleases = cmp.Or(r.MaxReleases, defaultMaxReleases)
 	return r
 }

@@ -8,8 +8,17 @@ import (
 
 // Break implements [store.Breaker]. An owner that only waits loses its place, and the error says that it had no lock.
 func (o *Operator) Break(ctx context.Context, l store.Lease) error {
-	b := breaker{o: o}
+	b, shared := ctx.Value(breakerKey{o, l.Key}).(*breaker)
+	if !shared {
+		b = &breaker{o: o}
+	}
 	return b.breakOwner(ctx, l)
+}
+
+// breakerKey is the context key of the breaker that several calls of Break share for one lock.
+type breakerKey struct {
+	o   *Operator
+	key string
 }
 
 // breaker deletes entries of one lock. It keeps the queue that it has read, because one read for each of many

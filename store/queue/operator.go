@@ -49,9 +49,8 @@ type entriesRole struct{ o *Operator }
 
 func (r entriesRole) WatchLeader(owner string) { r.o.watchLeader(owner) }
 
-func (r entriesRole) BreakSeveral() contract.BreakFunc {
-	b := &breaker{o: r.o}
-	return b.breakOwner
+func (r entriesRole) ForManyBreaks(ctx context.Context, key string) context.Context {
+	return context.WithValue(ctx, breakerKey{r.o, key}, &breaker{o: r.o})
 }
 
 // NewOperator returns the Operator of a store. It counts its goroutines in g.
