@@ -54,6 +54,40 @@ func TestOverloadedKeyKeepsServing(t *testing.T) {
 	}
 }
 
+// Three regions have a server and a process each, and ten waiters give up in each round trip between them.
+func TestOverloadedKeyInThreeRegionsKeepsServing(t *testing.T) {
+	redistest.Long(t)
+	const ms = time.Millisecond
+	const trip, work, wait, length = 30 * ms, 50 * ms, 500 * ms, 3 * time.Second
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		var lockers []*holdfast.Locker
+		for i := range x.servers {
+			region := x.otherWay()
+			region.proxies.slow(trip)
+			region.proxies[i].Slow(ms)
+			lockers = append(lockers, region.warm(region.locker(holdfast.WithFencing())))
+		}
+		var served atomic.Int32
+		stop := requests(t, trip/10, func(_ context.Context, n int) {
+			err := lockers[n%3].Do(t.Context(), "k", working(work), holdfast.WithWait(wait))
+			if err == nil {
+				served.Add(1)
+				return
+			}
+			assert.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		})
+		defer stop()
+
+		// Grants count only after the first waits have run out.
+		time.Sleep(wait + 2*work)
+		served.Store(0)
+		time.Sleep(length)
+		grants, possible := served.Load(), int32(length/(work+trip))
+		t.Logf("%d of %d possible grants", grants, possible)
+		require.Greater(t, grants, possible/2)
+	})
+}
+
 // Each grant needs a distant server. There is time for about 130 requests.
 func TestOverloadedLimitKeepsServing(t *testing.T) {
 	redistest.Long(t)

@@ -3,6 +3,7 @@ package redlock
 // This file decides when a waiter's next round is due. It uses no mutex, clock or I/O. waiter.go defines the terms.
 
 import (
+	"math/bits"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -68,10 +69,50 @@ func (v waiterView) lastCallIsDue() bool {
 // owesLastCall reports whether the waiter still has entries that a last call should remove now.
 func (v waiterView) owesLastCall() bool { return v.lastCallIsDue() && !v.madeLastCall }
 
-// lastCallTime returns when the last call of a wait is due. That leaves time for the last call itself, for one more round and
-// for an attempt, but takes at most a quarter of the wait. trip is the round trip time to a quorum.
-func lastCallTime(since, end clock.Instant, trip time.Duration) clock.Instant {
-	return end.Add(-min(minSplitPause+3*trip, end.Sub(since)/4))
+// arrival describes the round that has given a waiter its ticket. It is zero until then.
+type arrival struct {
+	sent  clock.Instant
+	ahead int64 // So many waiters were before this one.
+}
+
+// lastCallView is what decides about the time of a waiter's last call.
+type lastCallView struct {
+	since, end clock.Instant // The wait begins and ends at these times.
+	trip       time.Duration // This is the round trip time to a quorum.
+	ticket     int64
+	arrival    arrival
+
+	asksItself, hearsVotes bool
+}
+
+// lastCallAt returns when the last call is due.
+func (v lastCallView) lastCallAt() clock.Instant {
+	// This leaves time for the last call itself, for one more round and for an attempt.
+	wait := v.end.Sub(v.since)
+	at := v.end.Add(-min(minSplitPause+3*v.trip, wait/4))
+
+	// Batches only help waiters that get the lock by notices. The others must ask for it, and would be held up by the waiters
+	// of their line that have made an early last call.
+	servedByNotices := v.hearsVotes && !v.asksItself
+	if !servedByNotices || !v.isOverloaded() {
+		return at
+	}
+
+	// If these waiters left one by one, the first entry would change several times in a round trip, and instances at different
+	// distances would hardly ever vote for the same waiter. So they round the time down to a common grid, and leave in batches.
+	// The step is a power of two, so that the grids of different waits and round trips coincide.
+	step := time.Duration(1) << bits.Len64(uint64(min(8*v.trip, wait/3)))
+
+	// A ticket is roughly the time of its round in microseconds, by the clocks of the instances. So processes agree on the grid
+	// even if their own clocks differ.
+	commonTime := time.Duration(v.ticket)*time.Microsecond + at.Sub(v.arrival.sent)
+	return at.Add(-(commonTime % step))
+}
+
+// isOverloaded reports whether a round trip for each waiter ahead would outlast the wait. The turn then hardly comes unless
+// others give up. In a shorter queue an early last call could cost the waiter its turn.
+func (v lastCallView) isOverloaded() bool {
+	return time.Duration(v.arrival.ahead)*v.trip > v.end.Sub(v.since)
 }
 
 // splitPause returns how long a split round waits for its missing votes. That is one or two round trips at first, and doubles

@@ -46,12 +46,33 @@ func TestNextRound(t *testing.T) {
 }
 
 func TestLastCallTime(t *testing.T) {
-	const ms = time.Millisecond
-	for name, c := range map[string]struct{ wait, trip, want time.Duration }{
-		"three round trips before the end": {500 * ms, 30 * ms, 408 * ms},
-		"at most a quarter of the wait":    {100 * ms, 30 * ms, 75 * ms},
+	// With a round trip of 30 ms the grid has a step of 268 ms, or 67 ms for a wait of 200 ms.
+	const ms, step = time.Millisecond, time.Duration(1 << 28)
+	for name, c := range map[string]struct {
+		since, wait, want time.Duration
+		ahead             int64
+		asksItself, polls bool
+	}{
+		"three round trips before the end": {wait: 500 * ms, want: 408 * ms},
+		"at most a quarter of the wait":    {wait: 100 * ms, want: 75 * ms},
+		"all ahead may be served in time":  {wait: 500 * ms, ahead: 16, want: 408 * ms},
+		"no batches for places":            {wait: 500 * ms, ahead: 50, asksItself: true, want: 408 * ms},
+		"no batches without notices":       {wait: 500 * ms, ahead: 50, polls: true, want: 408 * ms},
+		"overloaded":                       {wait: 500 * ms, ahead: 17, want: step},
+		"a later one of the same batch":    {since: 100 * ms, wait: 500 * ms, ahead: 50, want: step},
+		"one of the next batch":            {since: 200 * ms, wait: 500 * ms, ahead: 50, want: 2 * step},
+		"a short wait has a finer grid":    {since: 60 * ms, wait: 200 * ms, ahead: 50, want: 3 * step / 4},
+		"a long one has no coarser grid":   {wait: 2000 * ms, ahead: 500, want: 7 * step},
 	} {
-		assert.Equal(t, c.want, lastCallTime(0, clock.Instant(c.wait), c.trip).Sub(0), name)
+		// The clock of the process makes no difference.
+		for _, origin := range []clock.Instant{0, 123456789} {
+			since := origin.Add(c.since)
+			v := lastCallView{
+				since: since, end: since.Add(c.wait), trip: 30 * ms, asksItself: c.asksItself, hearsVotes: !c.polls,
+				ticket: (1000*step + c.since).Microseconds(), arrival: arrival{sent: since, ahead: c.ahead},
+			}
+			assert.Equal(t, c.want, v.lastCallAt().Sub(origin), name)
+		}
 	}
 }
 

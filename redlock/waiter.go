@@ -20,7 +20,8 @@ package redlock
 //   - A round is won when it has the votes of a quorum. It is split while it has some turns and is not won.
 //   - A probe is a round of a process that gets no replies from a quorum. It gives votes back and takes none.
 //   - A last call is a round shortly before the wait ends. It takes the votes that it can get at once, and leaves no entry.
-//     Without it, the votes for an overloaded key would always go to a waiter that gives up before they arrive.
+//     Without it, the votes for an overloaded key would always go to a waiter that gives up before they arrive. In a very
+//     long queue waiters make their last calls earlier and together; see [lastCallView.lastCallAt].
 //   - A waiter asks itself if it wants a place of a limit, or is a leader with an announcement. An entry cannot take such
 //     a lock. So its votes lock nothing, and a won round only tells it to make an ordinary attempt.
 //
@@ -122,8 +123,9 @@ type waiter struct {
 	// round is the latest round, or nil before the first.
 	round *round
 
-	// ticket is 0 until a quorum has answered a round, and never changes after that.
-	ticket int64
+	// ticket and arrival are zero until a quorum has answered a round, and never change after that.
+	ticket  int64
+	arrival arrival
 
 	// urgent says that the waiter must act at once. It is set by hurry and by the outcome of a round, and is cleared when
 	// the waiter acts.
@@ -255,7 +257,11 @@ func (w *waiter) planLastCall() <-chan time.Time {
 	if w.End == 0 || hasCome {
 		return nil
 	}
-	w.lastCallAt = lastCallTime(w.since, w.End, w.q.s.quorumTrip())
+	v := lastCallView{
+		since: w.since, end: w.End, trip: w.q.s.quorumTrip(), ticket: w.ticket, arrival: w.arrival,
+		asksItself: w.asksItself(), hearsVotes: w.q.hearsVotes(),
+	}
+	w.lastCallAt = v.lastCallAt()
 	return time.After(w.lastCallAt.Sub(now))
 }
 
@@ -420,7 +426,7 @@ func (w *waiter) notePosition(r *round) {
 	// The ticket is the greatest that these instances have drawn. Each earlier waiter is known to one of them, so the order
 	// needs no clock.
 	if w.ticket == 0 && r.drawn > 0 {
-		w.ticket = r.drawn
+		w.ticket, w.arrival = r.drawn, arrival{sent: r.sent, ahead: r.ahead}
 		w.line.sortIn(w)
 	}
 	if w.line.first() == w {

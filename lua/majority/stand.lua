@@ -166,7 +166,14 @@ if mayServe and not value and not leavesFree then
   value = got and first.value
 end
 
-local ahead = countsAhead and waitersAhead() or 0
+-- A waiter that joins a long queue learns its length, by which it times its last call.
+local joinsLongQueue = joins and #tail == 2 * PURGE
+local ahead = 0
+if countsAhead then
+  ahead = waitersAhead()
+elseif joinsLongQueue then
+  ahead = redis.call('ZCARD', queueKey) - 1
+end
 if called then markCalled(entryOf(owner)) end
 if lastCall then remove(owner, entryOf(owner)) end
 if called then return {GRANTED, '', 0, ticket, '0', NO_PAUSE, unknown} end
