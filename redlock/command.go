@@ -171,9 +171,9 @@ func (t *redisTransport) command(r *request) wire.Command {
 	case r.servesQueue():
 		args = []any{"evalsha", digest, 4, r.keyArg, r.queueArgs[0], r.queueArgs[1], r.queueArgs[2], value, channel, ttl}
 		if r.raise {
-			args = append(args, r.token+1, maxLead, clock.Millis(r.pause), r.leavesFree)
-		} else if r.pause > 0 || r.leavesFree {
-			args = append(args, 0, 0, clock.Millis(r.pause), r.leavesFree)
+			args = append(args, r.token+1, maxLead, clock.Millis(r.pause), r.leavesFree, r.pausesOnRequest)
+		} else if r.pause > 0 || r.leavesFree || r.requestsPauses {
+			args = append(args, 0, 0, clock.Millis(r.pause), r.leavesFree, r.pausesOnRequest, r.requestsPauses)
 		}
 	case r.op == opRelease && r.raise:
 		args = []any{"evalsha", digest, 2, r.keyArg, r.fenceArg, value, channel, ttl, r.token + 1, maxLead}

@@ -35,6 +35,10 @@ type hold struct {
 	blocks    bool         // see block
 	pause     quorum.Pause // that its release owes to those outside the queue
 
+	// pausesOnRequest says that the pause is owed only if an outsider has asked for it. requestsPauses says that the release of
+	// this hold is such a request; see outsiders.go.
+	pausesOnRequest, requestsPauses bool
+
 	// breakCameFirst says that this Locker has begun a Break before any release, so while the holder may have been at work.
 	breakCameFirst bool
 }

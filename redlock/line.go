@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -58,10 +57,12 @@ type lines struct {
 	// stop cancels the subscription to channel, which exists while anybody waits.
 	stop func()
 
-	// contended says for each key until when new calls join the queue without a first attempt. Its expired elements are
-	// deleted when it has grown to sweepAt.
-	contended map[string]clock.Instant
-	sweepAt   int
+	// contended has the keys for which new calls join the queue without a first attempt.
+	contended expiringSet
+
+	// joined has the owners that have lately called Join, and pausesRequested the keys for which this Locker has lately asked
+	// for pauses; see outsiders.go.
+	joined, pausesRequested expiringSet
 }
 
 // line is the waiters of this process for one key. Only the first polls, which keeps the entries of all alive.
@@ -94,7 +95,7 @@ type line struct {
 func newLines(s *quorumStore) *lines {
 	return &lines{
 		s: s, channel: "holdfast:votes:" + identity.Random(12), polling: turns.Turns{Watch: s.Watch},
-		byKey: make(map[string]*line), byOwner: make(map[string]*waiter), contended: make(map[string]clock.Instant),
+		byKey: make(map[string]*line), byOwner: make(map[string]*waiter),
 	}
 }
 
@@ -126,20 +127,14 @@ func (q *lines) refuse() {
 func (q *lines) Contended(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	until, known := q.contended[key]
-	return q.byKey[key] != nil || (known && clock.Now() < until)
+	return q.byKey[key] != nil || q.contended.has(key)
 }
 
 // noteContention makes the next calls for key queue, so that they do not overtake those who wait while it is free.
 func (q *lines) noteContention(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	now := clock.Now()
-	if len(q.contended) >= q.sweepAt {
-		maps.DeleteFunc(q.contended, func(_ string, until clock.Instant) bool { return until <= now })
-		q.sweepAt = max(firstSweep, 2*len(q.contended))
-	}
-	q.contended[key] = now.Add(contendedFor)
+	q.contended.add(key, contendedFor)
 }
 
 // heldBy returns the error for a value that is in the way on one instance, and notes if another library has written it.
@@ -177,8 +172,13 @@ func (q *lines) BusyQueue(ctx context.Context, key string) bool {
 		return false
 	}
 	holder, _ := b.mostVoted()
-	owner, ofWaiter := quorum.WaiterOf(holder.value)
-	return identity.IsGroup(holder.value) || (ofWaiter && !strings.HasSuffix(owner, identity.WithoutQueueSuffix))
+	return identity.IsGroup(holder.value) || isHandedOver(holder.value)
+}
+
+// isHandedOver reports whether a lock's value is that of a caller which has queued, and has not asked for WithoutQueue.
+func isHandedOver(value string) bool {
+	owner, ofWaiter := quorum.WaiterOf(value)
+	return ofWaiter && !strings.HasSuffix(owner, identity.WithoutQueueSuffix)
 }
 
 // Recheck implements [contract.Queue].
@@ -195,6 +195,7 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	w := &waiter{Waiter: terms, q: q, since: clock.Now(), wake: make(chan struct{}, 1)}
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.joined.add(w.Owner, joinDelay+joinTrips*q.s.maxTimeout)
 
 	// The instances check the limit too, but they may admit two waiters that come at once.
 	if q.isFull(w.Key, w.MaxWaiters) {

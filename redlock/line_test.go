@@ -442,21 +442,82 @@ func TestNobodyStarvesOnABusyKey(t *testing.T) {
 	}
 }
 
-func TestPauseOnlyBesideAnotherLibrary(t *testing.T) {
-	for _, metForeignValue := range []bool{false, true} {
-		virtualCase(t, metForeignValue, 3, func(t *testing.T, x *fleet) {
-			if metForeignValue {
-				x.servers.do(t, "set", "k", "redsync", "px", 100)
-			}
+// pausesWithin reports whether the busy lock of "k" is left free on the first server within this time.
+func (x *fleet) pausesWithin(d time.Duration) bool {
+	freeInARow := 0
+	for end := time.Now().Add(d); time.Now().Before(end) && freeInARow < 10; time.Sleep(10 * time.Millisecond) {
+		freeInARow++
+		if x.servers[0].(*memredis.Server).Do("GET", "k") != nil {
+			freeInARow = 0
+		}
+	}
+	return freeInARow == 10
+}
+
+func TestPauseBesideAnotherLibrary(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.servers.do(t, "set", "k", "redsync", "px", 100)
+		defer keepBusy(t, x)()
+		require.True(t, x.pausesWithin(4*time.Second))
+	})
+}
+
+func TestNoPauseIfAllCallersWait(t *testing.T) {
+	for name, option := range map[string]holdfast.Option{
+		"ordinary waits": holdfast.WithWait(time.Second),
+		"brief waits":    holdfast.WithWait(10 * time.Millisecond),
+		"WithoutQueue":   holdfast.WithoutQueue(),
+		"a full queue":   holdfast.WithMaxWaiters(1),
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			x.proxies.slow(2 * time.Millisecond)
+			l := x.warm(x.locker())
 			defer keepBusy(t, x)()
-			poller, served := x.locker(), false
-			for n := 0; n < 16 && !served; n++ {
-				time.Sleep(240 * time.Millisecond)
-				served = poller.Do(t.Context(), "k", succeed, holdfast.WithWait(0)) == nil
+			call := func() error { return l.Do(t.Context(), "k", succeed, option) }
+			for range 4 {
+				first, second := inBackground(call), inBackground(call)
+				require.False(t, x.pausesWithin(time.Second))
+				<-first
+				<-second
 			}
-			require.Equal(t, metForeignValue, served)
 		})
 	}
+}
+
+func TestLoopOfAttemptsGetsABusyKey(t *testing.T) {
+	for name, c := range map[string]struct {
+		holders, poller []holdfast.Option
+		restarts        bool
+	}{
+		"plain":                      {},
+		"fenced":                     {holders: []holdfast.Option{holdfast.WithFencing()}, poller: []holdfast.Option{holdfast.WithFencing()}},
+		"with options for waits":     {poller: []holdfast.Option{holdfast.WithoutQueue(), holdfast.WithMaxWaiters(1)}},
+		"a process for each attempt": {restarts: true},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			defer keepBusy(t, x, c.holders...)()
+			poller, served := x.locker(c.poller...), false
+			for n := 0; n < 20 && !served; n++ {
+				time.Sleep(200 * time.Millisecond)
+				served = poller.Do(t.Context(), "k", succeed, holdfast.WithWait(0)) == nil
+				if c.restarts {
+					require.NoError(t, poller.Close())
+					poller = x.locker()
+				}
+			}
+			require.True(t, served)
+		})
+	}
+}
+
+func TestPausesEndAfterTheLastAttempt(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		defer keepBusy(t, x)()
+		require.ErrorIs(t, tryErr(t, x.locker(), "k"), holdfast.ErrNotAcquired)
+		require.True(t, x.pausesWithin(4*time.Second))
+		time.Sleep(8 * time.Second)
+		require.False(t, x.pausesWithin(4*time.Second))
+	})
 }
 
 func TestEarlierVersionWithoutChannelsGetsItsTurn(t *testing.T) {

@@ -89,6 +89,7 @@ func (h *hold) sendRelease(i int) {
 	r.publish, r.blocks = h.won.Load(), h.blocks
 	// A try that has met a holder leaves its votes free, so that the holder can restore its lock there.
 	r.leavesFree = !h.won.Load() && !h.queued() && h.isRefusedAnywhere()
+	r.pausesOnRequest, r.requestsPauses = h.pausesOnRequest, h.requestsPauses
 	switch h.pause {
 	case quorum.ShortPause:
 		r.pause = min(schedule.FirstPause+h.s.roundTrips(4, 4), schedule.MaxPause)

@@ -131,6 +131,8 @@ type request struct {
 	fallback   fallback
 	pause      time.Duration // for which a release leaves the lock free
 
+	pausesOnRequest, requestsPauses bool // see [hold]
+
 	sent     bool  // it was written to a connection
 	err      error // no answer, or a refusal
 	code     int64

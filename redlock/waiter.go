@@ -294,9 +294,7 @@ func (w *waiter) take(r *round) holdfast.Grant {
 	h.mu.Lock()
 	h.lasts(w.TTL)
 	h.pause = r.instances.pause()
-	if h.pause == quorum.LongPause && !w.q.expectsPollers() {
-		h.pause = quorum.NoPause
-	}
+	h.pausesOnRequest = h.pause == quorum.LongPause && !w.q.expectsPollers()
 
 	// An instance that has voted by a notice had refused in its reply. The lock need not be restored there.
 	for i, got := range r.instances {

@@ -6,10 +6,11 @@
 --     a ttl of 0 the waiter is only notified, and asks for itself; then a token of -1 says that it has been called.
 --   for the channel of a process: 'deadline entries'. After the deadline its waiters count as dead.
 --   for '': since when the lock has been handed over without a pause. During a pause that is in the future.
+--   for 'pauses': until when a caller outside the queue wants such pauses.
 -- VETTED is the uptime that a client has checked before it loaded this script, or -1.
 -- Returns nothing itself.
 local lockKey, queueKey, entriesKey, fenceKey = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
-local RUN_START = ''
+local RUN_START, PAUSES_UNTIL = '', 'pauses'
 
 -- A process counts as alive for WINDOW ms after its latest round. One script drops at most MAX_DROPS dead waiters.
 local WINDOW, MAX_DROPS = 2000, 200

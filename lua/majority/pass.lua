@@ -4,10 +4,15 @@
 -- ARGV[3], ARGV[4] and ARGV[5] as in giveup.lua
 -- ARGV[6] ms for which the lock stays free for those outside the queue, or '0', or absent
 -- ARGV[7] '1' leaves the lock free for a holder that will restore it here
+-- ARGV[8] '1' makes the pause only if somebody has requested pauses; ARGV[9] '1' requests them
 -- Returns what step does, but AWAITED in place of RELEASED if somebody waits.
 local ownValue, channel, keepFor, raiseTo, maxLead = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
 local pauseFor, leavesFree = tonumber(ARGV[6] or 0), ARGV[7] == '1'
+local pausesOnRequest, requestsPauses = ARGV[8] == '1', ARGV[9] == '1'
 local RELEASED, AWAITED = 1, 2
+
+-- A request for pauses lasts for so many ms.
+local REQUEST_LASTS = 10000
 
 local front, runStart = redis.pcall('ZRANGE', queueKey, '0', '0'), redis.pcall('HGET', entriesKey, RUN_START)
 if isError(front) or isError(runStart) then return step(stepKeys, ARGV) end
@@ -28,6 +33,11 @@ local function leaveQueue(value)
   if holder ~= owner or heldRound >= round then return false, neverCalled end
   redis.call('DEL', lockKey)
   return true, neverCalled
+end
+
+local function owesPause()
+  if pauseFor == 0 then return false end
+  return not pausesOnRequest or tonumber(redis.call('HGET', entriesKey, PAUSES_UNTIL) or 0) > now
 end
 
 local function beginPause()
@@ -51,7 +61,10 @@ if gaveVoteBack then value, deleted = false, true end
 
 local first, empty = firstAlive(front)
 if empty and not value then redis.call('DEL', entriesKey) end
-if not empty and released and not value and pauseFor > 0 then beginPause() end
+if not empty and released and not value and owesPause() then beginPause() end
+
+-- The request must not create the hash, which would then never expire. A full server may refuse it.
+if requestsPauses and redis.call('PTTL', entriesKey) > 0 then redis.pcall('HSET', entriesKey, PAUSES_UNTIL, digits(now + REQUEST_LASTS)) end
 
 -- A lock that was free before this call may be missing from a holder's majority, unless this is that holder's release.
 local mayServe = (deleted or channel ~= '') and not leavesFree
