@@ -29,8 +29,10 @@ type Source interface {
 // before by more time than went by between their last and first grant. And grants must not
 // come faster than one per microsecond for long, which they cannot.
 //
-// It is no source outside that: its Next only returns an error. On a majority (package
-// redlock) it changes nothing: tokens there cannot go back anyway.
+// On a majority (package redlock) the counter expires a week after the last grant or release.
+// Tokens still grow, because a server refuses one that is six days behind its clock.
+//
+// It is only an option, and no source: its Next returns an error.
 var ClockFloor Source = clockFloor{}
 
 type clockFloor struct{}

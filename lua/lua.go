@@ -95,11 +95,11 @@ var (
 	// Take takes a lock without a token, on one instance of a majority.
 	Take = join("read", "take")
 	// Accept takes a lock for a proposed token, on one instance of a majority.
-	Accept = join("read", "others", "accept")
+	Accept = join("read", "others", "fence", "accept")
 	// Keep gives a held lock back to an instance of a majority.
-	Keep = join("read", "keep")
+	Keep = join("read", "fence", "keep")
 	// GiveUp gives a lock up on one instance of a majority.
-	GiveUp = join("read", "others", "giveup")
+	GiveUp = join("read", "others", "fence", "giveup")
 	// RenewSlots renews many places of one limit on an instance of a majority.
 	RenewSlots = asStep(Renew) + join("read", "place", "slots", "renewslots")
 	// Floor raises the floor under the fence counters of an instance.
@@ -128,12 +128,12 @@ func Slotted(script string) string {
 
 // Stand returns the script of a waiter's round on an instance of a majority. It must only be loaded on an instance that has
 // been up for vetted ms.
-func Stand(vetted int64) string { return vettedFor(vetted) + join("read", "line", "stand") }
+func Stand(vetted int64) string { return vettedFor(vetted) + join("read", "fence", "line", "stand") }
 
 // Pass returns GiveUp for a lock that may have a queue, to whose first waiter it gives the instance's vote. It must be
 // loaded as Stand is, unless vetted is -1: then it gives no vote.
 func Pass(vetted int64) string {
-	return vettedFor(vetted) + asStep(GiveUp) + join("unqueued", "read", "line", "pass")
+	return vettedFor(vetted) + asStep(GiveUp) + join("unqueued", "read", "fence", "line", "pass")
 }
 
 func vettedFor(ms int64) string { return "local VETTED = " + strconv.FormatInt(ms, 10) + "\n" }

@@ -120,7 +120,7 @@ func (w *waiter) newHold(number int) *hold {
 	value, token := quorum.RoundValue(w.Owner, number), int64(0)
 	if w.Fencing && !w.asksItself() {
 		token = w.nextToken()
-		value = fencedValue(value, token)
+		value = fencedValue(value, token, w.ClockFloor)
 	}
 	return w.q.s.newHold(w.Key, value, token)
 }

@@ -14,7 +14,15 @@ import (
 const floorKey = "holdfast:floor"
 
 // fencedValue returns the value of a lock with a token.
-func fencedValue(owner string, token int64) string { return owner + ":" + strconv.FormatInt(token, 10) }
+//
+// The value also says whether the counter expires, because other processes write the counter for this lock: in a hand-over, and
+// in a Break. Earlier versions accept such a value, and find its token. lua/include/fence.lua reads it.
+func fencedValue(owner string, token int64, counterExpires bool) string {
+	if counterExpires {
+		owner += ":0"
+	}
+	return owner + ":" + strconv.FormatInt(token, 10)
+}
 
 // tokenOf returns the token in a lock's value, or 0.
 func tokenOf(value string) int64 {
@@ -29,7 +37,7 @@ func tokenOf(value string) int64 {
 type tokenError struct {
 	low   bool
 	token int64
-	seen  int64 // its counter if the token is low, else its clock in us
+	seen  int64 // what a low token must exceed, or else its clock in us
 }
 
 func (e *tokenError) Error() string {

@@ -30,15 +30,18 @@ func leaseOf(key, value string, token int64) lease {
 	return lease{&c, linkTTL}
 }
 
+// recentToken is neither too old for a server, nor ahead of its clock.
+var recentToken = time.Now().Add(-time.Hour).UnixMicro()
+
 // draw makes a request. Values and tokens are few, so that they meet.
 func draw(r *rand.Rand) request {
 	key := []string{"a", "b{x}"}[r.IntN(2)]
-	token := int64(1 + r.IntN(12))
+	token := recentToken + 1 + r.Int64N(12)
 	if r.IntN(10) == 0 {
 		token = time.Now().Add(time.Hour).UnixMicro()
 	}
 	fenced := r.IntN(3) > 0
-	value := fencedValue(fmt.Sprint("h/", r.IntN(2)), token)
+	value := fencedValue(fmt.Sprint("h/", r.IntN(2)), token, r.IntN(4) == 0)
 	if !fenced {
 		value, token = fmt.Sprint("h/", r.IntN(3)), 0
 	}
@@ -62,7 +65,8 @@ func draw(r *rand.Rand) request {
 func disturbance(r *rand.Rand) []any {
 	key := []string{"a", "b{x}"}[r.IntN(2)]
 	return [][]any{
-		{"del", key}, {"set", key, "other", "ex", 3600}, {"del", keyspace.Fence(key)}, {"set", floorKey, r.IntN(8)}, {"set", keyspace.Fence(key), "many"},
+		{"del", key}, {"set", key, "other", "ex", 3600}, {"del", keyspace.Fence(key)}, {"set", floorKey, recentToken + r.Int64N(8)},
+		{"set", keyspace.Fence(key), "many"},
 		{"del", key, floorKey}, {"set", key, "data"}, {"hset", key, "f", "v"}, {"hset", keyspace.Fence(key), "f", "v"}, {"pexpire", key, 2 * linkTTL.Milliseconds()},
 	}[r.IntN(10)]
 }

@@ -16,9 +16,10 @@ local value = read(lockKey)
 if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE', 1, true) then return value end
 if fenceKey then
   local fence, t = redis.pcall('GET', fenceKey), redis.call('TIME')
+  local now = t[1] * 1000000 + t[2]
   local lower = not fence or type(fence) == 'string' and (tonumber(fence) or math.huge) < tonumber(raiseTo)
-  if lower and tonumber(raiseTo) <= t[1] * 1000000 + t[2] + tonumber(maxLead) + 1 then
-    redis.pcall('SET', fenceKey, raiseTo)
+  if lower and tonumber(raiseTo) <= now + tonumber(maxLead) + 1 then
+    redis.pcall('SET', fenceKey, raiseTo, counterExpiry(ownValue, tonumber(raiseTo), now))
   end
 end
 

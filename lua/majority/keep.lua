@@ -15,8 +15,8 @@ local counter, floor = tonumber(redis.call('GET', KEYS[2]) or 0), tonumber(redis
 if value then return {0, string.sub(value, 1, 256)} end
 if not counter or not floor then return {0} end
 local t = redis.call('TIME')
-local p = tonumber(ARGV[3])
-if counter == p + 1 or p > t[1] * 1000000 + t[2] + tonumber(ARGV[4]) then return {0} end
-if counter < p then redis.call('SET', KEYS[2], ARGV[3]) end
+local p, now = tonumber(ARGV[3]), t[1] * 1000000 + t[2]
+if counter == p + 1 or p > now + tonumber(ARGV[4]) then return {0} end
+if counter < p then redis.call('SET', KEYS[2], ARGV[3], counterExpiry(ARGV[1], p, now)) end
 redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
 return {1}

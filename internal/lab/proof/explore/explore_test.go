@@ -82,6 +82,8 @@ func TestMajority(t *testing.T) {
 		"tokens with renewals":                   {clients: 2, tries: 1, lease: 2, fenced: true, rounds: 1, skews: us(0, 10)},
 		"tokens, a loss, and a clock behind":     {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, skews: us(0, -late)},
 		"tokens, a loss, and a clock ahead":      {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, skews: us(0, late)},
+		"an expiry, and a clock behind":          {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 1, expires: true, skews: us(0, -late)},
+		"an expiry of a token that is ahead":     {clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, expires: true, inTurn: true, skews: us(4e6, -7e6)},
 	}
 	if *all {
 		maps.Copy(cases, map[string]*majority{
@@ -101,7 +103,7 @@ func TestMajority(t *testing.T) {
 	}
 	exploreAll(t, cases, func(x *majority) tally { return x.tally },
 		"a majority grants", "a majority renews", "a majority has lost it", "an instance is healed", "an instance is vetted",
-		"a token is low", "a token is ahead", "an instance grants what nobody waits for", "a grant is repaired",
+		"a token is low", "a token is ahead", "an instance grants what nobody waits for", "a grant is repaired", "a counter expires",
 	)
 }
 
@@ -118,6 +120,10 @@ func TestMajorityVariations(t *testing.T) {
 			majority{clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, unvetted: true}},
 		"an instance that came back only waits": {promises[lowToken],
 			majority{clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, losses: 1, skews: us(0, -late), floorless: true}},
+		"counters expire, and old tokens are accepted": {promises[lowToken],
+			majority{clients: 2, tries: 1, lease: 1, fenced: true, ticks: 1, expires: true, skews: us(0, -late), takesOld: true}},
+		"a counter that is ahead expires as soon as any": {promises[lowToken],
+			majority{clients: 2, tries: 1, lease: 1, fenced: true, ticks: 2, expires: true, inTurn: true, skews: us(4e6, -7e6), fixedWeek: true}},
 		"each instance increments, the greatest counts": {promises[lowToken],
 			majority{clients: 2, tries: 2, lease: 1, increments: true}},
 		"healing lowers the counter": {promises[lowToken],

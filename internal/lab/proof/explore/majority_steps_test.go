@@ -86,7 +86,11 @@ func (x *majority) world(s state, done func(to state, what string, a, b int)) {
 				n.up++
 			}
 			if x.ticks > 0 {
+				counter := x.fact(n.at).counter
 				n.at = x.m.Later(n.at, x.clock(&to))
+				if x.fact(n.at).counter < counter {
+					x.tally["a counter expires"]++
+				}
 			} else {
 				n.at = x.m.Sooner(n.at, epoch, tick)
 			}

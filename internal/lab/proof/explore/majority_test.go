@@ -45,6 +45,8 @@ type majority struct {
 	skews          [3]time.Duration // of the clients' clocks
 	exact          bool             // answers that come after the end of a try matter: for what is left behind
 
+	expires bool // the first client has fencing.ClockFloor, and a week is a little less than a tick
+
 	inTurn bool     // a try begins when all before it are over, but for what is late
 	first  []string // what happens first, by the beginnings of the texts
 
@@ -57,6 +59,8 @@ type majority struct {
 	increments bool // each instance increments its counter, and the greatest counts
 	floorless  bool // an instance that came back only waits, and takes any token then
 	fromAnswer bool // validity is counted from the answers
+	takesOld   bool // counters expire, and a token of any age is accepted
+	fixedWeek  bool // a counter expires a week after it was written, however far ahead it is
 
 	m     *server.Machine
 	calls map[request]server.Call
@@ -193,6 +197,9 @@ func (x *majority) value(t uint8, token int32) string {
 	if n > 0 && !x.sameValue {
 		value += "." + strconv.Itoa(n+1)
 	}
+	if x.expires && client == 0 {
+		value += ":0"
+	}
 	if x.fenced {
 		value += ":" + micros(token)
 	}
@@ -229,9 +236,23 @@ func (x *majority) call(r request) server.Call {
 	case r.kind == raiseFloor:
 		text, keys, args = lua.Floor, all[2:], []string{micros(r.token)}
 	}
+	if x.expires && r.kind != renew && r.kind != raiseFloor {
+		text = x.withShortWeek(text)
+	}
 	c := x.m.Call(text, keys, args)
 	x.calls[r] = c
 	return c
+}
+
+// withShortWeek changes a script that writes the counter, so that this expires within a trial.
+func (x *majority) withShortWeek(text string) string {
+	if x.takesOld {
+		text = replace(text, "return isTooOld and", "return false and")
+	}
+	if x.fixedWeek {
+		text = replace(text, "math.max(number - micros, 0)", "0")
+	}
+	return replace(text, "604800000, 518400000", "9000, 8000")
 }
 
 // replace changes a script, which must have what is to be replaced.
@@ -327,7 +348,7 @@ func (x *majority) rest(s *state, i, t int) place {
 	}
 	q, f := p.unpack(), x.fact(s.nodes[i].at)
 	holds := f.client == t/x.tries && (x.tries == 1 || f.holder == x.value(uint8(t), token))
-	known := x.fenced && !x.lowers && int(s.lost) == x.losses // counters do not go back any more
+	known := x.fenced && !x.lowers && !x.expires && int(s.lost) == x.losses // counters do not go back any more
 	if known && !q.Busy && f.counter >= token && p&healing == 0 {
 		p &^= flying // it would be refused
 	}

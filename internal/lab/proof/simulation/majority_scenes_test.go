@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
@@ -15,7 +16,7 @@ import (
 var majorityTasks = [][]fleet.Task{
 	{fleet.Lock("k", judge.Whole, 500*ms)},
 	{fleet.Lock("k", judge.Whole, 300*ms, holdfast.WithFencing())},
-	{fleet.Lock("k", judge.Whole, 2*sec, holdfast.WithFencing()), fleet.Lock("k", judge.Whole, 300*ms, holdfast.WithoutQueue())},
+	{fleet.Lock("k", judge.Whole, 2*sec, holdfast.WithFencing(fencing.ClockFloor)), fleet.Lock("k", judge.Whole, 300*ms, holdfast.WithoutQueue())},
 	{fleet.Lock("k", judge.Whole, 500*ms), fleet.Lock("k", judge.Half, sec, holdfast.WithLimit(2))},
 	{fleet.Lock("k", judge.Whole, 20*sec), fleet.Lead, fleet.Tick},
 }
