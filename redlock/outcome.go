@@ -29,6 +29,10 @@ type roundOutcome struct {
 	// contended says that rivals explain the failure. If a quorum has replied, the error then says that the lock is held,
 	// even if too few have refused to prove that.
 	contended bool
+
+	// cutShort says that the wait for a busy key has ended before a quorum could reply. That is no sign of an outage, so the error
+	// repeats the latest refusal that the line has got.
+	cutShort bool
 }
 
 // roundView is a copy of what is known when a round finishes. The fields are those of [round] and of its [waiter].
@@ -39,6 +43,9 @@ type roundView struct {
 
 	quick, probes            bool
 	asksItself, seesProgress bool
+
+	// waitIsOver says that the end of the wait has come while the round was in flight.
+	waitIsOver bool
 
 	// drewTicket says that the waiter had no ticket, and that an instance has drawn one.
 	drewTicket    bool
@@ -54,6 +61,7 @@ func (v roundView) outcome() roundOutcome {
 		o.retryNow, o.contended = v.mustSpreadTicket() || v.nextRoundMayWin(), v.isContended()
 	case noQuorum:
 		o.retryNow, o.contended = v.nextRoundMayWin(), v.isContended()
+		o.cutShort = v.isCutShort()
 	}
 	return o
 }
@@ -97,6 +105,11 @@ func (v roundView) nextRoundMayWin() bool {
 
 func (v roundView) isContended() bool { return v.seesProgress || (v.quick && v.votes.inconclusive) }
 
+func (v roundView) isCutShort() bool {
+	outage := v.probes || v.votes.tooManyFailed()
+	return v.waitIsOver && v.seesProgress && !outage
+}
+
 // tally counts the replies in the closed ballot of a round. Votes that came by a notice are only in [standings].
 type tally struct {
 	quorum.Count
@@ -122,13 +135,16 @@ func (t tally) replies() int { return t.Yes + t.No + t.passing }
 // spare returns how many instances a quorum can do without.
 func (t tally) spare() int { return t.Of - quorum.Needed(t.Of) }
 
+// tooManyFailed reports whether the instances that work, or have yet to reply, are no quorum.
+func (t tally) tooManyFailed() bool { return t.Faults-t.passing > t.spare() }
+
 // deniesQueue reports whether so many instances deny the use of the queue that no round can ever win.
 func (t tally) deniesQueue() bool { return t.denied > t.spare() }
 
 // needsInstancesWithoutQueue reports whether so many instances have failed that a quorum needs one that denies the use of the
 // queue. Only an ordinary attempt can get its vote.
 func (t tally) needsInstancesWithoutQueue() bool {
-	return t.denied > 0 && t.Faults-t.passing > t.spare()
+	return t.denied > 0 && t.tooManyFailed()
 }
 
 // standing is what a round has got from one instance, by its reply or by a notice.

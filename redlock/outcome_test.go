@@ -44,6 +44,7 @@ func withReplies(v roundView, replies string) roundView {
 
 func TestRoundOutcome(t *testing.T) {
 	waits, retries := roundOutcome{result: mustWait}, roundOutcome{result: mustWait, retryNow: true}
+	endsBusy := roundView{waitIsOver: true, seesProgress: true}
 	contends := roundOutcome{result: mustWait, contended: true}
 	for name, c := range map[string]struct {
 		replies string
@@ -59,6 +60,10 @@ func TestRoundOutcome(t *testing.T) {
 		"most queues are full":  {"full full x", roundView{}, roundOutcome{result: queueFull}},
 		"only a full one is up": {"full down down", roundView{}, roundOutcome{result: noQuorum}},
 
+		"the wait for a busy key ends": {"x distant distant", endsBusy, roundOutcome{result: noQuorum, contended: true, cutShort: true}},
+		"it ends in an outage":         {"x down down", endsBusy, roundOutcome{result: noQuorum, contended: true}},
+		"it ends in silence":           {"x distant distant", roundView{waitIsOver: true}, roundOutcome{result: noQuorum}},
+
 		"joined":                       {"x x x", roundView{drewTicket: true}, waits},
 		"joined with two tickets":      {"x x x", roundView{drewTicket: true, ticketsDiffer: true}, retries},
 		"joined, but for a full queue": {"x x full", roundView{drewTicket: true}, retries},
@@ -67,7 +72,7 @@ func TestRoundOutcome(t *testing.T) {
 		"split, with one down":          {"vote x down", roundView{quick: true}, waits},
 		"the same on a busy key":        {"vote x down", roundView{seesProgress: true}, contends},
 		"split among the near ones":     {"vote x distant", roundView{quick: true}, contends},
-		"the token is too low":          {"low vote x", roundView{quick: true}, roundOutcome{mustWait, true, true}},
+		"the token is too low":          {"low vote x", roundView{quick: true}, roundOutcome{result: mustWait, retryNow: true, contended: true}},
 		"the token stays too low":       {"low vote x", roundView{}, waits},
 		"left free beside a holder":     {"free x x", roundView{}, waits},
 		"the holder may be out of view": {"free x down", roundView{}, waits},

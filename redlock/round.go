@@ -244,7 +244,7 @@ func (r *round) isDecided(b *ballot) bool {
 func (r *round) view(votes tally) roundView {
 	return roundView{
 		votes: votes, instances: r.instances, full: r.full, quick: r.quick, probes: r.probes,
-		asksItself: r.w.asksItself(), seesProgress: r.w.seesProgress(),
+		asksItself: r.w.asksItself(), seesProgress: r.w.seesProgress(), waitIsOver: r.w.End != 0 && clock.Now() >= r.w.End,
 		drewTicket: r.ticket == 0 && r.drawn > 0, ticketsDiffer: r.ticketsDiffer,
 	}
 }

@@ -67,8 +67,8 @@ package redlock
 // If that round is a last call, only its replies can win it, because no entry remains. If they bring a minority again,
 // another last call gives it back at the new giveBackAt. When the wait ends, Leave releases the votes that the waiter still
 // has, and the instances pass them on. The caller is told that the lock is held, and not of an outage, provided that
-// a quorum has replied and the lock was changing hands. On a key that does not change hands there is no last call: the
-// rounds are ordinary ones, and Leave also removes the entries.
+// the lock was changing hands and a quorum was replying. That also holds if the end of the wait cuts a round short.
+// On a key that does not change hands there is no last call: the rounds are ordinary ones, and Leave also removes the entries.
 //
 // # Changing it
 //
@@ -412,6 +412,9 @@ func (w *waiter) finishRound(r *round, votes tally, canceled bool) (holdfast.Gra
 	failure := r.ballot.failure("acquire")
 	if o.contended {
 		r.ballot.blameContention(failure, w.line.lastSeen.Held)
+	}
+	if seen := w.line.lastSeen; o.cutShort && seen.Failure == nil && seen.Held != nil {
+		return holdfast.Grant{}, cmp.Or[error](seen.Detail, seen.Held)
 	}
 	return holdfast.Grant{}, failure
 }
