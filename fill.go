@@ -65,7 +65,7 @@ type fillEngine struct {
 }
 
 func (e fillEngine) Acquire(ctx context.Context, r fill.Request) (fill.Lock, error) {
-	cfg, how := *e.cfg, approach{wait: r.Mode != fill.Try, scoped: true, end: r.End}
+	cfg, how := *e.cfg, approach{wait: r.Mode != fill.Try, waitsNext: r.Wait != 0, scoped: true, end: r.End}
 	if r.Mode == fill.WaitAsReader {
 		cfg, how.retries = e.readerConfig(), retryNothing
 	}

@@ -60,9 +60,8 @@ type lines struct {
 	// contended has the keys for which new calls join the queue without a first attempt.
 	contended expiringSet
 
-	// joined has the owners that have lately called Join, and pausesRequested the keys for which this Locker has lately asked
-	// for pauses; see outsiders.go.
-	joined, pausesRequested expiringSet
+	// pausesRequested has the keys for which this Locker has lately asked for pauses; see outsiders.go.
+	pausesRequested expiringSet
 }
 
 // line is the waiters of this process for one key. Only the first polls, which keeps the entries of all alive.
@@ -154,6 +153,11 @@ func (q *lines) expectsPollers() bool {
 	return metForeignValue || !q.hearsVotes()
 }
 
+// AcquireOnce implements [contract.Queue].
+func (q *lines) AcquireOnce(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+	return q.s.acquire(ctx, r, neverJoins)
+}
+
 // AcquireBeforeJoin implements [contract.Queue].
 func (q *lines) AcquireBeforeJoin(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 	return q.s.acquire(ctx, r, aboutToJoin)
@@ -195,7 +199,6 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	w := &waiter{Waiter: terms, q: q, since: clock.Now(), wake: make(chan struct{}, 1)}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.joined.add(w.Owner, joinDelay+joinTrips*q.s.maxTimeout)
 
 	// The instances check the limit too, but they may admit two waiters that come at once.
 	if q.isFull(w.Key, w.MaxWaiters) {

@@ -463,17 +463,27 @@ func TestPauseBesideAnotherLibrary(t *testing.T) {
 }
 
 func TestNoPauseIfAllCallersWait(t *testing.T) {
-	for name, option := range map[string]holdfast.Option{
-		"ordinary waits": holdfast.WithWait(time.Second),
-		"brief waits":    holdfast.WithWait(10 * time.Millisecond),
-		"WithoutQueue":   holdfast.WithoutQueue(),
-		"a full queue":   holdfast.WithMaxWaiters(1),
+	type waitingCall func(context.Context, *holdfast.Locker) error
+	do := func(option holdfast.Option) waitingCall {
+		return func(ctx context.Context, l *holdfast.Locker) error { return l.Do(ctx, "k", succeed, option) }
+	}
+	for name, wait := range map[string]waitingCall{
+		"ordinary waits":       do(holdfast.WithWait(time.Second)),
+		"brief waits":          do(holdfast.WithWait(10 * time.Millisecond)),
+		"waits of one attempt": do(holdfast.WithWait(time.Millisecond)),
+		"WithoutQueue":         do(holdfast.WithoutQueue()),
+		"a full queue":         do(holdfast.WithMaxWaiters(1)),
+		"Fill": func(ctx context.Context, l *holdfast.Locker) error {
+			miss := func(context.Context) (int, bool, error) { return 0, false, nil }
+			_, err := holdfast.Fill(ctx, l, "k", miss, func(context.Context) (int, error) { return 1, nil })
+			return err
+		},
 	} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			x.proxies.slow(2 * time.Millisecond)
 			l := x.warm(x.locker())
 			defer keepBusy(t, x)()
-			call := func() error { return l.Do(t.Context(), "k", succeed, option) }
+			call := func() error { return wait(t.Context(), l) }
 			for range 4 {
 				first, second := inBackground(call), inBackground(call)
 				require.False(t, x.pausesWithin(time.Second))

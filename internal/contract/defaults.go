@@ -32,6 +32,10 @@ func (q noQueue) AcquireBeforeJoin(ctx context.Context, r store.Request) (store.
 	return q.store.Acquire(ctx, r)
 }
 
+func (q noQueue) AcquireOnce(ctx context.Context, r store.Request) (store.Grant, error) {
+	return q.store.Acquire(ctx, r)
+}
+
 func (q noQueue) ReleaseBrief(ctx context.Context, l store.Lease) error {
 	return q.store.Release(ctx, l)
 }

@@ -21,6 +21,11 @@ func (s *Store) Acquire(ctx context.Context, r store.Request) (store.Grant, erro
 	return s.acquire(ctx, r, askHolder)
 }
 
+// AcquireOnce implements [contract.Queue].
+func (s *Store) AcquireOnce(ctx context.Context, r store.Request) (store.Grant, error) {
+	return s.Acquire(ctx, r)
+}
+
 // AcquireBeforeJoin is Acquire for a caller that joins the queue if it is refused. The refusal need not name the holder.
 func (s *Store) AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error) {
 	return s.acquire(ctx, r, leaveHolderToQueue)
