@@ -72,18 +72,25 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	if !ok || k.config.deadlockAfterOf() == Unlimited || len(held) == 0 {
 		return nil
 	}
-	owner := k.owner
+	owner, end := k.owner, a.givesUpAt()
+	endsByDeadline := end != a.end
 	warn := func(msg string, err error) { k.config.warn(k.Key(), owner, msg, err) }
 	w := deadlock.Wait{
 		Lock:     deadlock.Lock{Key: k.key, Name: k.Key(), Owner: owner, Since: a.start},
-		End:      a.givesUpAt(),
+		End:      end,
 		ForPlace: k.config.kind.Limit > 0,
 		Every:    k.config.deadlockAfterOf(),
 		Failed:   func(err error) { warn("cannot look for deadlocks", err) },
 		GiveUp: func(cycle []deadlock.Record) {
 			found := newDeadlockError(k.Key(), cycle)
 			warn(flowYields, found)
-			interrupt(l.alsoNotAcquired(found))
+
+			// The error also matches all that the timeout, which it replaces, would have matched.
+			err := l.alsoNotAcquired(found)
+			if endsByDeadline {
+				err = fault.Chain(err.Error(), err, context.DeadlineExceeded)
+			}
+			interrupt(err)
 		},
 		Resolve: func(cycle []deadlock.Record) bool {
 			found := newDeadlockError(k.Key(), cycle)

@@ -184,7 +184,11 @@ func TestSuspectedCycleEndsBeforeAWaitTimesOut(t *testing.T) {
 					go func() { results <- nested{i, acquire(ctx, lockers[i], locks[1-i].Key(), WithWait(wait))} }() // ends with the wait
 				}
 				first := <-results
-				first.fails(t, ErrDeadlock, ErrNotAcquired)
+				if c.deadline {
+					first.fails(t, ErrDeadlock, ErrNotAcquired, context.DeadlineExceeded)
+				} else {
+					first.fails(t, ErrDeadlock, ErrNotAcquired)
+				}
 				require.InDelta(t, c.yieldsAfter, first.took, float64(slack))
 				time.Sleep(100 * time.Millisecond) // The flow rolls its work back.
 				releaseHeld(t, locks[first.flow])
