@@ -18,10 +18,9 @@ import (
 //
 // When ctx is canceled Fill returns at once, but compute keeps running for the other callers. So load and compute
 // must not use anything that ends with the call, such as its transaction, or a string from Fiber or fasthttp that has
-// not been copied. compute's context has the values of ctx. It is
-// canceled when the lock is lost or the Locker is closed, and 5 seconds after ctx; twice as long each time that
-// was too short. With [WithoutCancel], or if ctx is derived from another lock's context, compute runs as the
-// function of [Locker.Do] does.
+// not been copied. compute's context has the values of ctx. It is canceled when the lock is lost or the Locker is closed,
+// and 5 seconds after ctx; twice as long each time that was too short. With [WithoutCancel], or if ctx is derived from
+// another lock's context, compute runs as the function of [Locker.Do] does.
 //
 // key must not be the cache's own key, unless the Locker has a prefix. The options and errors are those of
 // [Locker.Do]; [WithWait] limits all waiting of the call. The lock is exclusive: WithLimit, Shared and ticks are refused.
