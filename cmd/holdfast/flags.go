@@ -158,7 +158,7 @@ func holderFlags() []flagSpec {
 		set: func(i *invocation, text string) (err error) { i.ttl, err = input.ParseDuration(text); return err },
 	}, {
 		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost",
-		details: "Default: 5s, or a third of the TTL if that is shorter.",
+		details: "Default: 5s, or a third of the TTL if that is shorter. The programs of an interrupted script also get this time before SIGTERM.",
 		set:     func(i *invocation, text string) (err error) { i.grace, err = input.ParseNonNegative(text); return err },
 	}, {
 		name: "holder", value: "NAME", summary: "the name that others see as the holder",

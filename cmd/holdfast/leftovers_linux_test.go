@@ -70,6 +70,7 @@ func TestWhenTheLockIsFree(t *testing.T) {
 		{"SIGHUP", signal("holdfast", syscall.SIGHUP), 129, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
 		{"SIGHUP to the script", signal("script", syscall.SIGHUP), 129, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
 		{"trapped SIGHUP", signal("script", syscall.SIGALRM), 4, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
+		{"trapped SIGHUP that kills", signal("script", syscall.SIGPROF), 143, [...]freed{whenStopped, whenAsked, whenAsked, atOnce}},
 		{"crash after a reload", signal("script", syscall.SIGVTALRM), 137, [...]freed{whenStopped, whenFinished, whenStopped, atOnce}},
 		{"loss", lose, exitLost, [...]freed{whenStopped, whenStopped, whenStopped, whenStopped}},
 	} {
@@ -142,6 +143,7 @@ type scriptRun struct {
 func startScript(t *testing.T, server *redistest.Server, leftover string) *scriptRun {
 	const script = `ulimit -c 0; trap "exit 0" USR1; trap "exit 3" USR2; echo $PPID >holdfast; echo $$ >script
 		trap 'trap "exit 4" HUP; kill -HUP $PPID' ALRM
+		trap 'trap "kill $$" HUP; kill -HUP $PPID' PROF
 		trap 'trap "kill -KILL $$" HUP; kill -HUP $PPID' VTALRM
 		sh -c "$0" & while :; do sleep 0.02; done`
 	return startShell(t, server, "100ms", script, leftover)

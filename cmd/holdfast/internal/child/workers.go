@@ -20,10 +20,8 @@ const (
 // The programs get SIGTERM only after the grace. They may be handling a signal from the terminal or from a trap of
 // their script, and a second one would abort their cleanup.
 func (s *Supervisor) awaitWorkers(ended Status) {
-	// A program that survives a hang-up is meant to, as under nohup. The terminal's signal may end the command before we receive it.
-	// If another signal has ended the command, an earlier SIGHUP has only asked for a reload.
-	exitedAfterHangUp := ended.Signal == nil && s.received == syscall.SIGHUP
-	hungUp := ended.Signal == syscall.SIGHUP || exitedAfterHangUp
+	// A program that survives a hang-up is meant to, as under nohup.
+	hungUp := s.endedByHangUp(ended)
 	graceEnd, announce := time.Now().Add(s.Grace), time.After(announceAfter)
 	for pause := pollInterval; ; pause = min(2*pause, maxPollInterval) {
 		graceIsOver := !time.Now().Before(graceEnd)
@@ -57,6 +55,18 @@ func (s *Supervisor) awaitWorkers(ended Status) {
 		case <-time.After(pause):
 		}
 	}
+}
+
+// endedByHangUp reports whether the command has ended because of a SIGHUP.
+func (s *Supervisor) endedByHangUp(ended Status) bool {
+	switch ended.Signal {
+	case syscall.SIGHUP: // The terminal's signal may end the command before we receive it.
+		return true
+	case nil, syscall.SIGTERM, syscall.SIGPIPE: // A trap may exit, kill its script, or write to the closed connection.
+		return s.received == syscall.SIGHUP
+	}
+	// The command has crashed, so an earlier SIGHUP has only asked for a reload.
+	return false
 }
 
 // remainingWorkers returns the workers that have not ended, also those that this user has no permission to signal.
