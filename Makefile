@@ -21,7 +21,7 @@ help:
 	@echo "make simulate             SEEDS=$(SEEDS) random histories of failovers, from seed FROM=$(FROM); TRACE=1 or 2 prints them"
 	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules; actionlint"
 	@echo "make fmt                  format all Go files"
-	@echo "make bench                the benchmark beside other libraries, 40 minutes; bench-quick: one short round"
+	@echo "make bench                the benchmark beside other libraries, 45 minutes; bench-quick: one short round"
 	@echo "make dist                 the command for the usual systems, in dist/"
 	@echo "make check-install        install the modules and the command as users do"
 	@echo "make pin                  let the nested modules require the root module as it is at HEAD"

@@ -45,7 +45,7 @@ func startFleet(n int) (*fleet, error) {
 }
 
 func (f *fleet) locker(opts ...holdfast.Option) *holdfast.Locker {
-	// miniredis compiles a script each time that it runs it.
+	// The servers share the processor with their clients. On a busy machine a slow reply must not count as an outage.
 	locker, err := redlock.New(f.clients, append(opts, redlock.WithNodeTimeout(5*time.Second))...)
 	if err != nil {
 		panic(err) // the options are constants

@@ -111,6 +111,8 @@ func TestManualSetupSurvivesACrash(t *testing.T) {
 	other, err := rival.Acquire(ctx, "other", holdfast.WithWait(2*time.Minute))
 	require.NoError(t, err)
 	require.NoError(t, other.Release())
+	_, err = rival.TryAcquire(ctx, "replicated", holdfast.WithReplicas(2, 100*time.Millisecond))
+	require.ErrorIs(t, err, holdfast.ErrUnavailable, "a lock that needs all replicas needs the dead server")
 
 	sentinelsWereDelayed := logged("+tilt") > 0 || logged("+new-epoch 2") > 0
 	if held.Err() != nil && sentinelsWereDelayed {
@@ -120,7 +122,4 @@ func TestManualSetupSurvivesACrash(t *testing.T) {
 	_, err = rival.TryAcquire(ctx, "held")
 	require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 	require.NoError(t, held.Release())
-
-	_, err = rival.TryAcquire(ctx, "replicated", holdfast.WithReplicas(2, 100*time.Millisecond))
-	require.ErrorIs(t, err, holdfast.ErrUnavailable, "a lock that needs all replicas needs the dead server")
 }
