@@ -74,31 +74,30 @@ func TestCounterExpiresOnlyWithClockFloor(t *testing.T) {
 
 // The servers' clocks move on by more than a week. The next process proposes a token below the last one.
 func TestTokensGrowAfterTheCounterHasExpired(t *testing.T) {
-	for kind, option := range tokenOptions {
-		for _, way := range []string{"an attempt", "a round", "a hand-over"} {
-			virtualCase(t, way+", "+kind, 3, func(t *testing.T, x *fleet) {
-				first := x.hold(x.locker(tokenOptions["expiring"]), "k")
-				require.NoError(t, first.Release())
-				x.clean(patience)
-				for _, s := range x.servers {
-					s.(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: week + time.Minute})
-				}
-				require.EqualValues(t, -2, x.ttls("{k}:fence")[0])
+	option := tokenOptions["expiring"]
+	for _, way := range []string{"an attempt", "a round", "a hand-over"} {
+		virtualCase(t, way, 3, func(t *testing.T, x *fleet) {
+			first := x.hold(x.locker(option), "k")
+			require.NoError(t, first.Release())
+			x.clean(patience)
+			for _, s := range x.servers {
+				s.(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: week + time.Minute})
+			}
+			require.EqualValues(t, -2, x.ttls("{k}:fence")[0])
 
-				behind, wait := x.locker(option), 2*time.Second
-				storeOf(behind).tokenOffset.Store(-time.Hour.Microseconds())
-				switch way {
-				case "an attempt":
-					wait = 0
-				case "a round":
-					x.servers.do(t, "set", "k", "crashed/a", "px", 500)
-				case "a hand-over":
-					k := x.hold(x.locker(), "k")
-					time.AfterFunc(time.Second, func() { _ = k.Release() })
-				}
-				require.Greater(t, acquire(t, behind, "k", holdfast.WithWait(wait)).Token(), first.Token())
-			})
-		}
+			behind, wait := x.locker(option), 2*time.Second
+			storeOf(behind).tokenOffset.Store(-time.Hour.Microseconds())
+			switch way {
+			case "an attempt":
+				wait = 0
+			case "a round":
+				x.servers.do(t, "set", "k", "crashed/a", "px", 500)
+			case "a hand-over":
+				k := x.hold(x.locker(), "k")
+				time.AfterFunc(time.Second, func() { _ = k.Release() })
+			}
+			require.Greater(t, acquire(t, behind, "k", holdfast.WithWait(wait)).Token(), first.Token())
+		})
 	}
 }
 
@@ -108,8 +107,17 @@ func TestWaitersAreServedBesideAClockWeeksAhead(t *testing.T) {
 		x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: 4 * week})
 		a, b := x.locker(WithDurableInstances()), x.locker(WithDurableInstances())
 		k := x.hold(a, "k")
-		served := queueUp(t, []*holdfast.Locker{a, b, a, b}, holdfast.WithFencing())
+		served := queueUp(t, []*holdfast.Locker{a, b, a, b}, tokenOptions["expiring"])
 		require.NoError(t, k.Release())
 		require.Equal(t, []int{0, 1, 2, 3}, served())
+	})
+}
+
+func TestNoTokenIsTooOldWithoutClockFloor(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.servers[0].(*memredis.Server).SetClock(memredis.Clock{Rate: 1, Offset: 4 * week})
+		x.servers[1:2].do(t, "set", "k", "crashed/a")
+		k := acquire(t, x.locker(WithDurableInstances(), holdfast.WithFencing()), "k", holdfast.WithWait(0))
+		require.NoError(t, k.Release())
 	})
 }

@@ -122,7 +122,7 @@ local function give(entry, alive)
   redis.call('SET', lockKey, entry.value, 'PX', digits(lease))
   if not alive then return NO_VOTE, 0 end
   if entry.token == 0 then return VOTE, 0 end
-  if entry.token ~= REFUSED_TOKEN then counter = counterFor(entry.token, counter, micros) end
+  if entry.token ~= REFUSED_TOKEN then counter = counterFor(entry.value, entry.token, counter, micros) end
   if entry.token <= counter then return NO_VOTE, counter end
   redis.call('SET', fenceKey, digits(entry.token), counterExpiry(entry.value, entry.token, micros))
   return VOTE, 0

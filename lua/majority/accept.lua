@@ -16,7 +16,7 @@ if value and others(KEYS[1], value) then return {0, string.sub(value, 1, 256), r
 local t = redis.call('TIME')
 local now = t[1] * 1000000 + t[2]
 local token = tonumber(ARGV[3])
-counter = counterFor(token, counter, now)
+counter = counterFor(ARGV[1], token, counter, now)
 if counter >= token then return {-1, string.format('%.0f', counter)} end
 if token > now + tonumber(ARGV[4]) then return {-2, string.format('%.0f', now)} end
 redis.call('SET', KEYS[2], ARGV[3], counterExpiry(ARGV[1], token, now))

@@ -45,7 +45,7 @@ type majority struct {
 	skews          [3]time.Duration // of the clients' clocks
 	exact          bool             // answers that come after the end of a try matter: for what is left behind
 
-	expires bool // the first client has fencing.ClockFloor, and a week is a little less than a tick
+	expires bool // the clients have fencing.ClockFloor, and a week is a little less than a tick
 
 	inTurn bool     // a try begins when all before it are over, but for what is late
 	first  []string // what happens first, by the beginnings of the texts
@@ -197,7 +197,7 @@ func (x *majority) value(t uint8, token int32) string {
 	if n > 0 && !x.sameValue {
 		value += "." + strconv.Itoa(n+1)
 	}
-	if x.expires && client == 0 {
+	if x.expires {
 		value += ":0"
 	}
 	if x.fenced {
