@@ -100,8 +100,9 @@ func (v lastCallView) lastCallAt() clock.Instant {
 
 	// If these waiters left one by one, the first entry would change several times in a round trip, and instances at different
 	// distances would hardly ever vote for the same waiter. So they round the time down to a common grid, and leave in batches.
-	// The step is a power of two, so that the grids of different waits and round trips coincide.
-	step := time.Duration(1) << bits.Len64(uint64(min(8*v.trip, wait/3)))
+	// The step is a power of two, so that the grids of different waits and round trips coincide. With a coarser grid, a
+	// caller that waits a little longer than the others would often leave before them, and lose its turn.
+	step := time.Duration(1) << bits.Len64(uint64(min(4*v.trip, wait/3)))
 
 	// A ticket is roughly the time of its round in microseconds, by the clocks of the instances. So processes agree on the grid
 	// even if their own clocks differ.

@@ -46,8 +46,8 @@ func TestNextRound(t *testing.T) {
 }
 
 func TestLastCallTime(t *testing.T) {
-	// With a round trip of 30 ms the grid has a step of 268 ms, or 67 ms for a wait of 200 ms.
-	const ms, step = time.Millisecond, time.Duration(1 << 28)
+	// With a round trip of 30 ms the grid has a step of 134 ms, or 67 ms for a wait of 200 ms.
+	const ms, step = time.Millisecond, time.Duration(1 << 27)
 	for name, c := range map[string]struct {
 		since, wait, want time.Duration
 		ahead             int64
@@ -58,11 +58,11 @@ func TestLastCallTime(t *testing.T) {
 		"all ahead may be served in time":  {wait: 500 * ms, ahead: 16, want: 408 * ms},
 		"no batches for places":            {wait: 500 * ms, ahead: 50, asksItself: true, want: 408 * ms},
 		"no batches without notices":       {wait: 500 * ms, ahead: 50, polls: true, want: 408 * ms},
-		"overloaded":                       {wait: 500 * ms, ahead: 17, want: step},
-		"a later one of the same batch":    {since: 100 * ms, wait: 500 * ms, ahead: 50, want: step},
-		"one of the next batch":            {since: 200 * ms, wait: 500 * ms, ahead: 50, want: 2 * step},
-		"a short wait has a finer grid":    {since: 60 * ms, wait: 200 * ms, ahead: 50, want: 3 * step / 4},
-		"a long one has no coarser grid":   {wait: 2000 * ms, ahead: 500, want: 7 * step},
+		"overloaded":                       {wait: 500 * ms, ahead: 17, want: 3 * step},
+		"a later one of the same batch":    {since: 100 * ms, wait: 500 * ms, ahead: 50, want: 3 * step},
+		"one of the next batch":            {since: 200 * ms, wait: 500 * ms, ahead: 50, want: 4 * step},
+		"a short wait has a finer grid":    {since: 60 * ms, wait: 200 * ms, ahead: 50, want: 3 * step / 2},
+		"a long one has no coarser grid":   {wait: 2000 * ms, ahead: 500, want: 14 * step},
 	} {
 		// The clock of the process makes no difference.
 		for _, origin := range []clock.Instant{0, 123456789} {
