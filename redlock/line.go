@@ -54,7 +54,7 @@ type lines struct {
 	byKey   map[string]*line
 	byOwner map[string]*waiter
 
-	// stop cancels the subscription to channel, which exists while anybody waits.
+	// stop cancels the subscription to channel, which exists while anybody waits. It is nil before the first wait.
 	stop func()
 
 	// contended has the keys for which new calls join the queue without a first attempt.
@@ -205,7 +205,7 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 		return nil
 	}
 	if len(q.byOwner) == 0 {
-		q.stop = q.s.subscribe(q.channel, q.receive)
+		q.subscribe()
 	}
 	if q.byKey[w.Key] == nil {
 		q.byKey[w.Key] = q.newLine(w.Key)
@@ -214,6 +214,19 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 	w.line = q.byKey[w.Key]
 	w.line.waiters = append(w.line.waiters, w)
 	return w
+}
+
+// subscribe begins the subscription to the notices; q.mu is held.
+//
+// A subscription lingers for a moment after it was canceled, and the instances count the process as alive until then. So
+// they may still vote for a stray entry, and the receiver stays in place to give that vote back.
+func (q *lines) subscribe() {
+	if q.stop == nil {
+		for i, n := range q.s.nodes {
+			n.onMessage(q.channel, func(text string) { q.receive(i, text) })
+		}
+	}
+	q.stop = q.s.subscribe(q.channel, func(int, string) {})
 }
 
 // isFull reports whether the waiters of this process alone fill the queue of key; q.mu is held.

@@ -240,16 +240,21 @@ func TestStrayEntryIsDroppedByShortWaits(t *testing.T) {
 	}
 }
 
+// leaveStrayEntry queues an entry of l for "k", as a round does that arrives after its waiter has left.
+func (x *fleet) leaveStrayEntry(l *holdfast.Locker) {
+	for i, s := range x.servers {
+		s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
+			[]string{"stray/a.001", "30000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", fmt.Sprint(i), "0"})
+	}
+}
+
 // Short waits behind a holder keep a forgotten entry of their process alive. The release comes between two of them, when
-// the process does not listen for notices.
+// the process has no waiter.
 func TestStrayEntryBehindAHolderIsDropped(t *testing.T) {
 	for name, opts := range map[string][]holdfast.Option{"plain": nil, "fenced": {holdfast.WithFencing()}, "place": {holdfast.WithLimit(2)}} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			l, k := x.warm(x.locker(holdfast.WithWait(110*time.Millisecond))), x.hold(x.direct(), "k")
-			for i, s := range x.servers {
-				s.(*memredis.Server).Eval(lua.Stand(0), []string{"k", "{k}:line", "{k}:entries", "{k}:fence"},
-					[]string{"stray/a.001", "30000", "0", "0", "0", "0", "0", storeOf(l).lines.channel, "0 ", fmt.Sprint(i), "0"})
-			}
+			x.leaveStrayEntry(l)
 			for range 3 {
 				require.ErrorIs(t, l.Do(t.Context(), "k", succeed, opts...), holdfast.ErrNotAcquired)
 			}
@@ -259,6 +264,22 @@ func TestStrayEntryBehindAHolderIsDropped(t *testing.T) {
 			require.NoError(t, l.Do(t.Context(), "k", succeed, opts...))
 		})
 	}
+}
+
+// The forgotten entry is second, so no refusal names it. It gets the lock just after the last wait of its process has ended.
+func TestStrayEntryBehindAnotherWaiterIsDropped(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l, other := x.warm(x.locker(holdfast.WithWait(110*time.Millisecond))), x.warm(x.locker())
+		k := x.hold(x.direct(), "k")
+		first := inBackground(func() error { return other.Do(t.Context(), "k", succeed) })
+		time.Sleep(100 * time.Millisecond)
+		x.leaveStrayEntry(l)
+		require.ErrorIs(t, l.Do(t.Context(), "k", succeed), holdfast.ErrNotAcquired)
+		require.NoError(t, k.Release())
+		require.NoError(t, <-first)
+		time.Sleep(200 * time.Millisecond)
+		require.NoError(t, l.Do(t.Context(), "k", succeed))
+	})
 }
 
 func TestDeadWaitersFillNoQueue(t *testing.T) {

@@ -103,4 +103,8 @@ func (t *redisTransport) subscribe(channel string, receive func(text string)) (s
 	}
 }
 
+func (t *redisTransport) onMessage(channel string, receive func(text string)) {
+	t.receivers.add(channel, receive)
+}
+
 func (t *redisTransport) hears(channel string) bool { return t.listener.Subscribed(channel) }
