@@ -133,6 +133,8 @@ func (w *waiter) nextToken() int64 {
 		return quorum.Propose(now, s.tokenOffset.Load())
 	}
 	lead, refused := last.refusals.Lead(now)
+
+	// While somebody holds the lock, a higher token would not win it either.
 	if !refused || last.instances.holder() != "" {
 		return last.h.token + tokenStep
 	}

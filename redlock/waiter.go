@@ -60,14 +60,16 @@ package redlock
 //
 // # When the votes split while the time runs out
 //
-// Suppose that a waiter has the vote of one instance of three. If a second vote arrives before its next round, it has the
-// lock. Otherwise that round starts at giveBackAt or when the last call is due, whichever comes first, and the old vote no
+// Suppose that a waiter has the vote of one instance of three. If a second vote arrives before its next round, the round
+// is won, and Handed takes the lock. (If too little is left of that round's lease, the waiter makes one more round at once.)
+// Otherwise the next round starts at giveBackAt or when the last call is due, whichever comes first, and the old vote no
 // longer counts. The instance casts it again for the lowest ticket, which may be this waiter's.
 //
 // If that round is a last call, only its replies can win it, because no entry remains. If they bring a minority again,
 // another last call gives it back at the new giveBackAt. When the wait ends, Leave releases the votes that the waiter still
 // has, and the instances pass them on. The caller is told that the lock is held, and not of an outage, provided that
-// the lock was changing hands and a quorum was replying. That also holds if the end of the wait cuts a round short.
+// the lock was changing hands and a quorum was replying. That also holds if the end of the wait cuts a round short,
+// if the line's previous attempt has met a holder.
 // On a key that does not change hands there is no last call: the rounds are ordinary ones, and Leave also removes the entries.
 //
 // # Changing it
@@ -411,9 +413,14 @@ func (w *waiter) finishRound(r *round, votes tally, canceled bool) (holdfast.Gra
 	}
 	failure := r.ballot.failure("acquire")
 	if o.contended {
+		// This makes the failure match ErrNotAcquired, even if no single rival has a quorum.
 		r.ballot.blameContention(failure, w.line.lastSeen.Held)
 	}
-	if seen := w.line.lastSeen; o.cutShort && seen.Failure == nil && seen.Held != nil {
+
+	// A round that was cut short shows nothing new, so the caller gets what the line has seen before.
+	seen := w.line.lastSeen
+	sawHolder := seen.Failure == nil && seen.Held != nil
+	if o.cutShort && sawHolder {
 		return holdfast.Grant{}, cmp.Or[error](seen.Detail, seen.Held)
 	}
 	return holdfast.Grant{}, failure
