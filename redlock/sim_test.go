@@ -95,6 +95,8 @@ type simTransport struct {
 	redis  *redisTransport // without a client
 	sent   atomic.Int64    // flights
 
+	receivers receivers // of onMessage
+
 	mu     sync.Mutex    // guards what tell has set
 	err    error         // of each request for the lock
 	delay  time.Duration // of each answer
@@ -117,6 +119,10 @@ func (l *simTransport) close()                         {}
 
 func (l *simTransport) hears(string) bool { return true }
 
+func (l *simTransport) onMessage(channel string, receive func(string)) {
+	l.receivers.add(channel, receive)
+}
+
 // subscribe delays, loses and repeats messages as the network does requests.
 func (l *simTransport) subscribe(channel string, receive func(string)) (stop func()) {
 	return l.server.Listen(channel, func(text string) {
@@ -124,9 +130,13 @@ func (l *simTransport) subscribe(channel string, receive func(string)) (stop fun
 		if lost || refused {
 			return
 		}
-		time.AfterFunc(delay, func() { receive(text) })
+		deliver := func() {
+			receive(text)
+			l.receivers.deliver(channel, text)
+		}
+		time.AfterFunc(delay, deliver)
 		if again > 0 {
-			time.AfterFunc(again, func() { receive(text) })
+			time.AfterFunc(again, deliver)
 		}
 	})
 }

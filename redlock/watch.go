@@ -68,6 +68,9 @@ func (r *receivers) deliver(channel, text string) {
 func (r *receivers) add(channel string, receive func(text string)) (remove func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.byChannel == nil {
+		r.byChannel = make(map[string][]*func(string))
+	}
 	r.byChannel[channel] = append(r.byChannel[channel], &receive)
 	return func() {
 		r.mu.Lock()
@@ -81,7 +84,6 @@ func (r *receivers) add(channel string, receive func(text string)) (remove func(
 
 // listen prepares for subscriptions, which end with Close.
 func (t *redisTransport) listen(client wire.Traits) {
-	t.receivers.byChannel = make(map[string][]*func(string))
 	t.listener = listen.New(listen.Config{
 		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return t.server, false, nil },
 		Message:    t.receivers.deliver,
