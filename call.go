@@ -42,11 +42,11 @@ type call struct {
 	closes bool // Close ends it
 
 	// These need optional interfaces or roles of the store.
-	joins bool                // the caller joins the hand-over queue if this acquisition is refused
-	once  bool                // the caller does not wait if this acquisition is refused
-	place contract.QueuePlace // an acquisition is the call of this waiter
-	from  *attachment         // of Attach
-	brief bool                // the lock that is released was held so briefly that a waiter is unlikely
+	joins  bool                // the caller joins the hand-over queue if this acquisition is refused
+	noWait bool                // the caller does not wait if this acquisition is refused
+	place  contract.QueuePlace // an acquisition is the call of this waiter
+	from   *attachment         // of Attach
+	brief  bool                // the lock that is released was held so briefly that a waiter is unlikely
 }
 
 // run makes a call and returns within its bounds, whatever the store does.
@@ -96,8 +96,8 @@ func (l *Locker) ask(ctx context.Context, c *call) (Grant, error) {
 			g, err = c.place.Call(ctx)
 		case c.joins:
 			g, err = l.roles.Queue.AcquireBeforeJoin(ctx, r)
-		case c.once:
-			g, err = l.roles.Queue.AcquireOnce(ctx, r)
+		case c.noWait:
+			g, err = l.roles.Queue.AcquireWithoutWait(ctx, r)
 		default:
 			g, err = l.store.Acquire(ctx, r)
 		}

@@ -85,7 +85,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 			found := newDeadlockError(k.Key(), cycle)
 			warn(flowYields, found)
 
-			// The error also matches all that the timeout, which it replaces, would have matched.
+			// This error replaces a timeout, so code that tests for ErrNotAcquired or DeadlineExceeded must recognize it.
 			err := l.alsoNotAcquired(found)
 			if endsByDeadline {
 				err = fault.Chain(err.Error(), err, context.DeadlineExceeded)

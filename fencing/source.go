@@ -30,7 +30,8 @@ type Source interface {
 // come faster than one per microsecond for long, which they cannot.
 //
 // On a majority (package redlock) the counter expires a week after the last grant or release.
-// Tokens still grow, because a server refuses one that is six days behind its clock.
+// Tokens still grow if all callers of the key use this option, because a server then refuses a
+// token that is six days behind its clock.
 //
 // It is only an option, and no source: its Next returns an error.
 var ClockFloor Source = clockFloor{}

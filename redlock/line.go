@@ -153,8 +153,8 @@ func (q *lines) expectsPollers() bool {
 	return metForeignValue || !q.hearsVotes()
 }
 
-// AcquireOnce implements [contract.Queue].
-func (q *lines) AcquireOnce(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
+// AcquireWithoutWait implements [contract.Queue].
+func (q *lines) AcquireWithoutWait(ctx context.Context, r holdfast.Request) (holdfast.Grant, error) {
 	return q.s.acquire(ctx, r, neverJoins)
 }
 
@@ -221,11 +221,14 @@ func (q *lines) Join(terms contract.Waiter) contract.QueuePlace {
 // A subscription lingers for a moment after it was canceled, and the instances count the process as alive until then. So
 // they may still vote for a stray entry, and the receiver stays in place to give that vote back.
 func (q *lines) subscribe() {
-	if q.stop == nil {
+	isFirstWait := q.stop == nil
+	if isFirstWait {
 		for i, n := range q.s.nodes {
 			n.onMessage(q.channel, func(text string) { q.receive(i, text) })
 		}
 	}
+
+	// This call only keeps the channel subscribed.
 	q.stop = q.s.subscribe(q.channel, func(int, string) {})
 }
 

@@ -23,7 +23,8 @@ type transport interface {
 	// subscribe calls receive, from another goroutine, for each message of a channel, until stop is
 	// called. Neither waits for the instance.
 	subscribe(channel string, receive func(text string)) (stop func())
-	// onMessage calls receive for the messages of a channel, whenever that has a subscription. It begins none.
+	// onMessage calls receive for the messages of a channel, whenever that has a subscription. It does not subscribe,
+	// and receive is never removed.
 	onMessage(channel string, receive func(text string))
 	// hears reports whether the messages of a channel are known to arrive.
 	hears(channel string) bool

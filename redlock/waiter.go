@@ -69,7 +69,7 @@ package redlock
 // another last call gives it back at the new giveBackAt. When the wait ends, Leave releases the votes that the waiter still
 // has, and the instances pass them on. The caller is told that the lock is held, and not of an outage, provided that
 // the lock was changing hands and a quorum was replying. That also holds if the end of the wait cuts a round short,
-// if the line's previous attempt has met a holder.
+// as long as the line's previous attempt has met a holder.
 // On a key that does not change hands there is no last call: the rounds are ordinary ones, and Leave also removes the entries.
 //
 // # Changing it

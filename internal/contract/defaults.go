@@ -32,7 +32,7 @@ func (q noQueue) AcquireBeforeJoin(ctx context.Context, r store.Request) (store.
 	return q.store.Acquire(ctx, r)
 }
 
-func (q noQueue) AcquireOnce(ctx context.Context, r store.Request) (store.Grant, error) {
+func (q noQueue) AcquireWithoutWait(ctx context.Context, r store.Request) (store.Grant, error) {
 	return q.store.Acquire(ctx, r)
 }
 

@@ -64,8 +64,8 @@ type Queue interface {
 	// AcquireBeforeJoin is Acquire for a caller that joins the queue if it is refused. The refusal need not name the holder.
 	AcquireBeforeJoin(ctx context.Context, r store.Request) (store.Grant, error)
 
-	// AcquireOnce is Acquire for a caller that does not wait if it is refused, as that of TryAcquire.
-	AcquireOnce(ctx context.Context, r store.Request) (store.Grant, error)
+	// AcquireWithoutWait is Acquire for a caller that does not wait if it is refused, as that of TryAcquire.
+	AcquireWithoutWait(ctx context.Context, r store.Request) (store.Grant, error)
 
 	// Join begins a wait for a key that has a queue. Nothing is sent until Call. Leave must follow, and unless the lock was
 	// granted, a Release for the owner. A [store.SelfCleaner] needs no such Release.

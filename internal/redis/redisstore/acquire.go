@@ -21,8 +21,8 @@ func (s *Store) Acquire(ctx context.Context, r store.Request) (store.Grant, erro
 	return s.acquire(ctx, r, askHolder)
 }
 
-// AcquireOnce implements [contract.Queue].
-func (s *Store) AcquireOnce(ctx context.Context, r store.Request) (store.Grant, error) {
+// AcquireWithoutWait implements [contract.Queue].
+func (s *Store) AcquireWithoutWait(ctx context.Context, r store.Request) (store.Grant, error) {
 	return s.Acquire(ctx, r)
 }
 
