@@ -40,7 +40,8 @@ func (n *locksByName) Lock(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		_, busy := n.held.LoadOrStore(name, lock)
+		// Key is a copy: Fiber reuses the bytes of name.
+		_, busy := n.held.LoadOrStore(lock.Key(), lock)
 		if busy { // a caller in this process has lost it, and is still working
 			return errors.Join(holdfast.ErrNotAcquired, lock.Release())
 		}
