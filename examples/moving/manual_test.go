@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -54,7 +53,7 @@ func openLockers(client redis.UniversalClient, opts ...holdfast.Option) (b Both,
 
 	// A process that cannot reach the new store must not start: it would block the others on the old store.
 	nothing := func(context.Context) error { return nil }
-	err = b.New.Do(context.Background(), "trial:"+rand.Text(), nothing, holdfast.WithWait(10*time.Second))
+	err = b.New.Do(context.Background(), "trial", nothing, holdfast.WithWait(10*time.Second))
 	if err != nil {
 		return Both{}, errors.Join(fmt.Errorf("trial lock on the new store: %w", err), b.Close())
 	}

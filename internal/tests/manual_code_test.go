@@ -236,7 +236,7 @@ func Example_withMinHold() {
 func writeShard(ctx context.Context, gate *fencing.Gate, write func(context.Context) error) error {
 	return locker.Do(ctx, "shards", func(ctx context.Context) error {
 		lock := holdfast.LockFrom(ctx)
-		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // a mark for each place
+		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // one high-water mark for each permit
 	}, holdfast.WithLimit(8), holdfast.WithFencing())
 }
 
