@@ -44,7 +44,7 @@ var excuses = []excuse{
 	{"The old primary shows no sign", untold, incident.oldPrimaryShowsNoSign},
 	{"A client stays on the old primary", untold, incident.poolLeadsBack},
 	{"A late connection reaches a former primary", untold, incident.dialIsLate},
-	{"A lease is shorter than the grace", untold, incident.leaseIsShort},
+	{"A lease is shorter than the failover grace period", untold, incident.leaseIsShort},
 	{"The replica's copy has expired", lost, incident.copyHasExpired},
 	{"A wrapped client keeps its old connections", lost, incident.poolStaysBehind},
 	{"A release is in doubt", lost, incident.releaseIsInDoubt},
