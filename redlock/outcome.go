@@ -1,10 +1,14 @@
 package redlock
 
-// This file decides what the replies to a round mean. It uses no mutex, clock or I/O. waiter.go defines the terms.
+// This file decides what the replies to a waiter's round or attempt mean. It uses no mutex, clock or I/O. waiter.go defines
+// the terms.
 
 import (
+	"cmp"
+	"errors"
 	"slices"
 
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
@@ -108,6 +112,31 @@ func (v roundView) isContended() bool { return v.seesProgress || (v.quick && v.v
 func (v roundView) isCutShort() bool {
 	outage := v.probes || v.votes.tooManyFailed()
 	return v.waitIsOver && v.seesProgress && !outage
+}
+
+// contentionIn returns the refusal that explains a waiter's failed attempt, or nil if the replies show no contention.
+// lastSeen is the latest refusal that the line has got, or nil.
+func contentionIn(failure *QuorumError, lastSeen *holdfast.HeldError) *holdfast.HeldError {
+	ownValues, notAwaited := 0, 0
+	for _, n := range failure.Nodes {
+		held, metRival := errors.AsType[*holdfast.HeldError](n.Err)
+		switch {
+		case metRival:
+			return held
+		case errors.Is(n.Err, errOwn):
+			ownValues++
+		case errors.Is(n.Err, errNotAwaited):
+			notAwaited++
+		}
+	}
+
+	// An attempt can reach a distant instance before the release of an earlier try that has lost to a rival. That instance
+	// works, so the failure is an outage only if too many others have failed.
+	quorumMayWork := failure.Votes+ownValues+notAwaited >= failure.Needed
+	if ownValues > 0 && quorumMayWork {
+		return cmp.Or(lastSeen, &holdfast.HeldError{})
+	}
+	return nil
 }
 
 // tally counts the replies in the closed ballot of a round. Votes that came by a notice are only in [standings].

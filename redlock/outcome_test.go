@@ -1,11 +1,13 @@
 package redlock
 
 import (
+	"io"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
@@ -94,5 +96,31 @@ func TestRoundWithoutPermissions(t *testing.T) {
 		votes := withReplies(roundView{}, replies).votes
 		assert.Equal(t, want.polls, votes.deniesQueue(), replies)
 		assert.Equal(t, want.asks, votes.needsInstancesWithoutQueue(), replies)
+	}
+}
+
+func TestContentionInAFailedAttempt(t *testing.T) {
+	const instances = 5
+	rival, earlier, down := &holdfast.HeldError{Holder: "rival"}, &holdfast.HeldError{Holder: "earlier"}, io.EOF
+	for name, c := range map[string]struct {
+		refusals       []error // The other instances have voted for the attempt.
+		lastSeen, want *holdfast.HeldError
+	}{
+		"a rival":                        {[]error{down, down, rival}, earlier, rival},
+		"its own value and a rival":      {[]error{down, down, errOwn, rival}, earlier, rival},
+		"its own value":                  {[]error{down, down, errOwn}, earlier, earlier},
+		"its own value, decided early":   {[]error{down, down, errOwn, errNotAwaited}, earlier, earlier},
+		"its own value, no known holder": {[]error{down, down, errOwn}, nil, &holdfast.HeldError{}},
+		"its own value in an outage":     {[]error{down, down, down, errOwn}, earlier, nil},
+		"an outage":                      {[]error{down, down, down, errNotAwaited}, earlier, nil},
+		"no value in the way":            {[]error{down, down, errNotAwaited}, earlier, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			failure := &QuorumError{Votes: instances - len(c.refusals), Needed: quorum.Needed(instances)}
+			for _, err := range c.refusals {
+				failure.Nodes = append(failure.Nodes, NodeError{Err: err})
+			}
+			assert.Equal(t, c.want, contentionIn(failure, c.lastSeen))
+		})
 	}
 }

@@ -480,7 +480,7 @@ func (w *waiter) ask(ctx context.Context) (holdfast.Grant, error) {
 	return g, err
 }
 
-// blameRivals makes a failed attempt say that the lock is held, if it has met a rival while the lock changes hands. With
+// blameRivals makes a failed attempt say that the lock is held, if it has met contention while the lock changes hands. With
 // some instances down, split votes would look like an outage.
 func (w *waiter) blameRivals(failure *QuorumError) {
 	w.q.mu.Lock()
@@ -489,10 +489,7 @@ func (w *waiter) blameRivals(failure *QuorumError) {
 	if failure.final || !reachesQuorum || !w.seesProgress() {
 		return
 	}
-	for _, n := range failure.Nodes {
-		held, _ := errors.AsType[*holdfast.HeldError](n.Err)
-		failure.held = cmp.Or(failure.held, held)
-	}
+	failure.held = cmp.Or(failure.held, contentionIn(failure, w.line.lastSeen.Held))
 }
 
 // Leave implements [contract.Place]. Unless the waiter has the lock, it removes the entries and gives back the votes.
