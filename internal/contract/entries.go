@@ -3,6 +3,7 @@ package contract
 import (
 	"context"
 
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -25,10 +26,32 @@ func PlayEntries(role Entries) EntriesPlayer { return EntriesPlayer{role} }
 
 func (p EntriesPlayer) entries() Entries { return p.role }
 
+// entriesEmbedder is a store that embeds an [EntriesPlayer].
+type entriesEmbedder interface{ entries() Entries }
+
 // entriesOf returns the role that s has embedded, or the default.
 func entriesOf(s store.Store) Entries {
-	if player, ok := s.(interface{ entries() Entries }); ok {
-		return player.entries()
+	if embedder, ok := s.(entriesEmbedder); ok {
+		return embeddedEntries{embedder}
 	}
 	return noEntries{}
+}
+
+// embeddedEntries looks the role up at each use, because a store may set its embedded pointer late, as when it first connects.
+type embeddedEntries struct{ store entriesEmbedder }
+
+func (e embeddedEntries) WatchLeader(owner string) { e.role().WatchLeader(owner) }
+
+func (e embeddedEntries) ForManyBreaks(ctx context.Context, key string) context.Context {
+	return e.role().ForManyBreaks(ctx, key)
+}
+
+// role returns the store's role, or the default if the store has not set it up.
+func (e embeddedEntries) role() Entries {
+	// A method that is promoted through a nil pointer panics, and that pointer cannot be checked from here.
+	role, err := refusal.Call(func() (Entries, error) { return e.store.entries(), nil })
+	if err != nil || role == nil {
+		return noEntries{}
+	}
+	return role
 }
