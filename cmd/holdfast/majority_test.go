@@ -48,3 +48,17 @@ func cmdListen(ts *testscript.TestScript, _ bool, args []string) {
 	_, err := subscription.Receive(context.Background())
 	ts.Check(err)
 }
+
+// unsubscribed NAME,NAME,... PATTERN...: waits until no matching channel has a subscriber on these servers.
+func cmdUnsubscribed(ts *testscript.TestScript, _ bool, args []string) {
+	s := stageOf(ts)
+	for name := range strings.SplitSeq(args[0], ",") {
+		client := s.server(ts, name).Admin()
+		for _, pattern := range args[1:] {
+			redistest.Eventually(s, patience, "nobody subscribes to "+pattern, func() bool {
+				channels, err := client.PubSubChannels(context.Background(), pattern).Result()
+				return err == nil && len(channels) == 0
+			})
+		}
+	}
+}

@@ -72,6 +72,7 @@ func TestScripts(t *testing.T) {
 			"listen":   cmdListen,
 
 			"majorityring": cmdMajorityRing,
+			"unsubscribed": cmdUnsubscribed,
 		},
 	})
 }
