@@ -34,6 +34,7 @@ type plainWorld struct {
 	restarted  bool // connections may be broken
 	forgot     bool // the server has lost its queue
 	maybeGrace bool // the server has restarted without its data, and no attempt has succeeded since
+	wipes      int  // The server has restarted without its data so many times.
 }
 
 // hold is a lock that was granted.
@@ -117,6 +118,7 @@ func (w *plainWorld) do(s step) {
 		w.spoil(w.restart)
 		if !w.virtual {
 			w.maybeGrace = true
+			w.wipes++
 			w.forget()
 		}
 	}
@@ -223,11 +225,20 @@ func (w *plainWorld) release(h *hold) {
 	restorable := w.maybeGrace && h.Err() == nil
 	err := h.Release()
 	ours := before == h.Owner()
+
+	// A holder may restore its key, and then learn that it has missed a primary on which others could take the lock.
+	mayHaveMissedPrimary := w.wipes > 1 && !h.spoiled.IsZero()
 	switch {
 	case h.over && !errors.Is(err, holdfast.ErrNotHeld):
 		w.fail("released again: %v", err)
 	case h.over:
 		return
+	case mayHaveMissedPrimary && errors.Is(err, holdfast.ErrLost):
+		// The key of such a lock is deleted in the background.
+		w.settle(func() bool {
+			value, _ := w.look()
+			return value != h.Owner()
+		})
 	case ours && err != nil && (w.virtual || left > w.ttl/2):
 		w.fail("it was ours, and Release says %w", err)
 	case restorable && err == nil: // released before it was put back, while the server grants nothing

@@ -52,3 +52,18 @@ func TestSchedulesOnRedis(t *testing.T) {
 		})
 	}
 }
+
+// Process 0 has the lock between two restarts, of which process 1 notices only the second. Random schedules seldom get here.
+func TestScheduleWithAMissedPrimary(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	require.NoError(t, run(onRedis(t, redistest.Start(t)), plan{fenced: true, steps: []step{
+		{what: "try", which: 1, fixed: true},
+		{what: "restart"},
+		{what: "wait", which: 0, fixed: true},
+		{what: "wait", which: 0},
+		{what: "restart"},
+		{what: "try", which: 1, fixed: true},
+		{what: "release", which: 0},
+	}}))
+}
