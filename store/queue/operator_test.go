@@ -28,7 +28,7 @@ func TestStoreMayCreateItsOperatorLate(t *testing.T) {
 	_, err = l.BreakHolder(t.Context(), "dead")
 	require.NoError(t, err)
 	require.Empty(t, backend.queue)
-	require.Less(t, backend.entriesRead, 10*entries)
+	require.Less(t, backend.entriesRead, 10*entries, "the breaks must share a read of the queue")
 }
 
 // grantingStore grants each lock, and never uses its Operator.
