@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // The schedule in the comment of KeepsKinds; also after larger limits, whose holders leave the low slots free.
@@ -87,4 +88,29 @@ func places(t *testing.T, x *fleet, l *holdfast.Locker) {
 	require.NoError(t, a.Release())
 	require.NoError(t, b.Release())
 	x.clean(patience)
+}
+
+// The waiter needs both servers that are up. A rival refuses its first try on one, and the other misses the release of that try.
+func TestWaiterThatMeetsItsOwnTryReportsNoOutage(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker())
+		x.foreignLockOn(0)
+		x.servers[2].Kill()
+		giveUp := newScripts(0, true, 0).variants[slotted]().giveUp
+		releasesPlace := func(cmd []string) bool { return len(cmd) > 1 && cmd[1] == giveUp.Digest() }
+		missed := x.proxies[1:2].always(releasesPlace, faultproxy.Refuse("LOADING Redis is loading the dataset in memory"))
+		defer missed.lift()
+
+		result := inBackground(func() error {
+			return acquireErr(t, l, "k", holdfast.WithLimit(1), holdfast.WithWait(500*time.Millisecond))
+		})
+		time.Sleep(100 * time.Millisecond)
+		x.servers[:1].do(t, "del", "k")
+		x.servers[:1].do(t, "publish", channelOf("k"), "x/1")
+
+		err := <-result
+		require.ErrorIs(t, err, errOwn)
+		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.NotErrorIs(t, err, holdfast.ErrUnavailable)
+	})
 }

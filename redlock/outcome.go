@@ -130,8 +130,9 @@ func contentionIn(failure *QuorumError, lastSeen *holdfast.HeldError) *holdfast.
 		}
 	}
 
-	// An attempt can reach a distant instance before the release of an earlier try that has lost to a rival. That instance
-	// works, so the failure is an outage only if too many others have failed.
+	// An attempt can reach a distant instance before the release of this waiter's earlier try. That instance works, so the
+	// failure is an outage only if too many others have failed. Unlike a round, an attempt that cannot win does not wait for a
+	// quorum of replies. So an instance that was not awaited is assumed to work; if it does not, the next attempt shows that.
 	quorumMayWork := failure.Votes+ownValues+notAwaited >= failure.Needed
 	if ownValues > 0 && quorumMayWork {
 		return cmp.Or(lastSeen, &holdfast.HeldError{})

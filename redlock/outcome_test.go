@@ -110,6 +110,7 @@ func TestContentionInAFailedAttempt(t *testing.T) {
 		"its own value and a rival":      {[]error{down, down, errOwn, rival}, earlier, rival},
 		"its own value":                  {[]error{down, down, errOwn}, earlier, earlier},
 		"its own value, decided early":   {[]error{down, down, errOwn, errNotAwaited}, earlier, earlier},
+		"its own value, the only reply":  {[]error{down, down, errOwn, errNotAwaited, errNotAwaited}, earlier, earlier},
 		"its own value, no known holder": {[]error{down, down, errOwn}, nil, &holdfast.HeldError{}},
 		"its own value in an outage":     {[]error{down, down, down, errOwn}, earlier, nil},
 		"an outage":                      {[]error{down, down, down, errNotAwaited}, earlier, nil},
