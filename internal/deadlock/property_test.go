@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -93,4 +94,21 @@ func TestPropertySearchesFindExactlyTheCycles(t *testing.T) {
 			require.Equal(t, reached == key, listed[key], "the listing of %s in %v", key, wants)
 		}
 	}
+}
+
+func TestPropertyProberLooksWhenTheWaitIsAboutToTimeOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for r := range randtest.Cases(2000) {
+			now := clock.Now()
+			p := Prober{wait: Wait{
+				Lock: Lock{Since: now.Add(-r.Duration(0, time.Hour))}, Every: r.Duration(1, math.MaxInt64),
+				End: randtest.OneOf(r, 0, now.Add(r.Duration(-time.Hour, 1e6*time.Hour))),
+			}}
+			pause := p.pauseAfterLook(now)
+			require.True(t, 0 < pause && pause <= p.wait.Every, "%+v: %v", p.wait, pause)
+			if p.wait.End != 0 && !p.wait.aboutToTimeOut() {
+				require.LessOrEqual(t, pause, p.wait.giveUpAt().Sub(now), "%+v", p.wait)
+			}
+		}
+	})
 }
