@@ -1,14 +1,18 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/randtest"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -145,5 +149,152 @@ func TestPropertyReplayKeepsTheGreatestTokensAndAllReleases(t *testing.T) {
 			require.True(t, 0 <= needed && needed <= maxSnapshotAge, "%+v", writes[i])
 		}
 		require.Equal(t, summary(writes), summary(sortByUrgency(writes, map[string]bool{"a": true})))
+	}
+}
+
+func TestPropertyNoClientIsCreditedWithWhatItHides(t *testing.T) {
+	for r := range randtest.Cases(1000) {
+		inner := randtest.OneOf(r, wire.Wrapper, wire.Single, wire.Sentinel, wire.Cluster, wire.Ring)
+		traits := wire.Traits{
+			Kind: randtest.OneOf(r, inner, wire.Wrapper), Inner: inner,
+			MayHaveSentinels: r.Bool(), NoConns: r.Bool(), KeepsConns: r.Bool(), HearsSentinels: r.Bool(),
+		}
+		c, changes := describeClient(traits), randtest.OneOf(r, 0, 1, r.Uint32())
+		require.False(t, c.onePrimary && (c.hidesServers || c.cluster), "%+v", traits)
+		require.False(t, (c.oneAddress || c.dialsFindSuccessor) && !c.onePrimary, "%+v", traits)
+		require.False(t, c.dialsFindSuccessor && (traits.NoConns || traits.HearsSentinels), "%+v", traits)
+		require.False(t, c.mayMixPrimaries(changes) && !c.usesPool, "%+v", traits)
+		if traits.Kind == wire.Wrapper && changes > 0 {
+			require.True(t, c.mayMixPrimaries(changes), "%+v", traits)
+		}
+	}
+}
+
+func TestPropertyAttemptsThatTimeOutGetLonger(t *testing.T) {
+	for r := range randtest.Cases(1000) {
+		c, left := randomClient(r), r.Duration(1, 2*contract.MaxGrace)
+		last := time.Duration(0)
+		for timeouts := 0; left > 0; timeouts++ {
+			limit := c.attemptLimit(timeouts, left)
+			if timeouts < c.shortTries() {
+				require.True(t, 0 < limit && limit < callLimit, "%+v: attempt %d gets %v", c, timeouts, limit)
+			} else {
+				require.Greater(t, limit, last, "%+v: attempt %d", c, timeouts)
+			}
+			left, last = left-limit, limit
+		}
+	}
+}
+
+func TestPropertyTrustEndsBeforeASuccessorGrants(t *testing.T) {
+	for r := range randtest.Cases(2000) {
+		tracker, g := &Tracker{timing: randomTiming(r)}, new(guard)
+		tracker.only.Store(g)
+		// Checks may end in another order than they have begun.
+		for _, began := range []clock.Instant{randomPast(r), present, randomPast(r)} {
+			g.trust(began)
+		}
+		require.False(t, tracker.Overdue(present.Add(r.Duration(-time.Hour, tracker.grace/2))), "%v", tracker.grace)
+		require.True(t, tracker.Overdue(present.Add(r.Duration(tracker.grace*99/100, contract.MaxTTL))), "%v", tracker.grace)
+
+		var p primary
+		left, trip, changes := r.Duration(0, tracker.grace), r.Duration(0, time.Hour), 1+r.Uint32N(2)
+		p.setFields(recordFields{graceLeft: left, isDirectSuccessor: r.Bool()}, ago(trip), present)
+		graceEnd, now := ago(r.Duration(0, trip)).Add(left), present.Add(r.Duration(0, contract.MaxTTL))
+		mayHaveMissedOne := changes > 1 || !p.isDirectSuccessor
+		require.False(t, p.successorMayGrant(0, now), "%+v", p)
+		if mayHaveMissedOne || now >= graceEnd {
+			require.True(t, p.successorMayGrant(changes, now), "%+v at %d", p, now)
+		}
+	}
+}
+
+func TestPropertyGraceMayHaveBegunBeforeTheSuccessorWasFound(t *testing.T) {
+	for r := range randtest.Cases(2000) {
+		g := &guard{t: &Tracker{timing: randomTiming(r)}}
+		g.watch.confirmedAt = randomPast(r)
+		g.trust(randomPast(r))
+		// The uptime is believed, so this does not hold for a server whose clock was set back to before its start.
+		successor := server("b", upFor(r.Duration(0, contract.MaxTTL)))
+		require.Less(t, g.earliestGrace(successor, r.Bool()), successor.askedAt, "up for %v", successor.uptime)
+	}
+}
+
+func TestPropertyReplicatedLockOutlivesItsShortestLease(t *testing.T) {
+	for r := range randtest.Cases(3000) {
+		h := contract.Holding{LeastLeft: r.Duration(0, contract.MaxTTL)}
+		h.Ebb = contract.Ebb{Left: r.Duration(-time.Hour, h.LeastLeft), Until: randomPast(r)}
+		written, until, by := randomPast(r), randomPast(r), present.Add(r.Duration(0, contract.MaxGrace))
+
+		// The replica has lost its primary at the stamp, or at any time after it.
+		cutOff := until.Add(r.Duration(0, present.Sub(until)))
+		expiry := cutOff.Add(h.LeastLeft)
+		if cutOff <= h.Ebb.Until {
+			expiry = cutOff.Add(h.Ebb.Left)
+		}
+		hasLock := written < cutOff && by < expiry
+		require.False(t, isReplicated(h, written, until, by) && !hasLock, "%+v, written at %d, cut off at %d", h, written, cutOff)
+		require.Equal(t, hasLock, isReplicated(h, written, cutOff, by), "%+v, written at %d, cut off at %d", h, written, cutOff)
+	}
+}
+
+// A lock goes through several failovers, and is restored in none of them.
+func TestPropertyLockIsNotPutBackOnceOthersMayHaveHadIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := clock.Now()
+		for r := range randtest.Cases(2000) {
+			h := contract.Holding{Since: now.Add(-time.Hour), LeastLeft: r.Duration(2*time.Hour, contract.MaxTTL), Restorable: r.IntN(8) > 0}
+			tracker, exposed := new(Tracker), false
+			var last *restoration
+			for i := range 4 {
+				p := &primary{savedUntil: h.Since.Add(r.Duration(-time.Hour, time.Hour)), caughtUp: r.Bool()}
+				p.isDirectSuccessor, p.graceLastsUntil = r.IntN(8) > 0, now.Add(r.Duration(-sec, contract.MaxGrace))
+				last = &restoration{t: tracker, primary: p, locks: map[string]lockState{h.Owner: last.stateForSuccessor(h)}}
+				tracker.setRestorations(append(tracker.recentRestorations(), last))
+
+				// If a primary has got the lock and lacks it now, it was deleted. Only the first can know that.
+				wasDeleted := i == 0 && p.savedUntil > h.Since
+				exposed = exposed || wasDeleted || !p.isDirectSuccessor
+				require.Equal(t, h.Restorable && !exposed, last.mayPutBack(h), "failover %d: %+v on %+v", i, h, p)
+				last.doubted.Store(r.IntN(8) == 0)
+				exposed = exposed || last.doubted.Load() || p.graceLastsUntil <= now
+			}
+		}
+	})
+}
+
+func TestPropertyLossCountsOnlyAfterTheRestoration(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for r := range randtest.Cases(1000) {
+			tracker, work := new(Tracker), &restoration{locks: map[string]lockState{"me": {}}}
+			tracker.setRestorations([]*restoration{work})
+			result := randtest.OneOf[error](r, nil, ErrOtherServer, &store.LostError{})
+			isLoss, sent := errors.Is(result, store.ErrLost), clock.Now().Add(r.Duration(-time.Hour, contract.MaxTTL))
+			require.Equal(t, result, tracker.UnlessRestoring("other", sent, result))
+			require.Equal(t, result == nil, isDefinite(tracker.UnlessRestoring("me", sent, result)), "%v", result)
+
+			fate := randtest.OneOf(r, lockKept, lockLost, lockUnknown)
+			work.settle("me", fate)
+			cameTooEarly := fate == lockKept && sent <= clock.Now()
+			stands := errors.Is(tracker.UnlessRestoring("me", sent, result), result)
+			require.Equal(t, !isLoss || !cameTooEarly, stands, "%v at %d, outcome %d", result, sent, fate)
+		}
+	})
+}
+
+func TestPropertyStampVouchesForNoLaterWrite(t *testing.T) {
+	for r := range randtest.Cases(1000) {
+		var w watch
+		last := stamp{sentAt: present}
+		for range 1 + r.IntN(5) {
+			last = stamp{last.number + 1 + r.Int64N(3), last.sentAt.Add(r.Duration(1, contract.MaxTTL))}
+			w.stamps = append(w.stamps, last)
+		}
+		replicated := r.Int64N(last.number + 2)
+		at, latest := w.stampedAt(replicated)
+		require.Equal(t, at == last.sentAt, latest, "%d of %v", replicated, w.stamps)
+		for _, s := range w.stamps {
+			require.Equal(t, s.number <= replicated, s.sentAt <= at, "%d of %v", replicated, w.stamps)
+		}
 	}
 }
