@@ -90,7 +90,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	case l.takingName <- struct{}{}:
 		defer func() { <-l.takingName }()
 	case <-ctx.Done():
-		return fault.Failed(ctx, "use the name", holder, errNotAsked)
+		return fault.Failed(ctx, "reserve the holder name", holder, errNotAsked)
 	}
 	l.mu.Lock()
 	known := l.nameLocks[holder]
@@ -121,7 +121,7 @@ func (l *Locker) useHolder(ctx context.Context, holder string) error {
 	}
 	if err != nil {
 		cancel()
-		return fault.WithContext(ctx, fmt.Errorf("holdfast: the holder name %q may be in use by another process: %w", holder, err))
+		return fault.WithContext(ctx, fmt.Errorf("holdfast: cannot reserve the holder name %q, which may be in use by another process: %w", holder, err))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

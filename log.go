@@ -173,7 +173,7 @@ func (l *Locker) warnOfLongHold(k *Lock, now clock.Instant) {
 		return
 	}
 	k.warned = true
-	err := fmt.Errorf("held for %v, and its context ends in %v: to hold it longer than %v, raise WithMaxHold",
+	err := fmt.Errorf("held for %v, and its context will be canceled in %v: to hold it longer than %v, raise WithMaxHold",
 		held.Round(time.Millisecond), left.Round(time.Millisecond), held+left)
 	l.notify.Offer(func() { l.warnings.warn(k, "lock held for long", err) })
 }

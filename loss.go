@@ -118,7 +118,7 @@ func (k *Lock) expiredError() *LostError {
 	}
 	err := k.extraForRead().renewalErr
 	if k.tries > 0 && (err == nil || contract.IsContextEnd(err)) {
-		err = fmt.Errorf("no answer to %d renewals", k.tries)
+		err = fmt.Errorf("no answer to %d renewals; check the server and the network", k.tries)
 	}
 	if err != nil {
 		err = fault.OpaqueContext(err)

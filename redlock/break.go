@@ -85,7 +85,7 @@ func (b *breakListener) WasBroken(ctx context.Context, l store.Lease) (bool, err
 	read := query{script: peekScript, keys: []any{keyspace.BreakMark(l.Key, l.Owner)}, args: []any{0}}
 	replies, err := b.s.poll(ctx, "release", read, byQuorum)
 	if forbidden(err) {
-		b.s.report(slog.LevelWarn, "the break marker cannot be read, so a retried release cannot tell whether its lock was broken",
+		b.s.report(slog.LevelWarn, "the break marker cannot be read, so a retried release cannot tell whether its lock was broken; give the Redis user permission to read the marker's key",
 			slog.String("key", l.Key), slog.String("error", err.Error()))
 		return false, nil
 	}

@@ -117,7 +117,7 @@ func (q *lines) HandsOver(key string) bool {
 func (q *lines) refuse() {
 	known := q.refused.Swap(true)
 	if !known {
-		q.s.report(slog.LevelWarn, "waiters poll in no order, and deadlocks are not found: the Redis user lacks permissions for the keys {KEY}:*",
+		q.s.report(slog.LevelWarn, "waiters poll and are not served in order, and deadlocks are not detected: the Redis user lacks permissions for the keys {KEY}:*",
 			slog.String("needs", queuePermissions))
 	}
 }

@@ -102,10 +102,10 @@ func (s *quorumStore) Configure(set holdfast.StoreSettings) error {
 		}
 	}
 	if s.timeout <= 0 || s.timeout >= set.TTL {
-		return invalid("WithNodeTimeout(%v) is not between 0 and WithTTL(%v)", s.timeout, set.TTL)
+		return invalid("WithNodeTimeout(%v) must be positive and shorter than WithTTL(%v)", s.timeout, set.TTL)
 	}
 	if s.longest < set.TTL || s.longest > maxLongestTTL {
-		return invalid("WithLongestTTL(%v) is not between WithTTL(%v) and %v", s.longest, set.TTL, maxLongestTTL)
+		return invalid("WithLongestTTL(%v) must be at least WithTTL(%v) and at most %v", s.longest, set.TTL, maxLongestTTL)
 	}
 	s.maturity = s.longest + set.Drift(s.longest)
 	s.lines = newLines(s)

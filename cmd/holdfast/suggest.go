@@ -78,7 +78,7 @@ func checkPasted(arg string, accepted []flagSpec) error {
 		word, _, _ = strings.Cut(word, "=")
 		name := strings.TrimLeftFunc(word, input.IsDash)
 		if name != word && findFlag(accepted, name) != nil {
-			return usage("the flag --%s is not an argument of its own: type the space before it again, without quotes", name)
+			return usage("the flag --%s is inside another argument: remove any quotes around it, and type the space before it again", name)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (h *handler) breakLock(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.cache.invalidate()
-	slog.WarnContext(r.Context(), "holdfast: break from the dashboard", "key", shorten(key), "owner", shorten(owner), "remote", r.RemoteAddr, "error", err)
+	slog.WarnContext(r.Context(), "holdfast: break from the dashboard: a user has asked to release this lock by force", "key", shorten(key), "owner", shorten(owner), "remote", r.RemoteAddr, "error", err)
 	switch {
 	case errors.Is(err, holdfast.ErrNotHeld):
 		http.Error(w, "This owner no longer holds the lock. There is nothing left to break.", http.StatusConflict)

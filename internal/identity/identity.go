@@ -117,7 +117,7 @@ func CheckHolder(name string) error {
 	}
 	for _, r := range name {
 		if r == '/' || !strconv.IsPrint(r) {
-			return fmt.Errorf("holder name %q: %q is not allowed", name, r)
+			return fmt.Errorf("holder name %q: %q is not allowed; use printable characters other than /", name, r)
 		}
 	}
 	return nil

@@ -71,7 +71,7 @@ func (c Client) Grade(err error) error {
 	case saysAny(text, redirects) && !c.Redirects:
 		return Final(fmt.Errorf("the server is a member of a Redis Cluster, so use a Cluster client (redis.NewClusterClient): %w", err))
 	case Says(text, "READONLY") && c.Redirects: // which Sentinel clients and wrappers count as
-		return fmt.Errorf("%w (if that lasts with Sentinel, %s)", err, ReplicaOnlyAdvice)
+		return fmt.Errorf("%w (if you use Sentinel and this error persists, %s)", err, ReplicaOnlyAdvice)
 	case Migrating(err):
 		return fmt.Errorf("the key's cluster slot is being migrated (if that has stalled, see docs/hosting.md#resharding before you run \"redis-cli --cluster fix\"): %w", err)
 	case Forbidden(text) && !Says(text, "NOPERM"):

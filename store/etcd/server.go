@@ -27,7 +27,7 @@ func (s *etcdStore) checkVersions() {
 			resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
 			if err == nil && readsStale(resp.Version) {
 				warn.Do(func() {
-					s.log.Warn("etcd: this version may confirm a lock that is gone; use 3.5.28, 3.6.9 or later", "version", resp.Version)
+					s.log.Warn("etcd: this version may confirm a lock that no longer exists; upgrade the etcd servers to 3.5.28, 3.6.9 or later", "version", resp.Version)
 				})
 			}
 		})

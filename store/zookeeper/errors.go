@@ -19,8 +19,8 @@ var unnamed = map[string]error{
 	"unknown error: -6": final(errors.New("the server does not support container nodes: use ZooKeeper 3.5 or later")),
 	"unknown error: -120": final(errors.New("the server gives local sessions, which cannot hold locks: " +
 		"set localSessionsUpgradingEnabled=true there")),
-	"unknown error: -124": final(errors.New("the ensemble requires an authentication that it did not get: " +
-		"give WithAuth; SASL is not supported")),
+	"unknown error: -124": final(errors.New("the ensemble requires authentication: " +
+		"pass credentials for its scheme to WithAuth; SASL is not supported")),
 	"unknown error: -125": errors.New("a quota of the ensemble for these nodes is used up; raise ZooKeeper's quota on the path of the locks"),
 }
 

@@ -17,7 +17,7 @@ import (
 // give the old session a whole timeout, in which its nodes would keep everybody out. So the new client ends it first.
 
 // errHungUp is the failure of a connection that has ended before the server's greeting.
-var errHungUp = fmt.Errorf("%w: a server accepts connections but gives no session: it may have no quorum, "+
+var errHungUp = fmt.Errorf("%w: a server accepts connections but closes them without starting a session: it may have no quorum, "+
 	"have too many connections, or have lost its data", zk.ErrConnectionClosed)
 
 const (

@@ -96,7 +96,7 @@ func (l *link) timeoutFor(ttl time.Duration) time.Duration {
 // checkTTL refuses a lease that the session cannot carry.
 func (c *connection) checkTTL(ttl time.Duration) error {
 	if most := c.link.maxTTL(c.timeout); ttl > most {
-		return invalid("a TTL of %v is longer than the %v that a session of %v allows: use a shorter TTL, or raise maxSessionTimeout of the ensemble", ttl, most.Round(time.Millisecond), c.timeout)
+		return invalid("a TTL of %v is longer than the %v that a session timeout of %v allows: use a shorter TTL, or raise maxSessionTimeout of the ensemble", ttl, most.Round(time.Millisecond), c.timeout)
 	}
 	return nil
 }

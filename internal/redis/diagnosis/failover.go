@@ -60,7 +60,7 @@ func (s *server) checkGrace(ctx context.Context) {
 	case s.x.client.Traits.Inner == wire.Wrapper:
 		s.add(checkFailover, Warning, "With this client %s.", failover.GapUnidentified.Text())
 	case !s.writable || !s.scriptable:
-		s.unknown(checkFailover, "no lock can be taken here now")
+		s.unknown(checkFailover, "this check needs writes and scripts, and no lock can be taken here now")
 	default:
 		s.checkRecord(ctx)
 	}

@@ -119,7 +119,7 @@ func (s *server) checkNodeTimeout(ctx context.Context) {
 	case why != "":
 		s.report(nodeTimeout.judgeByDefault(why, s.x.Settings))
 	case err != nil:
-		s.report(nodeTimeout.warnUnknown("CONFIG GET has returned "+value, s.x.Settings))
+		s.report(nodeTimeout.warnUnknown("CONFIG GET has returned an unusable cluster-node-timeout: "+value, s.x.Settings))
 	default:
 		s.report(nodeTimeout.judge(time.Duration(millis)*time.Millisecond, s.x.Settings))
 	}

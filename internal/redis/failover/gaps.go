@@ -24,10 +24,10 @@ func (gap Gap) Text() string {
 		return "the key that records the primary cannot be written, " + noGrace +
 			"give the constructor WithPrefix with a prefix that the Redis user may write, without empty or unmatched braces"
 	case GapClientLags:
-		return "the client does not follow a new primary in time, so a planned failover can cost a lock or give it two holders: " +
+		return "the client does not follow a new primary in time, so in a planned failover a lock can be lost or get two holders: " +
 			"the cure depends on the client. With go-redis, pass the client itself, not a type of yours that contains it. " +
 			"With your own adapter, implement redisconn.Connector. With rueidis or valkey-go, raise a small BlockingPoolSize. " +
-			"If those two use Sentinel, also check that no replica hangs, and allow the channel " + HelloChannel
+			"If either uses Sentinel, also check that no replica hangs, and allow the Redis user the channel " + HelloChannel
 	case GapEviction:
 		return "Redis has maxmemory and a maxmemory-policy that evicts locks while they are held: " +
 			"keep locks on a Redis that is not a cache and has noeviction, see docs/hosting.md#eviction"

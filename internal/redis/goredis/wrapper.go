@@ -66,7 +66,7 @@ func isKnown(client redis.UniversalClient) bool {
 
 // limitation describes, for the user, what locks cannot promise with a client whose connections they cannot have.
 func limitation(client redis.UniversalClient) string {
-	const risk = "so locks use its pool, where busy or dead connections can cost a lock"
+	const risk = "so locks use its pool, and can be lost if the pool's connections are busy or dead"
 	switch {
 	case !isKnown(client):
 		return fmt.Sprintf("client is wrapped in %T, %s: pass the underlying client, "+
@@ -74,7 +74,7 @@ func limitation(client redis.UniversalClient) string {
 	case kindOf(client) == wire.Wrapper: // a MultiDBClient
 		return ""
 	}
-	return fmt.Sprintf("hooks of a client of go-redis %s cannot be read, %s: update holdfast", redis.Version(), risk)
+	return fmt.Sprintf("this version of holdfast cannot read the hooks of a go-redis %s client, %s: update holdfast", redis.Version(), risk)
 }
 
 // wrapper sends commands through the methods of a client. It is a [route.Wrapper], and the pool of one that

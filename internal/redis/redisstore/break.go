@@ -66,7 +66,7 @@ func (s *Store) markBroken(ctx context.Context, key, owner string) {
 	}
 	err := s.ordinary.Send(ctx, wire.New("set", keyspace.BreakMark(key, owner), "1", "px", left)).Err
 	if refusal.IsReply(err) {
-		s.events.Warn("the server has refused to store the break marker, so a holder that is cut off may not learn of its loss: " + err.Error())
+		s.events.Warn("the server has refused to store the break marker, so a holder that is cut off may not learn that its lock was broken; check the server's memory and the Redis user's permissions: " + err.Error())
 	}
 }
 
@@ -84,7 +84,7 @@ func (s *Store) mayBeInGroup(ctx context.Context, key, owner string) bool {
 func (s *Store) WasBroken(ctx context.Context, l store.Lease) (bool, error) {
 	reply := s.ordinary.Send(ctx, wire.New("get", keyspace.BreakMark(l.Key, l.Owner)))
 	if refusal.Has(reply.Err, "NOPERM") {
-		s.events.Warn("the break marker cannot be read, so a retried release cannot tell whether its lock was broken: " + reply.Err.Error())
+		s.events.Warn("the break marker cannot be read, so a retried release cannot tell whether its lock was broken; give the Redis user permission to read the marker's key: " + reply.Err.Error())
 		return false, nil
 	}
 	return reply.Text() != "", s.grade(reply.Err)

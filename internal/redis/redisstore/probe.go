@@ -80,7 +80,7 @@ func (s *Store) runProbe(ctx context.Context, l store.Lease, run *probeRun) erro
 		return nil
 	}
 	if err = s.grade(err); refusal.IsFinal(err) {
-		err = fmt.Errorf("checking that the server runs the scripts of locks: %w", err)
+		err = fmt.Errorf("a test of the Lua scripts that locks need has failed: %w", err)
 	}
 	if ctx.Err() == nil {
 		run.err = err

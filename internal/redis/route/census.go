@@ -24,8 +24,8 @@ type clientUse struct {
 // connOpened counts a new connection, and warns once for each client if many Routers have some.
 func (r *Router) connOpened() {
 	if r.countConn(1) && r.owner.Warn != nil {
-		r.owner.Warn(fmt.Sprintf("%d Lockers use one client, each with connections of its own, and may use up those of the "+
-			"server: share one Locker, and pass WithPrefix to each call", manyLockers))
+		r.owner.Warn(fmt.Sprintf("%d Lockers use one client, and each opens its own connections, so the server may reach "+
+			"maxclients: share one Locker, and pass WithPrefix to each call", manyLockers))
 	}
 }
 
