@@ -127,6 +127,7 @@ func (s *server) checkMemory(ctx context.Context) {
 
 func (s *server) checkPersistence(ctx context.Context) {
 	const check = "persistence"
+	const advice = unlessRestored + " You can accept that risk. Read docs/hosting.md#persistence before you change a setting."
 	aof, why := s.setting(ctx, "aof_enabled", "appendonly")
 	if why != "" {
 		s.unknown(check, why)
@@ -141,21 +142,21 @@ func (s *server) checkPersistence(ctx context.Context) {
 			s.add(check, OK, "Each write is on disk before its answer (appendfsync always). A restart forgets no lock.")
 		case fsync == "everysec":
 			s.add(check, Warning, "appendfsync is everysec. A crash of the machine forgets the locks of the last second or two. %s",
-				unlessRestored)
+				advice)
 		default:
 			s.add(check, Warning, "appendfsync is %s. A crash of the machine forgets the locks that the system has not "+
-				"written yet. %s", fsync, unlessRestored)
+				"written yet. %s", fsync, advice)
 		}
 		return
 	}
 	switch save, why := s.setting(ctx, "", "save"); {
 	case why != "":
 		s.addUnknown(check, "appendonly is off. A restart forgets the locks since the last snapshot, if there are any. "+
-			"%s (Not known: %s.)", unlessRestored, why)
+			"%s (Not known: %s.)", advice, why)
 	case save == "none":
-		s.add(check, Warning, "Nothing is kept on disk. A restart forgets all locks. %s", unlessRestored)
+		s.add(check, Warning, "Nothing is kept on disk. A restart forgets all locks. %s", advice)
 	default:
-		s.add(check, Warning, "There are only snapshots (save %s). A restart forgets the locks since the last snapshot. %s", save, unlessRestored)
+		s.add(check, Warning, "There are only snapshots (save %s). A restart forgets the locks since the last snapshot. %s", save, advice)
 	}
 }
 

@@ -141,7 +141,8 @@ func (x *examination) run(ctx context.Context) error {
 	if len(primaries) > 0 || (!refused && !refusal.IsFinal(err)) || x.client.Inner == wire.Ring {
 		return err
 	}
-	advice := cmp.Or(setupAdvice(said), "The user needs +cluster|shards or +cluster|slots, on a server in cluster mode.")
+	advice := cmp.Or(setupAdvice(said), "If the server is not in cluster mode, use a client or URL for one server. "+
+		"Otherwise, the user needs +cluster|shards or +cluster|slots.")
 	switch {
 	case x.client.Inner != wire.Cluster:
 		advice = "Diagnose needs all members."

@@ -68,12 +68,15 @@ func TestDiagnoseSettings(t *testing.T) {
 		{[]string{"maxmemory-policy", "volatile-lru"}, "memory", holdfast.DiagnosisWarning, "volatile-lru"},
 		{[]string{"maxmemory", "100mb"}, "memory", holdfast.DiagnosisBad, "a limit of 104857600 bytes"},
 		{[]string{"maxmemory-policy", "noeviction", "maxmemory", "1"}, "writes", holdfast.DiagnosisBad, "OOM"},
+		{nil, "writes", holdfast.DiagnosisBad, "raise maxmemory"},
 		{[]string{"maxmemory", "0", "save", ""}, "persistence", holdfast.DiagnosisWarning, "Nothing is kept"},
+		{nil, "persistence", holdfast.DiagnosisWarning, "docs/hosting.md#persistence"},
 		{[]string{"save", "3600 1"}, "persistence", holdfast.DiagnosisWarning, "snapshots (save 3600 1)"},
 		{[]string{"appendonly", "yes", "appendfsync", "everysec"}, "persistence", holdfast.DiagnosisWarning, "second or two"},
 		{[]string{"appendfsync", "no"}, "persistence", holdfast.DiagnosisWarning, "appendfsync is no."},
 		{[]string{"appendfsync", "always"}, "persistence", holdfast.DiagnosisOK, "forgets no lock"},
 		{[]string{"min-replicas-to-write", "1"}, "writes", holdfast.DiagnosisBad, "NOREPLICAS"},
+		{nil, "writes", holdfast.DiagnosisBad, "check the replicas"},
 	} {
 		for pair := range slices.Chunk(c.config, 2) {
 			require.NoError(t, s.Admin().ConfigSet(t.Context(), pair[0], pair[1]).Err())

@@ -68,3 +68,14 @@ func keyPatterns(prefix string) string {
 	quoted := keyspace.QuoteGlob(prefix)
 	return "~" + quoted + "* ~{" + quoted + "*}:*"
 }
+
+// writeRemedy returns the sentence to append to the finding of a refused write, or "" if no remedy is known.
+func writeRemedy(err error) string {
+	switch {
+	case refusal.Has(err, "OOM"):
+		return " Redis is full: free memory, or raise maxmemory. Do not turn on eviction, which can delete held locks."
+	case refusal.Has(err, "NOREPLICAS"):
+		return " Fewer replicas are in sync than min-replicas-to-write requires: check the replicas."
+	}
+	return ""
+}

@@ -85,7 +85,8 @@ func (s *server) approveRights() {
 func (t *trial) run(ctx context.Context) {
 	err := t.c.Send(ctx, setNX(t.key, t.owner)).Err
 	if text, refused := refusal.Text(err); refused && !refusal.Forbidden(text) {
-		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; the user's permissions were not checked.", t.why(err))
+		t.add(checkWrites, Bad, "SET is refused (%s). No lock can be taken now; the user's permissions were not checked.%s",
+			t.why(err), writeRemedy(err))
 		return
 	}
 	set := t.tried("SET", Bad, "No lock can be taken.", err)

@@ -219,7 +219,9 @@ func setupAdvice(said string) string {
 	}
 	switch {
 	case slices.Contains(words, "info"):
-	case slices.Contains(words, "select"), strings.Contains(said, "DB index"):
+	case strings.Contains(said, "DB index"):
+		return "Correct the database's number in the URL or in the client's option DB, or use a server that has that database."
+	case slices.Contains(words, "select"):
 		return "The client's option DB needs the permission +select, and a server that has that database."
 	case slices.Contains(words, "client|setname"), strings.Contains(said, "'client'"), strings.Contains(said, "Client names"):
 		return "The client's option ClientName needs the permission +client|setname, and a name without spaces."
