@@ -127,7 +127,8 @@ func (s *server) checkMemory(ctx context.Context) {
 
 func (s *server) checkPersistence(ctx context.Context) {
 	const check = "persistence"
-	const advice = unlessRestored + " You can accept that risk. Read docs/hosting.md#persistence before you change a setting."
+	const advice = unlessRestored + " Accept that risk if a second holder only repeats work. " +
+		"Read docs/hosting.md#persistence before you change a setting."
 	aof, why := s.setting(ctx, "aof_enabled", "appendonly")
 	if why != "" {
 		s.unknown(check, why)

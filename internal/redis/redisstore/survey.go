@@ -132,7 +132,7 @@ func (v *Survey) Locks(ctx context.Context) (held []store.LockState, leaders map
 		}
 	}
 	if overflowed && err == nil {
-		err = fmt.Errorf("the list is incomplete: there are more than %d locks", roomFor(roleHeld))
+		err = fmt.Errorf("the list is incomplete: there are more than %d locks; use a longer prefix to list fewer at a time", roomFor(roleHeld))
 	}
 	return held, leaders, cmp.Or(err, rollErr)
 }
