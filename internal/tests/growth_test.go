@@ -72,14 +72,21 @@ type crowd struct {
 	n int
 }
 
-func (c crowd) write(set, hash string, score func(i int) int64, entry func(i int) string) {
-	members, fields := make([]redis.Z, c.n), make([]string, 0, 2*c.n)
+// write adds the crowd to a sorted set and a hash, and sets the extra fields of the hash, given as names and values.
+//
+// It uses one transaction, because a Locker runs scripts in the background. A script that dropped expired
+// entries from the set between the writes would leave them in the hash.
+func (c crowd) write(set, hash string, score func(i int) int64, entry func(i int) string, extra ...string) {
+	members, fields := make([]redis.Z, c.n), make([]string, 0, 2*c.n+len(extra))
 	for i := range members {
 		owner := fmt.Sprint(set, "/", i)
 		members[i], fields = redis.Z{Score: float64(score(i)), Member: owner}, append(fields, owner, entry(i))
 	}
-	require.NoError(c.t, c.c.ZAdd(c.t.Context(), "{k}:"+set, members...).Err())
-	require.NoError(c.t, c.c.HSet(c.t.Context(), "{k}:"+hash, fields).Err())
+	tx := c.c.TxPipeline()
+	tx.ZAdd(c.t.Context(), "{k}:"+set, members...)
+	tx.HSet(c.t.Context(), "{k}:"+hash, append(fields, extra...))
+	_, err := tx.Exec(c.t.Context())
+	require.NoError(c.t, err)
 }
 
 // waits puts waiters at the head of the queue; kind is as in their entries.
@@ -90,9 +97,10 @@ func (c crowd) waits(deadline time.Time, kind string) {
 
 // holds adds holders to a group that has one, in slot 0. The limit of readers is 0.
 func (c crowd) holds(deadline time.Time, limit int) {
-	c.write("holders", "places", func(int) int64 { return deadline.UnixMilli() }, func(i int) string { return fmt.Sprint(limit, " 0 ", min(i+1, limit)) })
+	score := func(int) int64 { return deadline.UnixMilli() }
+	entry := func(i int) string { return fmt.Sprint(limit, " 0 ", min(i+1, limit)) }
 	state := fmt.Sprintf("0 %s %d:%d", strings.Repeat("1", min(c.n+1, limit)), limit, c.n+1)
-	require.NoError(c.t, c.c.HSet(c.t.Context(), "{k}:places", "", state).Err())
+	c.write("holders", "places", score, entry, "", state) // The field without a name has the group's state.
 }
 
 // This test does not run in parallel: its thousands of goroutines and the other tests would starve each other.
