@@ -15,7 +15,7 @@ import (
 )
 
 // errUnconfirmed ends an attempt that has found only the rest of a lease, and could not renew it in time.
-var errUnconfirmed = errors.New("the lease ended before it could be renewed; check the server's latency, or raise the TTL")
+var errUnconfirmed = errors.New("the lock was granted, but the lease ended before it could be renewed; check the server's latency, or raise the TTL")
 
 // takenLock is the outcome of an attempt that was made together with others.
 type takenLock struct {

@@ -197,7 +197,7 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	case k.config.Margin > maxGrace:
 		lease.TTL = max(start.Add(k.config.Margin), k.keepUntil(), now.Add(minTTL)).Sub(now)
 		_, _ = l.run(&call{op: opExtend, request: Request{Lease: lease}, lock: k, caller: l.open, limit: end.Sub(now)}) // else it has its TTL
-		err = fault.Unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, so Close leaves the lock to expire; the holder has the time set by WithMargin(%v) to stop", k.config.Margin))
+		err = fault.Unavailable("release", k.Key(), fmt.Errorf("its holder has not finished, so Close does not release the lock; the lock expires once the holder has had the time of WithMargin(%v) to stop", k.config.Margin))
 	default:
 		if !k.config.internal {
 			l.warnings.warn(k, "Close releases a lock whose holder has not finished", fmt.Errorf("Close waited %v for the holder to stop; to wait longer, raise WithMargin or use Shutdown", now.Sub(start).Round(time.Millisecond)))

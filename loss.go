@@ -109,7 +109,7 @@ func (k *Lock) expiredError() *LostError {
 	if k.validUntil() >= k.holdEnd {
 		text := fmt.Sprintf("the maximum hold is %v; raise WithMaxHold, or set it to holdfast.Unlimited", k.holdEnd.Sub(k.since))
 		if k.extraForRead().draining {
-			text = "the leader's function has not returned, long after its context was canceled"
+			text = "the leader's function has not returned, long after its context was canceled; make it return when its context is canceled"
 		}
 		return &LostError{Key: k.Key(), Reason: LostMaxHold, Err: fault.Chain(text, ErrMaxHold)}
 	}

@@ -297,7 +297,7 @@ func (a *acquisition) nest(root *Lock) (*Lock, error) {
 		claim = readersClaim(token)
 	}
 	if cfg.withoutCancel && !root.config.withoutCancel && !root.config.leads {
-		return nil, invalid("WithoutCancel: %q is already held without that option, and would end with the outer call's context; pass WithoutCancel to the outer call too", root.Key())
+		return nil, invalid("WithoutCancel: %q is already held without that option, so canceling the outer call's context would end this lock too; pass WithoutCancel to the outer call too", root.Key())
 	}
 	k := &Lock{l: root.l, root: root, config: root.config, key: root.key, owner: root.owner, token: token, since: root.since, scoped: a.scoped, among: a.among}
 	root.l.mu.Lock()

@@ -192,7 +192,7 @@ func (k *Lock) leaveToNested(op operation) error {
 }
 
 func errSharedGrant(what string, k *Lock) error {
-	return invalid("%s: lock %q is also held through Reentrant calls, which this would affect; release the inner locks first, and use the outermost Lock", what, k.Key())
+	return invalid("%s: lock %q is held by several Reentrant calls, and one of them cannot change it alone; release the inner locks first, and use the outermost Lock", what, k.Key())
 }
 
 // awaitRelease waits for a release that is under way, and reports whether another is needed; else

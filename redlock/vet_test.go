@@ -78,7 +78,7 @@ func TestYoungInstances(t *testing.T) {
 				require.Greater(t, young.Left, ttl/2)
 				require.LessOrEqual(t, young.Left, ttl+ttl/100+2*time.Millisecond+time.Second, "up to a second that is not full")
 				require.Equal(t, i, n.Index)
-				require.ErrorContains(t, err, x.proxies[i].Addr()+": has not been up for long enough to vote, for another ")
+				require.ErrorContains(t, err, x.proxies[i].Addr()+": has not been up for long enough to vote, so it grants no locks for another ")
 			}
 		}
 		for i, s := range x.servers {
@@ -242,7 +242,7 @@ func TestOldServers(t *testing.T) {
 					require.NoError(t, k.Release())
 				} else {
 					require.ErrorIs(t, err, holdfast.ErrUnavailable, version)
-					require.ErrorContains(t, err, "needs Redis 7.0 or later, or WithDurableInstances", version)
+					require.ErrorContains(t, err, "needs Redis 7.0 or later. To keep this version, make every server sync each write to disk, and pass WithDurableInstances", version)
 				}
 			}
 		}

@@ -25,7 +25,7 @@ var (
 	fieldsScript = script.New(lua.Fields)
 	notesScript  = script.New(lua.Notes)
 
-	errUnreadable = refusal.Final(errors.New("the user may not read queues: give the Redis user +hgetall, and the keys {KEY}:*"))
+	errUnreadable = refusal.Final(errors.New("the user may not read queues: give the Redis user the permission +hgetall, and permission for the keys {KEY}:*"))
 )
 
 // NoteWaits implements [store.WaitRecorder].

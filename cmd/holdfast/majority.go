@@ -132,7 +132,7 @@ func (i *invocation) printMajority(ctx context.Context, read readLocks, show fun
 		agreed, err := read(ctx, all)
 		if err != nil {
 			if !errors.Is(err, holdfast.ErrInvalid) {
-				i.warnf("no majority can be read, so each server's own view is shown; a lock is held only if most servers have it")
+				i.warnf("the locks could not be read from a majority of the servers, so each server's own view is shown; a lock is held only if most servers have it")
 			}
 			return errNoMajority
 		}

@@ -64,7 +64,7 @@ func (i *invocation) afterRelease(status, failed error) error {
 	switch {
 	case failed == nil, exitCode(status) == exitLost:
 	case errors.Is(failed, holdfast.ErrLost):
-		i.warnf("%s (found when the command had ended: the command may have overlapped with another holder, so check its results)", message(failed))
+		i.warnf("%s (the loss was noticed only after the command had ended: the command may have overlapped with another holder, so check its results)", message(failed))
 		return &exitError{code: exitLost}
 	case i.scheduled != nil: // the text says whether it was the record or the release
 		i.warnf("%s", message(failed))

@@ -45,7 +45,7 @@ func (h *handler) search(ctx context.Context, s *state, filter string) *matches 
 	exact, words := m.Locks, strings.Fields(text)
 	m.Count = len(exact)
 	if len(words) > maxFilterWords || len(text) > maxFilterBytes {
-		m.Error = fmt.Sprintf("The filter is too long: it may have %d words and %d bytes, unless it is a whole key.", maxFilterWords, maxFilterBytes)
+		m.Error = fmt.Sprintf("The filter is too long. Shorten it to at most %d words and %d bytes, or enter one whole key.", maxFilterWords, maxFilterBytes)
 		return m
 	}
 	for _, l := range s.all {

@@ -74,7 +74,7 @@ func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string,
 			}
 			claim, refusal := claimOf(r)
 			if name == "" {
-				slog.ErrorContext(r.Context(), "httpfence: the resource of a request has no name: is the middleware outside of the router? Path values are empty there, so put the middleware around each route's handler",
+				slog.ErrorContext(r.Context(), "httpfence: the resource of a request has no name, so the request is refused. If the name comes from a path value, put the middleware around each route's handler: outside of the router, path values are empty",
 					"method", plain.Text(r.Method), "path", plain.Text(r.URL.Path))
 				refusal = &problem{Type: typeUnnamed, Title: "The service names no resource to check the fencing token against", Status: http.StatusInternalServerError}
 			}
@@ -118,8 +118,8 @@ func claimOf(r *http.Request) (fencing.Claim, *problem) {
 	}
 	malformed := &problem{
 		Type: typeMalformed, Title: "The fencing token is malformed", Status: http.StatusBadRequest,
-		Detail: "the header " + Header + " must come once, and be a positive decimal number; " +
-			OwnerHeader + " at most once, with at most 255 bytes of UTF-8",
+		Detail: "the header " + Header + " must be sent exactly once, as a positive decimal number; " +
+			OwnerHeader + " may be sent at most once, with at most 255 bytes of UTF-8",
 	}
 	owners, owner := r.Header.Values(OwnerHeader), r.Header.Get(OwnerHeader)
 	if len(values) > 1 || len(owners) > 1 { // whichever counts, somebody else may think otherwise

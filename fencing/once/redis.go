@@ -105,7 +105,7 @@ func (s *RedisStore) Begin(ctx context.Context, id, run string) (Record, error) 
 	}
 	seconds, err := strconv.ParseInt(text[2], 10, 64)
 	if !ok || err != nil {
-		return Record{}, fmt.Errorf("the key %q holds no record of package once, but other data; use another prefix", s.prefix+id)
+		return Record{}, fmt.Errorf("the key %q holds other data, not a record of this package; use another prefix", s.prefix+id)
 	}
 	return Record{State(text[0]), text[1], []byte(text[3]), time.Unix(seconds, 0)}, nil
 }

@@ -73,5 +73,5 @@ func parse(answer []any) (ok bool, mark fencing.Claim, err error) {
 			return admitted == 1, fencing.Claim{Token: fencing.Token(n), Owner: owner}, nil
 		}
 	}
-	return false, mark, fmt.Errorf("the key of the high-water mark holds no token, but %q; check what else writes that key", answer)
+	return false, mark, fmt.Errorf("the key of the high-water mark holds no token: its value is %q; check what else writes that key", answer)
 }

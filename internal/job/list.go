@@ -121,7 +121,7 @@ func (r Records) jobInfo(ctx context.Context, key string) (info Info, recorded b
 	}
 	last, now, err := r.lastTick(ctx, full, contract.AttemptLimit)
 	if err != nil {
-		return Info{}, false, fault.Failed(ctx, "read the latest tick of", key, err)
+		return Info{}, false, fault.Failed(ctx, "read the latest success of", key, err)
 	}
 	failure, _, err := r.lastTick(ctx, full+failureSuffix, contract.AttemptLimit)
 	if err != nil {

@@ -84,7 +84,7 @@ func (r Records) Forget(ctx context.Context, key string) error {
 	for _, record := range []string{full + failureSuffix, full + ownRecordSuffix, full} {
 		err := r.forgetTick(ctx, record, time.Time{})
 		if err != nil {
-			return fault.Failed(ctx, "forget the latest tick of", key, err)
+			return fault.Failed(ctx, "forget the latest success of", key, err)
 		}
 	}
 	r.updateIndex(ctx, func(ctx context.Context) { r.Directory.UnindexJob(ctx, r.Prefix, key) })

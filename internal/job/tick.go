@@ -212,7 +212,7 @@ func (j *job) run(ctx context.Context, fn func(context.Context) error) error {
 		return err
 	}
 	if r.misdated {
-		err = j.retry(ctx, "forget the latest tick of", func() error { return j.records.forgetTick(ctx, j.FullKey, j.horizon(r.now)) })
+		err = j.retry(ctx, "forget the latest success of", func() error { return j.records.forgetTick(ctx, j.FullKey, j.horizon(r.now)) })
 		if err != nil {
 			return err
 		}
@@ -314,8 +314,8 @@ func (j *job) warnOffSchedule() {
 	}
 	j.engine.Warn(Warning{
 		Key: j.Key, Tick: j.tick, OffSchedule: true,
-		Text: "call skipped, far from any planned time: unless it is a retry or a manual run, " +
-			"the timer has another time zone or expression than the schedule, or repeats a run after a daylight saving change",
+		Text: "call skipped, far from any planned time: check that the timer uses the same time zone and expression as the schedule. " +
+			"Ignore this for a retry, a manual run, or a run that the timer repeats after a daylight saving change",
 		Details: []slog.Attr{slog.Time("called", j.start.Wall()), slog.Time("next", plannedAfter(j.Schedule, j.tick))},
 	})
 }
@@ -379,7 +379,7 @@ func (j *job) warn(text string, details ...slog.Attr) {
 
 // read reads the record of key.
 func (j *job) read(ctx context.Context, key string) (r tickRecord, err error) {
-	err = j.retry(ctx, "read the latest tick of", func() (err error) {
+	err = j.retry(ctx, "read the latest success of", func() (err error) {
 		r.sent = clock.Early()
 		limit := contract.AttemptLimit
 		if j.Wait > 0 && !j.locked {
@@ -438,7 +438,7 @@ func (j *job) record(ctx context.Context, keep time.Duration) error {
 			break
 		}
 		if tried := clock.Now().Sub(start); fault.IsFinal(err) || tried >= recordLimit || (tried >= contract.ReleaseLimit && ctx.Err() != nil) {
-			return fault.Unavailable("the job has succeeded, but may run again: could not record the tick of", j.Key, err)
+			return fault.Unavailable("the job has succeeded, but may run again: could not record the success of", j.Key, err)
 		}
 		time.Sleep(schedule.Pause(n))
 	}

@@ -92,7 +92,7 @@ var missingBasicCommand = regexp.MustCompile(`(?i)^ERR unknown command .(eval|ev
 // explainNoKeys explains a missingBasicCommand. It omits the arguments that the server repeats, such as the text of a script.
 func explainNoKeys(err error) error {
 	text, _, _ := strings.Cut(err.Error(), ", with args")
-	return plain.Reword(err, text+": the address is that of a Sentinel, which needs a Sentinel client (redis.NewFailoverClient), or the server has disabled the command")
+	return plain.Reword(err, text+": if the address is that of a Sentinel, use a Sentinel client (redis.NewFailoverClient); otherwise the server has disabled the command")
 }
 
 var (

@@ -100,7 +100,7 @@ func (s *etcdStore) noteTimeout() {
 	if due {
 		s.group.Start(func() { // ends when the handler returns
 			s.log.Warn("etcd: requests keep timing out, so a member hangs or the cluster is overloaded; "+
-				"set DialKeepAliveTime and DialKeepAliveTimeout in clientv3.Config, or the client keeps using a member that hangs",
+				"to make the client stop using a member that hangs, set DialKeepAliveTime and DialKeepAliveTimeout in clientv3.Config",
 				"endpoints", s.client.Endpoints())
 		})
 	}

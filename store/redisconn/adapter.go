@@ -40,7 +40,7 @@ func adapt(client Client) *route.Adapter {
 	if _, ok := client.(Connector); !ok {
 		a.Kind, a.Inner, a.Wrapper = wire.Wrapper, wire.Single, plainClient{&pool{client}, &server{client: client}}
 		a.NoConns = true
-		a.CannotPin = fmt.Sprintf("needs a client that implements redisconn.Connector, which %T does not", client)
+		a.CannotPin = fmt.Sprintf("needs dedicated connections, which the client %T cannot open; give it the method Connect of redisconn.Connector", client)
 		a.Primaries = func(ctx context.Context) ([]string, error) { return plainPrimaries(ctx, client) }
 		return a
 	}
@@ -83,7 +83,7 @@ type plainClient struct {
 // plainPrimaries refuses a Cluster, of which a scan would see one member only.
 func plainPrimaries(ctx context.Context, client Client) ([]string, error) {
 	if errors.Is((&pool{client}).Send(ctx, wire.New("info", "server")).Err, errAnyMember) {
-		return nil, refusal.Final(fmt.Errorf("on a Redis Cluster, reaching every primary needs a client that implements redisconn.Cluster, which %T does not", client))
+		return nil, refusal.Final(fmt.Errorf("the client %T cannot reach every primary of the Redis Cluster; give it the methods of redisconn.Cluster", client))
 	}
 	return []string{""}, nil
 }

@@ -116,7 +116,7 @@ func (s *zkStore) longKey(c *connection, name string) (string, error) {
 		return fields[2], nil
 	}
 	s.warnOfLongKey.Do(func() {
-		s.logger.Warn("holdfast: an older version of holdfast has recorded a job with a long key; Jobs may omit it until its next success, unless you pass its key to Jobs",
+		s.logger.Warn("holdfast: an older version of holdfast has recorded a job with a long key; Locker.Jobs may omit that job until its next success. To see it now, pass its key to Jobs",
 			"node", s.root+ticksNode+"/"+name)
 	})
 	return "", nil

@@ -27,8 +27,8 @@ const (
 func (s *server) checkVersion(context.Context) {
 	switch version, n := s.version(); {
 	case s.info["kvrocks_version"] != "": // its redis_version, which may be 4.0.0, does not tell what it supports
-		s.add("version", Warning, "Kvrocks %s. holdfast cannot detect its restarts in a majority (Redlock), "+
-			"so there it needs WithDurableInstances.", s.info["kvrocks_version"])
+		s.add("version", Warning, "Kvrocks %s. holdfast cannot detect its restarts in a majority (Redlock). "+
+			"To use it in a majority, make every server sync each write to disk, and pass WithDurableInstances.", s.info["kvrocks_version"])
 	case n == 0:
 		s.unknown("version", s.noInfo)
 	case n < 5:

@@ -103,7 +103,7 @@ func (s *server) recordKey(ctx context.Context) (key string, ok bool) {
 		return "", false
 	}
 	if key = keyspace.RecordOnNode(s.x.Prefix, nodes); key == "" {
-		s.add(checkFailover, Warning, "holdfast cannot store its primary record here, which it needs in a failover: "+
+		s.add(checkFailover, Warning, "holdfast cannot store the key with which it detects a failover (the primary record): "+
 			"no key with this prefix is in this node's hash slots. %s "+
 			"Use a prefix without empty or unmatched braces, or wait until the slots have moved.", withoutRecord)
 	}

@@ -139,8 +139,8 @@ func (s *server) checkDurability(ctx context.Context) {
 	switch {
 	case (noAOF == "" && aof != "1" && aof != "yes") || (noFsync == "" && fsync != "always"):
 		s.add(check, Bad, "It is declared durable, but lacks appendonly yes with appendfsync always. After a restart, "+
-			"a lock can have two holders. Remove WithDurableInstances or --durable, or follow docs/hosting.md#persistence: "+
-			"just editing redis.conf can lose all data.")
+			"a lock can have two holders. Remove WithDurableInstances or --durable, or turn both settings on as docs/hosting.md#persistence describes. "+
+			"Do not just edit redis.conf: that can lose all data.")
 	case noAOF != "" || noFsync != "":
 		s.unknown(check, cmp.Or(noAOF, noFsync))
 	default:
@@ -149,7 +149,7 @@ func (s *server) checkDurability(ctx context.Context) {
 }
 
 func (s *server) checkVote(ctx context.Context) {
-	const unlessDurable = "It has no vote (it grants no locks) unless it is declared durable: "
+	const unlessDurable = "It has no vote, so it grants no locks: "
 	m := s.x.majority
 	info, _ := s.text(ctx, "info", "server") // readInfo has noted why it fails
 	seconds, noUptime := strconv.ParseInt(s.info["uptime_in_seconds"], 10, 64)
@@ -164,7 +164,8 @@ func (s *server) checkVote(ctx context.Context) {
 		s.add(checkVote, OK, "It votes even right after a restart, because it is declared durable: "+
 			"with WithDurableInstances or --durable, holdfast trusts it to keep its locks on disk.")
 	case noUptime != nil:
-		s.report(Finding{Check: checkVote, Level: Bad, Unknown: true, Text: unlessDurable + "INFO does not say how long it has been up. " + s.noInfo})
+		s.report(Finding{Check: checkVote, Level: Bad, Unknown: true, Text: unlessDurable + "INFO does not say how long it has been up. " +
+			"Let INFO report the uptime, or make every server sync each write to disk and pass WithDurableInstances. " + s.noInfo})
 	case unfit != nil:
 		s.report(Finding{Check: checkVote, Level: Bad, Unknown: true, Text: unlessDurable + s.why(unfit) + "."})
 	case left > 0:

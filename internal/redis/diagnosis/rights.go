@@ -158,7 +158,7 @@ func (t *trial) scripts(ctx context.Context) bool {
 // listen sends a message as deadlocks do, and subscribes as waiters do.
 func (t *trial) listen(ctx context.Context) {
 	if t.x.client.NoPubSub {
-		t.add(checkRights, Warning, "The client's adapter does not implement redisconn.Subscriber. %s", needsWaking)
+		t.add(checkRights, Warning, "The client's adapter has no Pub/Sub. %s Give the adapter the method PubSub of redisconn.Subscriber.", needsWaking)
 		return
 	}
 	t.verb, t.channel = "PUBLISH", channelPrefix+t.x.id

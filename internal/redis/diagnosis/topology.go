@@ -165,7 +165,7 @@ func (s *server) checkRouting(ctx context.Context) {
 			"queue and its token counter. Connect to one primary, or give locks a proxy of their own with hash tags and "+
 			"use a prefix such as {locks}:.")
 	case errors.Is(locksErr, errKeysMissing):
-		s.add(check, Bad, "A proxy spreads keys over servers and runs a script on the server of its first key, where other locks "+
+		s.add(check, Bad, "A proxy spreads keys over servers and runs each script only on the server of its first key, so locks that are held on other servers "+
 			"look free. Connect to one primary, or keep all locks on one server with a prefix such as {locks}:.")
 	case isCrossSlot(err):
 		s.add(check, OK, "Keys are spread over shards. That is safe for locks: "+

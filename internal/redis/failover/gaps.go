@@ -22,17 +22,17 @@ func (gap Gap) Text() string {
 		return "the user may not run INFO, " + noGrace + "give the Redis user the permission +info"
 	case GapRecordDenied:
 		return "the key that records the primary cannot be written, " + noGrace +
-			"give the constructor WithPrefix with a prefix that the Redis user may write, without empty or unmatched braces"
+			"create the Locker with WithPrefix, and choose a prefix that the Redis user may write and that has no empty or unmatched braces"
 	case GapClientLags:
 		return "the client does not follow a new primary in time, so in a planned failover a lock can be lost or get two holders: " +
 			"the cure depends on the client. With go-redis, pass the client itself, not a type of yours that contains it. " +
-			"With your own adapter, implement redisconn.Connector. With rueidis or valkey-go, raise a small BlockingPoolSize. " +
-			"If either uses Sentinel, also check that no replica hangs, and allow the Redis user the channel " + HelloChannel
+			"With your own adapter, implement redisconn.Connector. With rueidis or valkey-go, raise BlockingPoolSize if it is small; " +
+			"if that client uses Sentinel, also check that no replica hangs, and allow the Redis user the channel " + HelloChannel
 	case GapEviction:
 		return "Redis has maxmemory and a maxmemory-policy that evicts locks while they are held: " +
 			"keep locks on a Redis that is not a cache and has noeviction, see docs/hosting.md#eviction"
 	}
-	return "the server does not identify itself, " + noGrace + "connect to it without a proxy, and without a wrapper that hides the client"
+	return "the server does not identify itself, " + noGrace + "connect to it without a proxy, and pass the Redis client itself, not a wrapper around it"
 }
 
 // gapCounts counts the servers that have each gap. It is safe for concurrent use.

@@ -30,7 +30,7 @@ var ErrOtherServer = errors.New("the lock is not restored yet after a failover, 
 
 // These explain a loss.
 var (
-	errNoGrace      = errors.New("the lock is missing on the new primary, whose grace period was over or never began, so the lock could not be restored (see WithGrace)")
+	errNoGrace      = errors.New("the lock is missing on the new primary, and could not be restored because the grace period was over or never began (see WithGrace)")
 	errMayHaveHad   = errors.New("the new primary may have lacked the lock after the failover, and somebody else may have held it meanwhile")
 	errNotInTime    = errors.New("the lock could not be restored on the new primary within the grace period")
 	errMissingThere = errors.New("the lock is missing on the new primary, and could not be restored there")

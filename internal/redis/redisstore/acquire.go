@@ -63,7 +63,7 @@ func (s *Store) giveBackIfPrimaryChanged(ctx context.Context, l store.Lease, cha
 	err := s.releaseWithoutHandOver(ctx, l)
 	s.Queue.DistrustBefore(clock.Now())                                          // a message about this grant may still come
 	if err != nil && !errors.Is(err, store.ErrLost) && refusal.MayHaveRun(err) { // it may run late, so the owner must not try again
-		return refusal.Final(fmt.Errorf("%w: releasing the unacknowledged lock failed too, so it may stay taken until its TTL ends: %w", contract.ErrPrimaryChanged, err))
+		return refusal.Final(fmt.Errorf("%w: the lock that the attempt took could not be released, so it may stay taken until its TTL ends: %w", contract.ErrPrimaryChanged, err))
 	}
 	return contract.ErrPrimaryChanged
 }

@@ -27,7 +27,7 @@ type probeRun struct {
 }
 
 // errRenamed says that SET and scripts would see different keys, and so let in two.
-var errRenamed = refusal.Final(errors.New("a hook of the client rewrites keys differently for SET and for scripts: " +
+var errRenamed = refusal.Final(errors.New("a hook of the client rewrites keys differently for SET and for scripts, so a lock could get two holders: " +
 	"use WithPrefix instead of the hook"))
 
 // prepare returns nil when locks may be taken.

@@ -180,10 +180,10 @@ func (s *Store) awaitSubscription(ctx context.Context, channel string) error {
 	defer cancel()
 	for !s.listener.Subscribed(channel) {
 		if s.traits.NoPubSub {
-			return errors.New("asking the processes for their locks needs a client that can subscribe, see redisconn.Subscriber")
+			return errors.New("cannot ask the running processes for their locks, because the client's adapter has no Pub/Sub; give it the method PubSub of redisconn.Subscriber")
 		}
 		if s.listener.Refused() {
-			return errors.New("asking the processes for their locks needs permission to subscribe to the channels holdfast:*")
+			return errors.New("cannot ask the running processes for their locks, because the server refuses the subscription; give the Redis user permission to subscribe to the channels holdfast:*")
 		}
 		if !bound.Sleep(ctx, pollEvery) {
 			return fmt.Errorf("cannot subscribe to the channel on which processes report their locks: %w", bound.Err(ctx))

@@ -11,7 +11,7 @@ import (
 // ErrSilent is the error of a command on a connection that was found dead. The server, or its successor, can be reached.
 var ErrSilent = errors.New("no reply on a connection that has died; the request may have taken effect, and the server is reachable on a new connection")
 
-var errMoved = &brokenError{refusal.Unsent(errors.New("the command was not sent: no connection could be opened, and the key has moved to another server; this attempt had no effect"))}
+var errMoved = &brokenError{refusal.Unsent(errors.New("the command was not sent, and had no effect: the key moved to another server before a connection could be opened"))}
 
 // dialError is the error of a command that was not sent, because no connection could be made.
 type dialError struct{ error }
