@@ -4,9 +4,12 @@ package storetest
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
@@ -39,6 +42,7 @@ var sweptCalls = []sweptCall{
 	{name: "ForTick", run: callForTick, states: []keyState{keyFree, keyHeld}},
 	{name: "nested", run: callNested, states: []keyState{keyHeld}},
 	{name: "AcquireAll", run: callAcquireAll, states: []keyState{keyFree, keyHeld}, sweepsWait: true},
+	{name: "TryAcquireAll", run: callTryAcquireAll, states: []keyState{keyHeld}},
 	{name: "DoAll", run: callDoAll, states: []keyState{keyReleased}},
 	{name: "Lead", run: callLead, states: []keyState{keyHeld, keyReleased}},
 	{name: "Leaders", run: callLeaders, states: []keyState{keyReleased}},
@@ -46,6 +50,7 @@ var sweptCalls = []sweptCall{
 	{name: "Extend", run: callExtend, states: []keyState{keyFree}},
 	{name: "Share", run: callShare, states: []keyState{keyFree}},
 	{name: "Attach", run: callAttach, states: []keyState{keyFree}},
+	{name: "ReleaseHolder", run: callReleaseHolder, states: []keyState{keyFree}},
 	{name: "Shutdown", run: callShutdown, states: []keyState{keyFree}},
 }
 
@@ -94,6 +99,10 @@ func callNested(ctx context.Context, x *scene, opts []holdfast.Option) error {
 
 func callAcquireAll(ctx context.Context, x *scene, opts []holdfast.Option) error {
 	return released(x.l.AcquireAll(ctx, x.keys(), opts...))
+}
+
+func callTryAcquireAll(ctx context.Context, x *scene, opts []holdfast.Option) error {
+	return released(x.l.TryAcquireAll(ctx, x.keys(), opts...))
 }
 
 func callDoAll(ctx context.Context, x *scene, opts []holdfast.Option) error {
@@ -151,6 +160,19 @@ func callAttach(ctx context.Context, x *scene, _ []holdfast.Option) error {
 		}
 		return first
 	})
+}
+
+// callReleaseHolder reserves a new name, and then retries. The retry hangs if the first call has failed, and has kept
+// the lock of the name all the same.
+func callReleaseHolder(ctx context.Context, x *scene, _ []holdfast.Option) error {
+	name, l := rand.Text(), x.open()
+	_, first := l.ReleaseHolder(ctx, name)
+	_, err := l.ReleaseHolder(x.t.Context(), name)
+	assert.NoError(x.t, err, "the retry")
+
+	// Close frees the name, but may outlast the step: it repeats the release of an abandoned attempt after a second.
+	go l.Close() // It ends by the cleanup of open, which also calls Close.
+	return first
 }
 
 // callShutdown waits for a holder that works until its context is canceled.
