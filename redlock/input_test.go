@@ -140,7 +140,7 @@ func TestErrorValues(t *testing.T) {
 	require.EqualError(t, q, "redlock: release: c:6379: connection refused; 1 of the 2 votes needed")
 	require.ErrorAs(t, fmt.Errorf("outside: %w", q), &node)
 	require.Equal(t, node, *as[*NodeError](t, q))
-	require.EqualError(t, &YoungError{Left: 1499600 * time.Microsecond}, "has not been up for long enough to vote, so it grants no locks for another 1.5s")
+	require.EqualError(t, &YoungError{Left: 1499600 * time.Microsecond}, "has not been up for long enough to vote, for another 1.5s")
 	same := error(&SameServerError{Addrs: [2]string{"a:1", "b:2"}})
 	require.EqualError(t, same, "redlock: the clients of a:1 and b:2 reach the same server")
 	require.ErrorIs(t, same, holdfast.ErrInvalid)

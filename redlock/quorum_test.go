@@ -72,7 +72,7 @@ func TestQuorumErrors(t *testing.T) {
 		{[]answer{fails(errDown), fails(graded("OOM command not allowed")), {vote: quorum.Yes}},
 			"node-i: connection refused; node-ii: OOM command not allowed; 1 of the 2 votes needed", none, true},
 		{[]answer{held("x", "/1", second*3/2000), fails(errDown), fails(&YoungError{Left: 2 * second})},
-			"node-ii: connection refused; node-iii: has not been up for long enough to vote, so it grants no locks for another 2s; " +
+			"node-ii: connection refused; node-iii: has not been up for long enough to vote, for another 2s; " +
 				`node-i: held by "x", whose lease expires in 2ms unless it is renewed; 0 of the 2 votes needed`, none, false},
 		{[]answer{held("x", "/1", -1), held("", "", 0), {err: errNotAwaited}},
 			`node-i: held by "x"; node-ii: held by ""; node-iii: this server had not replied yet when the call ended; 0 of the 2 votes needed`,

@@ -78,7 +78,7 @@ func TestYoungInstances(t *testing.T) {
 				require.Greater(t, young.Left, ttl/2)
 				require.LessOrEqual(t, young.Left, ttl+ttl/100+2*time.Millisecond+time.Second, "up to a second that is not full")
 				require.Equal(t, i, n.Index)
-				require.ErrorContains(t, err, x.proxies[i].Addr()+": has not been up for long enough to vote, so it grants no locks for another ")
+				require.ErrorContains(t, err, x.proxies[i].Addr()+": has not been up for long enough to vote, for another ")
 			}
 		}
 		for i, s := range x.servers {

@@ -50,7 +50,7 @@ func (e *HeldError) Error() string {
 	if e.Foreign {
 		short := *e
 		short.Holder = plain.Beginning(e.Holder)
-		return short.text() + " (that value is no lock of holdfast: the key contains other data, or another library's lock)"
+		return short.text() + " (that value is no lock of holdfast: the key has data, or another library's lock)"
 	}
 	if e.Self && e.Limit == 0 {
 		return e.text() + " (another call in this process)"
