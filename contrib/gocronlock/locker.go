@@ -58,7 +58,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 		return r, nil
 	case <-r.done:
 		if !errors.Is(r.err, holdfast.ErrTickSkipped) && ctx.Err() == nil {
-			l.warn("job not run, because its lock could not be acquired", name, r.err)
+			l.warn("job not run", name, r.err)
 		}
 		return nil, r.err
 	}
