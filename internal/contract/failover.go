@@ -79,8 +79,8 @@ func GraceEnd(err error) (end clock.Instant, ok bool) {
 // ErrPrimaryChanged refuses a grant that may have come from a former primary.
 var ErrPrimaryChanged = errors.New("the primary changed while the lock was being acquired, so this attempt has failed")
 
-// ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. Nobody else can have
-// got that lock.
+// ErrNotRestored is in the [store.LostError] of a release that has come before its lock was restored. The engine
+// counts that release as a success if nobody else can have got the lock, so a caller sees this text only when somebody can.
 var ErrNotRestored = errors.New("the lock had not been restored on the new primary yet when it was released; " +
 	"there is nothing left to release, but check whether another process did the same work")
 
