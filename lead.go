@@ -40,8 +40,8 @@ var ErrStepDown = errors.New("holdfast: step down")
 //   - if fn returned nil, so does Lead.
 //
 // Canceling ctx cancels the context of fn at once, but the lock is renewed until fn has returned, for at most
-// ten minutes. Lead then returns the error and cause of ctx, joined with the [LostError] if the lock was lost
-// meanwhile. It also returns with ErrClosed; with ErrInvalid; with ErrDeadlock
+// ten minutes, or one TTL if that is longer. Lead then returns the error and cause of ctx, joined with the [LostError]
+// if the lock was lost meanwhile. It also returns with ErrClosed; with ErrInvalid; with ErrDeadlock
 // inside its own fn; or with an ErrUnavailable that waiting cannot heal, such as a missing right.
 //
 // There is no cap on the hold unless this call has WithMaxHold. (A loop around Do is deposed after ten
