@@ -84,7 +84,8 @@ func (l *Locker) locksRestored(c contract.PrimaryChange) {
 	l.notify.Add(func() {
 		cfg.guard("", func() {
 			cfg.log().LogAttrs(context.Background(), slog.LevelWarn,
-				"holdfast: Redis has a new primary, after a failover or a restart; locks that expired during the outage are not counted as kept or lost",
+				"holdfast: Redis has a new primary, after a failover or a restart; new locks must wait until the grace period ends. "+
+					"The counts cover the locks that were still held; locks that expired during the outage are not counted",
 				slog.String("server", e.Server), slog.Duration("grace", e.Grace.Round(time.Millisecond)), slog.Int("kept", e.Kept), slog.Int("lost", e.Lost))
 		})
 		for _, o := range cfg.observers {

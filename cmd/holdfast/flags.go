@@ -161,7 +161,7 @@ func holderFlags() []flagSpec {
 		set: func(i *invocation, text string) (err error) { i.ttl, err = input.ParseDuration(text); return err },
 	}, {
 		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost",
-		details: "Default: 5s, or a third of the TTL if that is shorter. The programs of an interrupted\nscript also get this time to exit before SIGTERM.",
+		details: "Default: 5s, or a third of the TTL if that is shorter. If COMMAND is a script that is\ninterrupted, holdfast also waits this long before it sends SIGTERM to the\nprograms that the script leaves behind.",
 		set:     func(i *invocation, text string) (err error) { i.grace, err = input.ParseNonNegative(text); return err },
 	}, {
 		name: "holder", value: "NAME", summary: "the name that others see as the holder",
