@@ -72,7 +72,8 @@ func convertServerInUse(t *testing.T, block string) *redistest.Server {
 	}
 	redistest.Eventually(t, time.Minute, "the rewrite has ended", func() bool {
 		info := admin.Info(ctx, "persistence").Val()
-		return strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0")
+		idle := strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0")
+		return idle && strings.Contains(info, "aof_enabled:1")
 	})
 	if strings.Contains(block, `"user default"`) {
 		config = regexp.MustCompile(`(?m)^user default .*$`).ReplaceAll(config, nil)
