@@ -113,7 +113,10 @@ func (w *warnings) sumUp(msg string) {
 	}
 }
 
-// flush logs the pending counts, and waits until all messages are written or end has come.
+// maxFlushWait is how long Close waits for the log to accept the next message.
+const maxFlushWait = 500 * time.Millisecond
+
+// flush logs the pending counts. It then waits for the unwritten messages, until the log makes no progress or end has come.
 func (w *warnings) flush(end clock.Instant) {
 	w.mu.Lock()
 	pending := slices.Sorted(maps.Keys(w.counts))
@@ -121,7 +124,14 @@ func (w *warnings) flush(end clock.Instant) {
 	for _, msg := range pending {
 		w.sumUp(msg)
 	}
-	w.writing.Wait(end.Sub(clock.Now()))
+	for unwritten := w.writing.Running(); unwritten > 0; {
+		w.writing.Wait(min(maxFlushWait, end.Sub(clock.Now())))
+		left := w.writing.Running()
+		if left >= unwritten {
+			return
+		}
+		unwritten = left
+	}
 }
 
 // outage tracks for how long the attempts of one waiter have been failing. Its last answered attempt does not

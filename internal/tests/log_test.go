@@ -3,7 +3,9 @@ package tests
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -88,6 +90,43 @@ func TestNothingWaitsLongForAStalledLog(t *testing.T) {
 			})
 		})
 	}
+}
+
+// logBy returns an option whose logger calls handle for each message. It calls it before the handler takes its
+// mutex, because virtual time stands still while a goroutine waits for a mutex.
+func logBy(handle func()) Option {
+	replace := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.MessageKey {
+			handle()
+		}
+		return a
+	}
+	return WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: replace})))
+}
+
+func TestCloseDoesNotWaitLongForAStalledLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := holdfasttest.New(logBy(newGate(t).wait))
+		require.NoError(t, l.Do(t.Context(), "k", noWork, WithWait(5)), "so short a wait is logged as a mistake")
+
+		start := time.Now()
+		require.NoError(t, l.Close())
+		require.Less(t, time.Since(start), time.Second)
+	})
+}
+
+func TestCloseWaitsForASlowLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var written atomic.Int32
+		slow := logBy(func() {
+			time.Sleep(400 * time.Millisecond)
+			written.Add(1)
+		})
+		l, _ := holdfasttest.New(slow)
+		abandoned := held(t, l, 5, WithMargin(0))
+		require.NoError(t, l.Close())
+		require.EqualValues(t, len(abandoned), written.Load())
+	})
 }
 
 func TestCloseLogsThePendingCount(t *testing.T) {
