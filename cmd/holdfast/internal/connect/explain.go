@@ -62,7 +62,7 @@ func (t Target) causeInReply(err error) display.Advice {
 	case t.User == "":
 		return "the server rejected the password from " + t.source + " for the default user: check the password, or name your user, as in redis://user:@host"
 	default:
-		return "the server rejected the user, or the password from " + t.source + ": check both, and that the user is enabled"
+		return "the server rejected the user, or the password from " + t.source + ": check both, and that the user exists on this server and is enabled"
 	}
 	switch text := err.Error(); {
 	case strings.Contains(text, "NOPERM") && strings.Contains(text, "to access"):

@@ -118,8 +118,10 @@ var (
 	noSlashes  = regexp.MustCompile(`(?i)^(redis|valkey)s?(\+[a-z]+)?(:[^0-9]|//)`) // "redis:6379" is a host
 	unixPath   = regexp.MustCompile(`(?i)^(unix:)?/[^/]`)
 
-	textBefore      = regexp.MustCompile(`(?i)^((redis|valkey)-cli\s|[\w ]+=["']?[a-z+]+://)`)
-	passwordSetting = regexp.MustCompile(`(?i)^([^@/]*[,; ])?password\s*=`) // What follows may contain "@" or "/".
+	textBefore = regexp.MustCompile(`(?i)^((redis|valkey)-cli\s|[\w ]+=["']?[a-z+]+://)`)
+
+	// The password of a connection string may contain "@" or "/". A leading colon begins the password of a URL instead.
+	passwordSetting = regexp.MustCompile(`(?i)^(([^@/:][^@/]*)?[,; ])?password\s*=`)
 )
 
 // splitScheme returns the scheme of a URL in lower case, and what is behind it. A host, or the path of a socket,

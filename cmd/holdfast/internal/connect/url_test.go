@@ -23,6 +23,7 @@ func TestPasswords(t *testing.T) {
 		{`redis://u:a{^"|<[\ b>]}@host/1`, `a{^"|<[\ b>]}`},
 		{`redis://u:a%25%2F%3F%23%40:b@host:6379`, `a%/?#@:b`},
 		{`redis://u:a,password=b@host`, `a,password=b`},
+		{`:a,password=b@host`, `a,password=b`},
 		{`rediss://u:^@host`, `^`},
 		{`unix://u:^%2F@/run/redis@1/socket?db=2`, `^/`},
 		{`unix:///run/redis@/socket`, ``},
