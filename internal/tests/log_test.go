@@ -124,8 +124,11 @@ func TestCloseWaitsForASlowLog(t *testing.T) {
 		})
 		l, _ := holdfasttest.New(slow)
 		abandoned := held(t, l, 5, WithMargin(0))
+
+		// The warning about so short a wait starts a backlog, so those of Close are written one after the other.
+		require.NoError(t, l.Do(t.Context(), "k", noWork, WithWait(5)))
 		require.NoError(t, l.Close())
-		require.EqualValues(t, len(abandoned), written.Load())
+		require.EqualValues(t, 1+len(abandoned), written.Load())
 	})
 }
 
