@@ -79,5 +79,5 @@
 //
 // The client itself logs requests that fail: the Logger of clientv3.Config decides where. Locks here and on
 // another store do not exclude each other. To move a running service and its tokens, see
-// https://github.com/holdfast-go/holdfast/blob/main/docs/moving.md.
+// https://github.com/holdfast-go/holdfast/blob/main/examples/moving/README.md.
 package etcd

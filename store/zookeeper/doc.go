@@ -2,7 +2,7 @@
 // locks, contexts, renewal, errors, observers and options are those of package holdfast,
 // and so are the tests of your code. Locks here and on another store do not exclude each other, and their
 // tokens cannot be compared. To move a running service, see
-// https://github.com/holdfast-go/holdfast/blob/main/docs/moving.md.
+// https://github.com/holdfast-go/holdfast/blob/main/examples/moving/README.md.
 //
 // # When to use it
 //
