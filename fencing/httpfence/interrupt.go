@@ -3,6 +3,7 @@ package httpfence
 import (
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,19 +33,26 @@ var longAgo = time.Unix(1, 0)
 type interrupter struct {
 	ctx             overtake.Context
 	w               http.ResponseWriter
-	stream          watchedStream // It is used only if w is net/http's own writer for HTTP/2.
 	streamed, http1 bool
+
+	// serve sets these fields before it sets serving.
+	stream   watchedStream // It is used only if w is net/http's own writer for HTTP/2.
+	body     watchedBody   // It is used only for a streamed body on HTTP/1.
+	response http1Writer   // On HTTP/1, it is net/http's own writer, inside all wrappers.
 
 	serving, overtaken atomic.Bool
 
 	// mu guards the fields below, and keeps the middleware from returning while a deadline is being set.
 	mu        sync.Mutex
 	finished  bool
-	readsFail bool
+	readsFail bool // The read deadline of an HTTP/1 connection is in the past.
 	pulsing   bool // The write deadline of an HTTP/1 connection is in the past.
 	timer     *time.Timer
 	polls     int
 	begun     uint64 // This many writes to stream had begun at the previous poll.
+
+	// writeDeadline applies between the pulses and after them. It is zero if the server has no WriteTimeout.
+	writeDeadline time.Time
 }
 
 func newInterrupter(w http.ResponseWriter, r *http.Request) *interrupter {
@@ -53,17 +61,39 @@ func newInterrupter(w http.ResponseWriter, r *http.Request) *interrupter {
 	return i
 }
 
-// serve calls next, and lets polls interrupt it.
+// serve calls next, and lets polls interrupt it. It may replace the body of r.
 func (i *interrupter) serve(next http.Handler, r *http.Request) {
 	w := i.w
-	if stream, ok := w.(http2Writer); ok && !i.http1 && isOwnWriter(w) {
+	if i.http1 {
+		i.watchHTTP1(r)
+	} else {
+		w = i.watchHTTP2()
+	}
+	next.ServeHTTP(w, r)
+}
+
+func (i *interrupter) watchHTTP1(r *http.Request) {
+	// A wrapper without Unwrap may forward deadlines, but finish could not close the connection through it.
+	response, ok := innermost(i.w).(http1Writer)
+	if !ok || !isOfNetHTTP(reflect.TypeOf(response)) {
+		return
+	}
+	i.response = response
+	if i.streamed {
+		i.body.watch(r)
+	}
+	i.serving.Store(true)
+}
+
+// watchHTTP2 returns the writer for the handler. It wraps only net/http's own writer, whose type no handler can assert.
+func (i *interrupter) watchHTTP2() http.ResponseWriter {
+	w := i.w
+	if stream, ok := w.(http2Writer); ok && isOfNetHTTP(reflect.TypeOf(w)) {
 		i.stream.http2Writer = stream
 		w = &i.stream
 	}
-
-	// A wrapper without Unwrap may forward deadlines, but finish could not close an HTTP/1 connection through it.
-	i.serving.Store(!i.http1 || isOwnWriter(innermost(w)))
-	next.ServeHTTP(w, r)
+	i.serving.Store(true)
+	return w
 }
 
 // Overtaken starts to poll.
@@ -84,7 +114,8 @@ func (i *interrupter) poll() {
 	case i.pulsing:
 		i.endPulse()
 	case i.serving.Load():
-		// The writer of HTTP/2 panics if an outer handler has abandoned this one, which must not end the process.
+		i.polls++
+		// A writer may panic if an outer handler has abandoned this one, which must not end the process.
 		_ = refusal.Contain(func() error { i.setDeadlines(); return nil })
 	}
 	pause := pollInterval
@@ -95,27 +126,67 @@ func (i *interrupter) poll() {
 }
 
 func (i *interrupter) setDeadlines() {
+	if i.http1 {
+		i.interruptHTTP1()
+	} else {
+		i.interruptHTTP2()
+	}
+}
+
+// interruptHTTP1 sets deadlines that apply to the whole connection.
+func (i *interrupter) interruptHTTP1() {
+	// The connection of an abandoned request may carry the next one, unless a blocked read still holds it up.
+	// The wrappers of the writer may have been reused too.
+	if isAbandoned(i.response) {
+		if i.body.inUse() {
+			_ = http.NewResponseController(i.response).SetReadDeadline(longAgo)
+		}
+		return
+	}
+
+	// An unread body can also block a write, because net/http discards it before the response. After the body, net/http
+	// reads on to notice a hang-up, and would take a deadline for one.
 	conn := http.NewResponseController(i.w)
-	if i.streamed && conn.SetReadDeadline(longAgo) == nil {
+	readMayBlock := i.body.inUse() || !i.body.atEnd()
+	if readMayBlock && conn.SetReadDeadline(longAgo) == nil {
 		i.readsFail = true
 	}
 
-	// On HTTP/2 a write deadline resets the stream for good. If the writes are counted, one must have been in flight at the
-	// previous poll too. On HTTP/1 the deadline harms only the writes that meet it, so a short pulse spares nearly all others.
-	i.polls++
+	// A write deadline harms only the writes that meet it, so a short pulse spares nearly all that are not blocked.
+	if i.polls > 1 {
+		i.pulsing = conn.SetWriteDeadline(longAgo) == nil
+	}
+}
+
+// interruptHTTP2 sets deadlines that apply to this request's stream alone.
+func (i *interrupter) interruptHTTP2() {
+	stream := http.NewResponseController(i.w)
+	if i.streamed {
+		_ = stream.SetReadDeadline(longAgo)
+	}
+
+	// A write deadline resets the stream for good. If the writes are counted, one must have been in flight at the
+	// previous poll too.
 	mayBeBlocked := i.polls > 1
 	if i.stream.http2Writer != nil {
 		mayBeBlocked = i.stream.ended.Load() < i.begun
 		i.begun = i.stream.begun.Load()
 	}
-	if mayBeBlocked && conn.SetWriteDeadline(longAgo) == nil {
-		i.pulsing = i.http1
+	if mayBeBlocked {
+		_ = stream.SetWriteDeadline(longAgo)
 	}
 }
 
+// endPulse lets writes work again. The former deadline cannot be read, and the handler may have extended it. So the
+// server's WriteTimeout starts again, but only at the first pulse.
 func (i *interrupter) endPulse() {
 	i.pulsing = false
-	_ = http.NewResponseController(i.w).SetWriteDeadline(time.Time{})
+	server, ok := i.ctx.Value(http.ServerContextKey).(*http.Server)
+	hasTimeout := ok && server.WriteTimeout > 0
+	if hasTimeout && i.writeDeadline.IsZero() {
+		i.writeDeadline = time.Now().Add(server.WriteTimeout)
+	}
+	_ = http.NewResponseController(i.w).SetWriteDeadline(i.writeDeadline)
 }
 
 // finish stops the polls. It must be called before the middleware returns.
@@ -130,8 +201,8 @@ func (i *interrupter) finish() {
 		i.endPulse()
 	}
 	// A failed read cancels the context of an HTTP/1 connection, from which those of later requests are derived.
-	if i.readsFail && i.http1 {
-		closeAfterResponse(innermost(i.w))
+	if i.readsFail && !isAbandoned(i.response) {
+		closeAfterResponse(i.response)
 	}
 }
 

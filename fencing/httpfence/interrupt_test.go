@@ -79,10 +79,14 @@ func eachProtocol(t *testing.T, outer func(http.Handler) http.Handler, handler h
 }
 
 func newScene(t *testing.T, http2 bool, h http.Handler) *scene {
+	return newSceneOn(t, http2, &http.Server{Handler: h})
+}
+
+func newSceneOn(t *testing.T, http2 bool, server *http.Server) *scene {
 	s, listener, only := &scene{t: t, http2: http2}, make(pipes), new(http.Protocols)
 	only.SetHTTP1(!http2)
 	only.SetUnencryptedHTTP2(http2)
-	server := &http.Server{Handler: h, Protocols: only, HTTP2: &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute}}
+	server.Protocols, server.HTTP2 = only, &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute}
 	go func() { _ = server.Serve(listener) }() // ends with Close
 	t.Cleanup(func() { _ = server.Close(); time.Sleep(time.Minute) })
 	newClient := func(wrap func(net.Conn) net.Conn) *http.Client {
@@ -222,7 +226,7 @@ func TestFrozenConnection(t *testing.T) {
 	})
 }
 
-// A read deadline makes net/http cancel the context of an HTTP/1 connection, which later requests would inherit.
+// A body that has been read needs no read deadline, so the connection serves later requests.
 func TestConnectionAfterInterruption(t *testing.T) {
 	stop := func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.ReadAll(r.Body)
@@ -238,7 +242,7 @@ func TestConnectionAfterInterruption(t *testing.T) {
 				old := s.begin(strings.NewReader(strings.Repeat("x", size)))
 				s.overtake(time.Second)
 				require.Equal(s.t, http.StatusConflict, <-old)
-				require.Equal(s.t, s.http2 || name == "short", s.sendAgain())
+				require.True(s.t, s.sendAgain())
 			})
 		})
 	}

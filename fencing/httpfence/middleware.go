@@ -66,13 +66,18 @@ type problem struct {
 // itself, with 409: else the client gets 200. The context carries the claim.
 //
 // A client that is paused in an upload or a download does not keep newer holders out. A newer token makes
-// reads of the body fail at once, and a blocked write after a second or two. An HTTP/1 connection is then closed
+// reads of an unfinished body fail at once, and a blocked write after a second or two. An HTTP/1 connection is then closed
 // after the response. The limits are:
 //
 //   - A wrapper of the ResponseWriter around the middleware must have the method Unwrap. That of
 //     http.TimeoutHandler has none, so set the server's ReadTimeout if you use it.
 //   - A canceled handler should answer within a second. After that, on HTTP/2 behind a wrapper, its stream is reset.
-//     On HTTP/1, its writes fail during one millisecond of each second, also on a hijacked connection.
+//     On HTTP/1, its writes fail during one millisecond of each second, also on a hijacked connection. The server's
+//     WriteTimeout then starts again, once, and replaces a write deadline of your own.
+//   - A read on a hijacked connection is not interrupted. Close that connection when the context is canceled.
+//   - The handler gets a wrapper of the request's body, so do not assert the body's type. If a middleware around this one
+//     has buffered a long or chunked body, read it to its end first. Until then it counts as unfinished, and on HTTP/1
+//     a newer token cancels the context of the whole connection.
 //   - HTTP/2 cannot reset a stream while the client reads nothing from the whole connection. Set
 //     [http.HTTP2Config.WriteByteTimeout], which closes such a connection.
 func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string, checked bool), rules ...fencing.Rule) func(http.Handler) http.Handler {

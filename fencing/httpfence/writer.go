@@ -6,20 +6,37 @@ import (
 	"reflect"
 	"sync/atomic"
 	"time"
+
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
-// isOwnWriter reports whether the type of w belongs to net/http, so that no handler can assert it.
-func isOwnWriter(w http.ResponseWriter) bool {
-	t := reflect.TypeOf(w)
-	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "net/http"
+// isOfNetHTTP reports whether net/http declares t, or the type that t points to.
+func isOfNetHTTP(t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t.PkgPath() == "net/http"
 }
 
-// innermost unwraps w as far as possible.
+// innermost unwraps w as far as possible. It returns nil if an Unwrap does.
 func innermost(w http.ResponseWriter) http.ResponseWriter {
 	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
 		return innermost(wrapper.Unwrap())
 	}
 	return w
+}
+
+// http1Writer has the methods of net/http's writer for HTTP/1 that are needed here.
+type http1Writer interface {
+	http.ResponseWriter
+	CloseNotify() <-chan bool
+}
+
+// isAbandoned reports whether the server's outermost handler has returned, as a timeout middleware does while its inner
+// handler still runs. The request's context cannot tell that from a mere timeout, but CloseNotify panics from then on.
+// net/http does not promise this panic, so TestAbandonedRequestSparesItsConnection checks it.
+func isAbandoned(w http1Writer) bool {
+	return refusal.Contain(func() error { w.CloseNotify(); return nil }) != nil
 }
 
 // http2Writer has all methods of net/http's writer for HTTP/2.
