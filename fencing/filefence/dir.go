@@ -16,7 +16,7 @@
 //
 // A write keeps the permissions of an object's file, and its owner and group as far as the writer may: root keeps
 // both, and another user keeps a group that it belongs to. A new object belongs to its first writer, so do not
-// create objects as root for a service that runs as another user.
+// create objects as root for a service that runs as another user. A write calls fchown only to make such a change.
 package filefence
 
 import (
@@ -175,7 +175,8 @@ func shareLock(f *os.File) {
 	readableByWriters := (folder.Mode().Perm() & 0o222) << 1
 	_ = f.Chmod(lock.Mode().Perm() | readableByWriters)
 	// Set both or neither: the folder's owner may be outside the folder's group, and depend on the creator's.
-	_ = f.Chown(ownerOf(folder))
+	uid, gid := ownerOf(folder)
+	chown(f, uid, gid)
 }
 
 // isAt reports whether f is still the file at path.
@@ -224,10 +225,10 @@ func replace(file string, text []byte) error {
 	}
 	if old != nil {
 		err = f.Chmod(old.Mode().Perm())
-		// These are set one by one, and may fail, because only root may change the owner.
+		// These are set one by one, because only root may change the owner.
 		uid, gid := ownerOf(old)
-		_ = f.Chown(-1, gid)
-		_ = f.Chown(uid, -1)
+		chown(f, unchanged, gid)
+		chown(f, uid, unchanged)
 	}
 	if err == nil {
 		_, err = f.Write(text)

@@ -76,3 +76,44 @@ func TestLockFileKeepsTheGroupOfItsCreator(t *testing.T) {
 	_, gid := ownerOf(info)
 	require.Equal(t, otherGroup, gid)
 }
+
+// countingFile counts the calls of Chown, and changes nothing.
+type countingFile struct {
+	*os.File
+	calls int
+}
+
+func (f *countingFile) Chown(int, int) error {
+	f.calls++
+	return nil
+}
+
+// A filter of system calls may kill the process for any call of fchown.
+func TestChownOnlyIfItChangesSomething(t *testing.T) {
+	file, err := os.Create(filepath.Join(t.TempDir(), "file"))
+	require.NoError(t, err)
+	defer func() { _ = file.Close() }()
+	info, err := file.Stat()
+	require.NoError(t, err)
+	uid, gid := ownerOf(info)
+
+	f := &countingFile{File: file}
+	chown(f, uid, gid)
+	chown(f, uid, unchanged)
+	chown(f, unchanged, gid)
+	require.Zero(t, f.calls, "the file has that owner and group")
+
+	wasRoot := os.Geteuid() == 0
+	if wasRoot {
+		require.NoError(t, file.Chown(serviceUser, serviceGroup))
+		require.NoError(t, syscall.Seteuid(serviceUser))
+		defer func() { require.NoError(t, syscall.Seteuid(0)) }()
+	}
+	chown(f, 0, os.Getegid())
+	chown(f, unchanged, serviceGroup+1)
+	require.Zero(t, f.calls, "only root may make these changes")
+	if wasRoot {
+		chown(f, serviceUser, os.Getegid())
+		require.Equal(t, 1, f.calls, "a user may choose among its own groups")
+	}
+}
