@@ -46,6 +46,27 @@ func TestFullServer(t *testing.T) {
 	require.Positive(t, s.Admin().PTTL(ctx, "once:new").Val())
 }
 
+// A server that refuses to store a result keeps the record as it was, so that the operation does not run again.
+func TestRefusedWriteKeepsTheRecord(t *testing.T) {
+	t.Parallel()
+	s, ctx := redistest.Start(t), t.Context()
+	store := newStore(t, s)
+	_, err := store.Begin(ctx, "id", "first")
+	require.NoError(t, err)
+	claim := s.Admin().HGetAll(ctx, "once:id").Val()
+	require.NotEmpty(t, claim)
+
+	require.NoError(t, s.Admin().Do(ctx, "ACL", "SETUSER", "default", "-hset").Err())
+	for name, write := range map[string]func() error{
+		"End":     func() error { return store.End(ctx, "id", "first", once.Done, []byte("result")) },
+		"Resolve": func() error { return store.Resolve(ctx, "id", []byte("result")) },
+	} {
+		require.Error(t, write(), name)
+		require.Equal(t, claim, s.Admin().HGetAll(ctx, "once:id").Val(), name)
+		require.EqualValues(t, -1, s.Admin().PTTL(ctx, "once:id").Val(), "%s has made the claim expire", name)
+	}
+}
+
 // lastRun notes the run of the last Begin.
 type lastRun struct {
 	once.Store

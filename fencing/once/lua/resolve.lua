@@ -4,8 +4,13 @@
 local r = redis.call('HMGET', KEYS[1], 'state', 'payload')
 if r[1] == 'done' then return r[2] == ARGV[1] and 1 or 0 end
 local now = redis.call('TIME')[1]
--- After this first write, even a full server accepts the HSET. It also removes the TTL of abandon.lua.
-redis.call('DEL', KEYS[1])
-redis.call('HSET', KEYS[1], 'state', 'done', 'run', '', 'since', now, 'payload', ARGV[1])
+if not r[1] then redis.call('DEL', KEYS[1]) end -- This removes the TTL of abandon.lua.
+local record = {'state', 'done', 'run', '', 'since', now, 'payload', ARGV[1]}
+local stored = redis.pcall('HSET', KEYS[1], unpack(record))
+if type(stored) == 'table' then
+  -- A full server accepts the HSET after another write, even after this one, which is invalid and changes nothing.
+  redis.pcall('PEXPIRE', KEYS[1], 'x')
+  redis.call('HSET', KEYS[1], unpack(record))
+end
 if ARGV[2] ~= '0' then redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 return 1
