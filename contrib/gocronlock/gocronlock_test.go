@@ -173,6 +173,62 @@ func TestMisuseOfALocker(t *testing.T) {
 	})
 }
 
+func TestTaskWithoutItsLockFailsTheRun(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts          []gocron.JobOption
+		anotherLocker bool
+	}{
+		"no name":        {},
+		"another name":   {opts: []gocron.JobOption{gocron.WithName("daily-report")}},
+		"another Locker": {opts: []gocron.JobOption{gocron.WithName("report")}, anotherLocker: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var server holdfasttest.Server
+				locker, log := replica(t, &server), make(logLines, 10)
+				l := gocronlock.NewLocker(locker, eachMinute(t))
+				l.Logger = slog.New(slog.NewTextHandler(log, nil))
+				task := l.Task("report", func(context.Context) error { t.Error("the function runs without its lock"); return nil })
+				if c.anotherLocker {
+					l = gocronlock.NewLocker(locker, eachMinute(t))
+				}
+				s, err := gocron.NewScheduler(gocron.WithDistributedLocker(l))
+				require.NoError(t, err)
+				_, err = s.NewJob(gocron.DurationJob(time.Minute), task, c.opts...)
+				require.NoError(t, err)
+				s.Start()
+				sleep(time.Minute)
+				require.NoError(t, s.Shutdown())
+
+				require.Len(t, log, 1)
+				require.Regexp(t, "job not run.*WithName", <-log)
+				jobs, err := locker.Jobs(t.Context())
+				require.NoError(t, err)
+				require.Len(t, jobs, 1)
+				require.Zero(t, jobs[0].LastTick, "the run counts as a success")
+			})
+		})
+	}
+}
+
+// uncancelingLocker passes another context to Lock than the job's.
+type uncancelingLocker struct{ gocron.Locker }
+
+func (l uncancelingLocker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	return l.Locker.Lock(context.WithoutCancel(ctx), name)
+}
+
+func TestTaskRunsBehindAWrapper(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		var runs atomic.Int32
+		l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
+		start(t, gocron.WithDistributedLocker(uncancelingLocker{l}), l.Task("report", func(context.Context) error { runs.Add(1); return nil }))
+		sleep(time.Minute)
+		require.EqualValues(t, 1, runs.Load())
+	})
+}
+
 // elect returns an Elector that stands for election until resign is called.
 func elect(t *testing.T, server *holdfasttest.Server) (e *gocronlock.Elector, resign func()) {
 	e = gocronlock.NewElector(replica(t, server), "scheduler")

@@ -17,6 +17,10 @@ import (
 // errUnfinished is the result of a Task until it has returned: gocron may skip it, or it may panic.
 var errUnfinished = errors.New("gocronlock: the task did not finish: gocron skipped it, or it panicked")
 
+// runsByJob has the *run of each job that holds a lock, by its jobID. It belongs to the process, because a job may have
+// been given the Task of one [Locker] and the lock of another.
+var runsByJob sync.Map
+
 // Locker is a [gocron.Locker] that runs a job once for each tick. The job's name is its key, so give each job
 // [gocron.WithName]. Without that, gocron names a job after its function, and only one of the jobs that share a function
 // runs. A warning is logged, once for each name, if two jobs with that name start together on one [holdfast.Locker].
@@ -57,7 +61,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 		l.logger().Warn("gocronlock: several jobs have this name, so only one of them runs each time: "+
 			"give each job its own name with gocron.WithName, and pass the same name to Task if you use that", "job", name)
 	}
-	r := &run{l: l, name: name, unlocked: make(chan struct{}), done: make(chan struct{})}
+	r := &run{l: l, name: name, job: ctx.Done(), unlocked: make(chan struct{}), done: make(chan struct{})}
 	locked := make(chan struct{})
 	go func() { // ends with Unlock, or without the lock
 		defer close(r.done)
@@ -77,20 +81,41 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 // Task returns the task for the job with this name. fn gets the lock's context, which is canceled when the lock is
 // lost, and has the planned time for [holdfast.TickFrom]. If fn fails or panics, the tick stays due.
 //
-// name must be that of [gocron.WithName]. Other tasks work too, but gocron does not pass on their results, so each of
-// their runs counts as a success.
+// name must be that of [gocron.WithName]. Otherwise fn is not called, the run fails, and a warning is logged.
+//
+// Other tasks work too, but gocron does not pass on their results, so each of their runs counts as a success.
 func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
 	name = strings.Clone(name)
 	l.tasks.Store(name, true)
-	return gocron.NewTask(func() error {
-		found, ok := l.runs.Load(name)
-		if !ok {
-			return fmt.Errorf("gocronlock: job %q was started without its lock: give gocron this Locker, and give the job WithName(%[1]q)", name)
+	return gocron.NewTask(func(job context.Context) error {
+		r := l.runOf(job.Done(), name)
+		hasItsLock := r != nil && r.l == l && r.name == name
+		if hasItsLock {
+			r.result = fn(r.ctx)
+			return r.result
 		}
-		r := found.(*run)
-		r.result = fn(r.ctx)
-		return r.result
+		err := fmt.Errorf("gocronlock: job %q was started without its lock: give gocron this Locker, and give the job WithName(%[1]q)", name)
+		l.warn("job not run", name, err)
+		if r != nil {
+			r.result = err
+		}
+		return err
 	})
+}
+
+// runOf returns the run of a job whose Task has this name, or nil. If the job is set up wrongly, that run has another
+// name or Locker.
+func (l *Locker) runOf(job jobID, name string) *run {
+	found, _ := l.runs.Load(name)
+	byName, _ := found.(*run)
+	if byName != nil && byName.job == job {
+		return byName
+	}
+	found, _ = runsByJob.Load(job)
+	byJob, _ := found.(*run)
+
+	// Only the name identifies the run if a wrapper has passed another context to Lock.
+	return cmp.Or(byJob, byName)
 }
 
 func (l *Locker) logger() *slog.Logger { return cmp.Or(l.Logger, slog.Default()) }
@@ -103,6 +128,7 @@ func (l *Locker) warn(msg, name string, err error) {
 type run struct {
 	l    *Locker
 	name string
+	job  jobID
 	ctx  context.Context // of the lock
 
 	result   error // of the task; read after unlocked is closed
@@ -127,6 +153,8 @@ func (r *run) hold(ctx context.Context, locked chan<- struct{}) error {
 		return errors.New("gocronlock: the previous run is still running in this process, so this run is skipped")
 	}
 	defer r.l.runs.Delete(r.name)
+	runsByJob.Store(r.job, r)
+	defer runsByJob.CompareAndDelete(r.job, r)
 	close(locked)
 	<-r.unlocked
 	return r.result
