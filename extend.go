@@ -25,7 +25,8 @@ import (
 //
 // It returns ErrLost or ErrNotHeld if the lock is not held, ErrInvalid for an invalid ttl, and ErrUnavailable if the
 // store did not reply. A request without a reply may still be executed later. So the lock then relies on the
-// shorter of the two leases, and a later Extend cannot make its TTL longer than this ttl.
+// shorter of the two leases, and a later Extend cannot make its TTL longer than this ttl. But [Lock.Detach] leaves the
+// lock for the whole ttl of such a later Extend.
 func (k *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	if k == nil || k.l == nil {
 		return ErrNotHeld
@@ -45,7 +46,23 @@ func (k *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	if err := k.l.checkStore(k.config, ttl); err != nil {
 		return err
 	}
-	return k.change(ctx, "extend", func() error { return k.l.tryExtend(ctx, k, ttl) })
+	return k.change(ctx, "extend", func() error {
+		err := k.l.tryExtend(ctx, k, ttl)
+		k.recordUncappedTTL(ttl, err)
+		return err
+	})
+}
+
+// recordUncappedTTL keeps the outcome of one try of [Lock.Extend] for [Lock.Detach].
+func (k *Lock) recordUncappedTTL(ttl time.Duration, err error) {
+	k.l.mu.Lock()
+	defer k.l.mu.Unlock()
+	switch {
+	case err == nil:
+		k.extra.uncapped = ttl
+	case refusal.MayHaveRun(err):
+		k.extra.uncapped = min(k.extra.uncapped, ttl)
+	}
 }
 
 // change repeats try, of an Extend or a Share, until it is answered, or ctx or the validity ends. A lock

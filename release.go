@@ -127,6 +127,9 @@ func (k *Lock) giveUp(op operation, end clock.Instant, closing bool) error {
 	c := call{op: op, request: Request{Lease: k.lease()}, lock: k, caller: k.ctx}
 	if op == opRelease {
 		c.request.Lease = k.longestLease() // a snapshot may have that one
+	} else {
+		// A late Extend cannot shorten a detached lock, which has another value, so the ceiling does not apply.
+		c.request.TTL = max(k.ttl, k.extraForRead().uncapped)
 	}
 	lost := k.knownLost()
 	if lost != nil && k.sawFailover() { // it may have been lost in doubt, so that its key is still there

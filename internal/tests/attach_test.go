@@ -266,3 +266,27 @@ func TestAttachToAnExpiredLockSaysSo(t *testing.T) {
 		require.EqualError(t, o.err, `holdfast: attach "k": the lock has expired or was released`)
 	})
 }
+
+// The Extend with which Attach shortens the lease loses its reply, so it limits the TTL for as long as the lock is held.
+// It cannot shorten a detached lock.
+func TestDetachLeavesTheTimeOfTheLatestExtend(t *testing.T) {
+	for _, work := range []time.Duration{0, time.Minute} {
+		networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+			l := newTestLocker(t, n.client(t))
+			k := hold(t, l, "k", WithTTL(5*time.Minute))
+			require.NoError(t, k.Extend(t.Context(), 5*time.Minute))
+			require.NoError(t, k.Detach())
+			isExtend := func(cmd []string) bool { return isScript(cmd) && len(cmd) == 6 && cmd[5] == "30000" }
+			lost := n.onNext(isExtend, faultproxy.DropReplyAndClose())
+			k = attach(t.Context(), l, "k", k.Owner(), WithTTL(30*time.Second)).lock(t)
+			require.Equal(t, 1, lost.Fired())
+
+			require.NoError(t, k.Extend(t.Context(), 2*time.Hour))
+			require.NoError(t, k.Extend(t.Context(), time.Hour))
+			require.Less(t, time.Until(k.ValidUntil()), 30*time.Second)
+			time.Sleep(work)
+			require.NoError(t, k.Detach())
+			require.Equal(t, time.Hour, m.TTL("k"))
+		})
+	}
+}
