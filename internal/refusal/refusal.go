@@ -108,14 +108,28 @@ var (
 	lastingCodes = []string{"NOAUTH", "NOPERM", "WRONGTYPE", "CROSSSLOT", "DENIED"}
 	lastingWords = []string{
 		"unknown command", "unknown redis command", "unknown subcommand", "unsupported command",
-		"db index is out of range", "select is not allowed", "without any password configured",
 		"not an integer", "not a number", "would overflow", "the lock has no token",
 	}
+
+	// loginWords are in the lasting refusals of AUTH and SELECT, which a client sends when it connects.
+	loginWords = []string{"without any password configured", "db index is out of range", "select is not allowed"}
 )
 
 func lasting(text string) bool {
+	return saysAny(text, lastingCodes) || containsAny(text, lastingWords) || containsAny(text, loginWords)
+}
+
+// containsAny reports whether text contains one of the lower-case phrases, in any case.
+func containsAny(text string, phrases []string) bool {
 	lower := strings.ToLower(text)
-	return saysAny(text, lastingCodes) || slices.ContainsFunc(lastingWords, func(words string) bool { return strings.Contains(lower, words) })
+	return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(lower, phrase) })
+}
+
+// LoginFailed reports whether the server has refused the client's credentials, its address or its database.
+// Any command would have got that error.
+func LoginFailed(err error) bool {
+	text, _ := Text(err)
+	return wrongPassword(text) || Says(text, "NOAUTH") || Says(text, "DENIED") || containsAny(text, loginWords)
 }
 
 func wrongPassword(text string) bool {

@@ -79,13 +79,23 @@ func (s *Store) runProbe(ctx context.Context, l store.Lease, run *probeRun) erro
 		p.passed.Store(true)
 		return nil
 	}
-	if err = s.grade(err); refusal.IsFinal(err) {
-		err = fmt.Errorf("a test of the Lua scripts that locks need has failed: %w", err)
-	}
+	err = explainProbe(s.grade(err))
 	if ctx.Err() == nil {
 		run.err = err
 	}
 	return err
+}
+
+// explainProbe says what has failed. The probe is a Locker's first command, so it also gets the errors that have
+// nothing to do with scripts.
+func explainProbe(err error) error {
+	switch {
+	case !refusal.IsFinal(err), refusal.Redirected(err):
+		return err
+	case refusal.LoginFailed(err):
+		return fmt.Errorf("the login has failed: %w", err)
+	}
+	return fmt.Errorf("a test of the Lua scripts that locks need has failed: %w", err)
 }
 
 // checkRenaming returns an error if hooks have treated the key of a SET otherwise than those of scripts.
