@@ -263,3 +263,32 @@ func TestOutOfMemory(t *testing.T) {
 	renewed(t, k)
 	require.NoError(t, k.Release())
 }
+
+func TestLockIsPassedOnWhenOutOfMemory(t *testing.T) {
+	s := parallelServer(t)
+	l := newTestLocker(t, s.Client(), WithTTL(5*time.Minute))
+	for key, opts := range map[string][]Option{"plain": nil, "fenced": {WithFencing(), WithLabels(map[string]string{"job": "17"})}} {
+		require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "0").Err())
+		k := hold(t, l, key, opts...)
+		require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "1").Err())
+		for range 2 {
+			require.NoError(t, k.Detach(), key)
+			k = attach(t.Context(), l, key, k.Owner(), opts...).lock(t)
+		}
+		require.NoError(t, k.Release())
+	}
+}
+
+// The first command of a Locker is a script, but a failed login is not the fault of scripts.
+func TestFailedLoginIsNamed(t *testing.T) {
+	s := parallelServer(t, redistest.WithConfig("requirepass", "secret"))
+	for cause, login := range map[string]func(*redis.Options){
+		"NOAUTH":    func(*redis.Options) {},
+		"WRONGPASS": func(o *redis.Options) { o.Password = "mistyped" },
+		"DB index":  func(o *redis.Options) { o.Password, o.DB = "secret", 99 },
+	} {
+		_, err := newTestLocker(t, s.Client(login)).Acquire(t.Context(), "k")
+		requireError(t, err, ErrUnavailable, "the login has failed", cause)
+		require.NotContains(t, err.Error(), "script")
+	}
+}

@@ -15,5 +15,6 @@ if KEYS[2] then
   redis.call('HSET', KEYS[2], ARGV[1], ARGV[3])
   redis.call('PEXPIRE', KEYS[2], ARGV[2])
 end
+redis.call('PEXPIRE', KEYS[1], ARGV[2]) -- After this write, a full server accepts the SET.
 redis.call('SET', KEYS[1], left, 'PX', ARGV[2])
 return 1
