@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -129,6 +130,8 @@ func TestRollback(t *testing.T) {
 			x.foreignLockOn(i)
 			k := tryAcquire(t, l, "k")
 			require.NoError(t, k.Release())
+			// Both calls return with a majority. Their requests to the third instance must not meet the next step's faults.
+			synctest.Wait()
 			require.Equal(t, []int{i}, x.having("k", "x/1"))
 		}
 		x.foreignLockOn(0, 1)
@@ -136,6 +139,7 @@ func TestRollback(t *testing.T) {
 		given := x.proxies.once(releasing("k"), faultproxy.Delay(0))
 		require.ErrorIs(t, tryErr(t, l, "k"), holdfast.ErrNotAcquired)
 		append(lost, given...).await(t)
+		synctest.Wait()
 		require.Equal(t, []int{0, 1}, x.having("k", "x/1"))
 		x.foreignLockOn()
 		x.clean(patience)
