@@ -1,6 +1,7 @@
 package httpfence
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"math"
@@ -9,8 +10,11 @@ import (
 	"sync/atomic"
 )
 
-// maxBytesReaderType is the type of a body that [http.MaxBytesReader] limits.
-var maxBytesReaderType = reflect.TypeOf(http.MaxBytesReader(nil, nil, 0))
+// These are the types of the bodies that outer middlewares most often put in.
+var (
+	maxBytesReaderType = reflect.TypeOf(http.MaxBytesReader(nil, nil, 0))
+	nopCloserType      = reflect.TypeOf(io.NopCloser(new(bytes.Reader)))
+)
 
 // watchedBody records whether a request's body is in use, and whether it has been read to its end.
 // The zero value stands for a body that has been read.
@@ -20,9 +24,9 @@ type watchedBody struct {
 	unread   atomic.Int64 // This many bytes are left. It is negative if their number is unknown.
 }
 
-// watch puts b in place of the body of r.
+// watch puts b in place of the body of r, unless no client can block that.
 func (b *watchedBody) watch(r *http.Request) {
-	if r.Body == nil || r.Body == http.NoBody {
+	if r.Body == nil || r.Body == http.NoBody || isBuffered(r.Body) {
 		return
 	}
 	if !hasParsedBody(r) {
@@ -34,6 +38,26 @@ func (b *watchedBody) watch(r *http.Request) {
 	if reflect.TypeOf(b.body) == maxBytesReaderType {
 		r.Body = http.MaxBytesReader(nil, b, math.MaxInt64)
 	}
+}
+
+// isBuffered reports whether body is a copy in memory or in a file.
+func isBuffered(body io.Reader) bool {
+	switch body.(type) {
+	case io.Seeker, *bytes.Buffer:
+		return true
+	}
+
+	// io.NopCloser embeds its reader. If it ever stops doing so, the body only counts as unfinished.
+	value := reflect.ValueOf(body)
+	if value.Kind() != reflect.Struct || value.Type() != nopCloserType {
+		return false
+	}
+	field := value.FieldByName("Reader")
+	if !field.IsValid() {
+		return false
+	}
+	inner, ok := reflect.TypeAssert[io.Reader](field)
+	return ok && isBuffered(inner)
 }
 
 // hasParsedBody reports whether the body of r has already been read as a form.
@@ -49,10 +73,11 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 	b.inFlight.Add(1)
 	defer b.inFlight.Add(-1)
 	n, err := b.body.Read(p)
-	if errors.Is(err, io.EOF) {
+	unread := b.unread.Add(-int64(n))
+
+	// An EOF before the declared length comes from a wrapper such as io.LimitReader, which leaves the rest unread.
+	if errors.Is(err, io.EOF) && unread < 0 {
 		b.unread.Store(0)
-	} else {
-		b.unread.Add(-int64(n))
 	}
 	return n, err
 }

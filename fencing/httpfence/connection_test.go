@@ -93,6 +93,9 @@ func TestContextAroundAFinishedUpload(t *testing.T) {
 		text, _ := io.ReadAll(r.Body)
 		r.Body = io.NopCloser(bytes.NewReader(text))
 	}
+	hideEOF := func(_ http.ResponseWriter, r *http.Request) {
+		r.Body = io.NopCloser(io.MultiReader(r.Body, http.NoBody))
+	}
 	readWithoutEOF := func(_ http.ResponseWriter, r *http.Request) { _, _ = io.CopyN(io.Discard, r.Body, r.ContentLength) }
 	for name, c := range map[string]struct {
 		before, read http.HandlerFunc
@@ -101,7 +104,8 @@ func TestContextAroundAFinishedUpload(t *testing.T) {
 		"read":            {before: ignore, read: readAll},
 		"chunked":         {before: ignore, read: readAll, chunked: true},
 		"closed":          {before: ignore, read: func(_ http.ResponseWriter, r *http.Request) { _ = r.Body.Close() }},
-		"buffered before": {before: buffer, read: readWithoutEOF},
+		"buffered before": {before: buffer, read: ignore},
+		"without EOF":     {before: hideEOF, read: readWithoutEOF},
 		"parsed before":   {before: func(_ http.ResponseWriter, r *http.Request) { _ = parseForm(r) }, read: ignore},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -150,6 +154,22 @@ func TestEachWayToWaitForAnUploadIsInterrupted(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The handler has seen an EOF, but its write waits until net/http has discarded the rest of the upload.
+func TestTruncatedUploadIsInterrupted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fenced := guarded(t, func(w http.ResponseWriter, r *http.Request) {
+			readAll(w, r)
+			_ = http.NewResponseController(w).Flush()
+		})
+		s := newScene(t, false, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			r.Body, r.ContentLength = io.NopCloser(io.LimitReader(r.Body, 1)), int64(len(longForm))
+			fenced.ServeHTTP(w, r)
+		}))
+		s.begin(s.pausedBody())
+		s.overtake(time.Millisecond)
+	})
 }
 
 // ParseForm reads more than 10 MB only from a MaxBytesReader.
@@ -212,10 +232,10 @@ func TestWriteTimeoutStays(t *testing.T) {
 
 // This test runs in real time, because net/http waits for the blocked read on a mutex, which stops virtual time.
 func TestAbandonedUploadIsInterrupted(t *testing.T) {
-	gate, reading, abandoned := newGate(t), make(chan struct{}), make(chan struct{})
+	gate, reading, writers := newGate(t), make(chan struct{}), make(chan http.ResponseWriter, 1)
 	fenced := httpfence.Middleware(gate, byPath)(http.HandlerFunc(readAll))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		context.AfterFunc(r.Context(), func() { close(abandoned) })
+		writers <- w
 		r = r.Clone(r.Context())
 		r.Body = announcedBody{r.Body, sync.OnceFunc(func() { close(reading) })}
 		go fenced.ServeHTTP(bufferingWriter{httptest.NewRecorder(), w}, r) // It ends when its read fails.
@@ -228,7 +248,13 @@ func TestAbandonedUploadIsInterrupted(t *testing.T) {
 	_, err = io.WriteString(conn, "PUT / HTTP/1.1\r\nHost: service\r\nContent-Length: 100000\r\n"+httpfence.Header+": 1\r\n\r\n")
 	require.NoError(t, err)
 
-	<-abandoned
+	w := (<-writers).(interface{ CloseNotify() <-chan bool })
+	hasReturned := func() (panicked bool) {
+		defer func() { panicked = recover() != nil }()
+		w.CloseNotify()
+		return false
+	}
+	require.Eventually(t, hasReturned, time.Minute, time.Millisecond)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	require.NoError(t, gate.Enter(ctx, "/", 2))

@@ -110,11 +110,7 @@ func (i *interrupter) poll() {
 	if i.finished {
 		return
 	}
-	switch {
-	case i.pulsing:
-		i.endPulse()
-	case i.serving.Load():
-		i.polls++
+	if i.serving.Load() {
 		// A writer may panic if an outer handler has abandoned this one, which must not end the process.
 		_ = refusal.Contain(func() error { i.setDeadlines(); return nil })
 	}
@@ -126,9 +122,13 @@ func (i *interrupter) poll() {
 }
 
 func (i *interrupter) setDeadlines() {
-	if i.http1 {
+	i.polls++
+	switch {
+	case i.pulsing:
+		i.endPulse()
+	case i.http1:
 		i.interruptHTTP1()
-	} else {
+	default:
 		i.interruptHTTP2()
 	}
 }

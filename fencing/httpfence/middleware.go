@@ -69,15 +69,16 @@ type problem struct {
 // reads of an unfinished body fail at once, and a blocked write after a second or two. An HTTP/1 connection is then closed
 // after the response. The limits are:
 //
-//   - A wrapper of the ResponseWriter around the middleware must have the method Unwrap. That of
-//     http.TimeoutHandler has none, so set the server's ReadTimeout if you use it.
+//   - A wrapper of the ResponseWriter around the middleware must have the method Unwrap. The exception is a wrapper that
+//     replies while its handler still runs. Like that of http.TimeoutHandler it should have none, because closing
+//     the connection would race with its reply. Set the server's ReadTimeout if you use such a wrapper.
 //   - A canceled handler should answer within a second. After that, on HTTP/2 behind a wrapper, its stream is reset.
-//     On HTTP/1, its writes fail during one millisecond of each second, also on a hijacked connection. The server's
-//     WriteTimeout then starts again, once, and replaces a write deadline of your own.
+//     On HTTP/1, its writes fail during one millisecond of each second. It also loses its write deadline, and the server's
+//     WriteTimeout starts again, once. All of this applies to a hijacked connection too.
 //   - A read on a hijacked connection is not interrupted. Close that connection when the context is canceled.
-//   - The handler gets a wrapper of the request's body, so do not assert the body's type. If a middleware around this one
-//     has buffered a long or chunked body, read it to its end first. Until then it counts as unfinished, and on HTTP/1
-//     a newer token cancels the context of the whole connection.
+//   - A long or chunked body counts as unfinished until the handler has read it to its end, unless an outer middleware has
+//     buffered it or parsed it as a form. On HTTP/1 the handler gets a wrapper of such a body, and interrupting
+//     it may also cancel the request's context around the middleware.
 //   - HTTP/2 cannot reset a stream while the client reads nothing from the whole connection. Set
 //     [http.HTTP2Config.WriteByteTimeout], which closes such a connection.
 func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string, checked bool), rules ...fencing.Rule) func(http.Handler) http.Handler {
