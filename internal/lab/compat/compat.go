@@ -2,29 +2,45 @@
 package compat
 
 import (
+	"bytes"
+	_ "embed" // for releases.txt
+	"io/fs"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// Commits are the releases, by the build tag of their worker in the folder mixed.
-var Commits = map[string]string{
-	"release1": "723e6a7c13c548e487d231839183187e66c28729",
-	"release2": "947a724b6beeb85d6f8c894845d00c1d5a661a7b",
-	"release3": "ac59519ea76cdd09ad116db6d2ccbad0ecdcb4fd",
-	"release4": "f58029ed49a7e182688e5f7bb5c5ad676d850d0d",
-	"release5": "a28e618850ffa7e35e0aee9bfbb9c5c5d2334be9",
-	"release6": "96f6543759245bf2904544c6ba1238ba4f3050f6",
-	"release7": "b4fa4b6df9552988ce8d70cd8ee3b93eb22bb640",
-	"release8": "5de06f1b36f6257c17a1eacb2b936d49032d9987",
-	"release9": "2707eb0d77eb240536f9c3d2e9a9528eda433756",
+//go:embed releases.txt
+var releaseList string
+
+// Release is a line of releases.txt.
+type Release struct {
+	Name   string // It is "release1" for the first, and also the build tag of its worker in the folder mixed.
+	Commit string
 }
 
-// Extract returns a directory with the source of a release. It needs a clone with the whole history.
-func Extract(t *testing.T, release string) string {
+// Releases returns all releases, oldest first.
+func Releases() (releases []Release) {
+	for line := range strings.Lines(releaseList) {
+		fields := strings.Fields(line)
+		if len(fields) > 0 && !strings.HasPrefix(line, "#") {
+			releases = append(releases, Release{Name: "release" + strconv.Itoa(len(releases)+1), Commit: fields[0]})
+		}
+	}
+	return releases
+}
+
+// Since returns the release with this number, counted from 1, and all later ones.
+func Since(number int) []Release { return Releases()[number-1:] }
+
+// Extract returns a directory with the source of the release, under the module path of the checkout.
+// It needs a clone with the whole history.
+func (r Release) Extract(t *testing.T) string {
 	run := func(program string, args ...string) string {
 		out, err := exec.Command(program, args...).CombinedOutput()
 		require.NoError(t, err, "%s %v: %s", program, args, out)
@@ -32,7 +48,39 @@ func Extract(t *testing.T, release string) string {
 	}
 	dir, archive := t.TempDir(), filepath.Join(t.TempDir(), "source.tar")
 	root := run("git", "rev-parse", "--show-toplevel")
-	run("git", "-C", root, "archive", "-o", archive, Commits[release])
+	run("git", "-C", root, "archive", "-o", archive, r.Commit)
 	run("tar", "-C", dir, "-xf", archive)
+	if released, current := modulePath(t, dir), modulePath(t, root); released != current {
+		require.NoError(t, renameModule(dir, released, current))
+	}
 	return dir
+}
+
+func modulePath(t *testing.T, dir string) string {
+	text, err := os.ReadFile(filepath.Join(dir, "go.mod"))
+	require.NoError(t, err)
+	for line := range strings.Lines(string(text)) {
+		if path, ok := strings.CutPrefix(line, "module "); ok {
+			return strings.TrimSpace(path)
+		}
+	}
+	t.Fatalf("the go.mod in %s names no module", dir)
+	return ""
+}
+
+// renameModule replaces a module path in the Go files and go.mod files below dir.
+func renameModule(dir, from, to string) error {
+	return filepath.WalkDir(dir, func(file string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if filepath.Ext(file) != ".go" && entry.Name() != "go.mod" {
+			return nil
+		}
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(file, bytes.ReplaceAll(text, []byte(from), []byte(to)), 0o600)
+	})
 }

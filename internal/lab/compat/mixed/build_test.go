@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,14 +54,29 @@ func useWorkspace(t *testing.T, source string, modules ...string) {
 func buildWorkers(t *testing.T) string {
 	bin := t.TempDir()
 	runIn(t, ".", "go", "build", noSymbols, "-o", filepath.Join(bin, "checkout"), ".")
-	for release := range compat.Commits {
-		source := compat.Extract(t, release)
+	for _, release := range compat.Releases() {
+		source := release.Extract(t)
 		useWorkspace(t, source, ".")
 		dir := filepath.Join(source, "worker")
 		must(t, os.CopyFS(dir, os.DirFS(".")))
-		runIn(t, dir, "go", "build", noSymbols, "-tags", release, "-o", filepath.Join(bin, release), ".")
+		runIn(t, dir, "go", "build", noSymbols, "-tags", release.Name, "-o", filepath.Join(bin, release.Name), ".")
 	}
 	return bin
+}
+
+// libraryModules returns the folders of the nested modules in source that users can import.
+func libraryModules(t *testing.T, source string) (modules []string) {
+	for _, parent := range []string{"contrib", "fencing", "store"} {
+		files, err := fs.Glob(os.DirFS(source), parent+"/*/go.mod")
+		must(t, err)
+		for _, file := range files {
+			modules = append(modules, filepath.Dir(file))
+		}
+	}
+	if len(modules) == 0 {
+		t.Fatal("the release has no nested modules")
+	}
+	return modules
 }
 
 // Users update modules one by one, so those of a release must compile with the root of the checkout.
@@ -68,18 +84,10 @@ func TestReleasedModulesCompile(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it compiles a release")
 	}
-	for release, modules := range map[string][]string{
-		"release2": {"store/etcd", "store/zookeeper", "fencing/s3fence"},
-		"release3": {"store/etcd", "store/zookeeper", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release4": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release5": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release6": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release7": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release8": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-		"release9": {"store/etcd", "store/zookeeper", "store/rueidis", "store/valkey", "store/redigo", "fencing/s3fence", "contrib/gocronlock", "contrib/otelholdfast"},
-	} {
-		t.Run(release, func(t *testing.T) {
-			source := compat.Extract(t, release)
+	for _, release := range compat.Since(2) {
+		t.Run(release.Name, func(t *testing.T) {
+			source := release.Extract(t)
+			modules := libraryModules(t, source)
 			useWorkspace(t, source, modules...)
 			args := []string{"build"}
 			for _, module := range modules {

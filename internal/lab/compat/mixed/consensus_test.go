@@ -29,7 +29,7 @@ func TestReleasesShareQueues(t *testing.T) {
 		t.Skip("it compiles a release")
 	}
 	t.Parallel()
-	source, old := compat.Extract(t, "release5"), filepath.Join(t.TempDir(), "old")
+	source, old := compat.Since(5)[0].Extract(t), filepath.Join(t.TempDir(), "old")
 	useWorkspace(t, source, ".", "store/etcd", "store/zookeeper")
 	must(t, os.CopyFS(filepath.Join(source, "worker"), os.DirFS("testdata/consensus")))
 	runIn(t, source, "go", "build", noSymbols, "-o", old, "./worker")

@@ -11,6 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/lab/compat"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -62,9 +63,9 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Break", broken, 7, []int{1, 3}},
 		{"ExpiringCounter", expiringCounter, 8, []int{3}},
 	} {
-		for _, release := range []string{"release1", "release2", "release3", "release4", "release5", "release6", "release7", "release8", "release9"}[scene.since-1:] {
+		for _, release := range compat.Since(scene.since) {
 			for _, servers := range scene.servers {
-				for _, roles := range [][2]string{{release, "checkout"}, {"checkout", release}} {
+				for _, roles := range [][2]string{{release.Name, "checkout"}, {"checkout", release.Name}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
 						t.Parallel()
 						var sockets []string

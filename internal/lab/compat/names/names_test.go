@@ -18,9 +18,9 @@ const checkoutRoot = "../../../.."
 func TestReleases(t *testing.T) {
 	dependencies := dependenciesOf(t, publicPackages(t, checkoutRoot)...)
 	checkout := load(t, checkoutRoot, dependencies)
-	for release := range compat.Commits {
-		t.Run(release, func(t *testing.T) {
-			released := load(t, compat.Extract(t, release), dependencies)
+	for _, release := range compat.Releases() {
+		t.Run(release.Name, func(t *testing.T) {
+			released := load(t, release.Extract(t), dependencies)
 			t.Logf("%d names at package level, now %d", released.Scope().Len(), checkout.Scope().Len())
 			for _, change := range apidiff.Changes(released, checkout).Changes {
 				switch {
