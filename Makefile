@@ -9,7 +9,7 @@ SEEDS = 1000
 TRACE = 0
 TOLERATE = 0
 
-.PHONY: help example test test-all test-server cover fuzz simulate lint fmt bench bench-quick dist check-install pin redis tools
+.PHONY: help example test test-all test-server cover fuzz simulate lint fmt bench bench-quick dist check-install pin release redis tools
 
 help:
 	@echo "make example              run examples/quickstart"
@@ -25,6 +25,7 @@ help:
 	@echo "make dist                 the command for the usual systems, in dist/"
 	@echo "make check-install        install the modules and the command as users do"
 	@echo "make pin                  let the nested modules require the root module as it is at HEAD"
+	@echo "make release VERSION=     check, pin, commit and tag a version, such as v0.1.0; it pushes nothing"
 
 # With the flags of "make test", so that the two compile go-redis once.
 example:
@@ -73,6 +74,9 @@ check-install:
 
 pin:
 	@internal/release/pin.sh
+
+release:
+	@internal/release/release.sh "$$VERSION"
 
 redis:
 	@.ci/install redis

@@ -1,12 +1,18 @@
 #!/bin/sh
-# Installs HEAD as a user would, from an empty folder: each library module with go get, and the command
-# with go install. Each must come in the version of HEAD, and run.
+# check-install.sh [VERSION] installs a version of the clone as a user would, from an empty folder: each library module
+# with go get, and the command with go install. Each must come from the right commit, and run. The default is HEAD.
 set -eu
 . "$(dirname "$0")/from-clone.sh"
-head=$(git -C "$top" rev-parse HEAD)
+version=${1:-main}
 
-# commit MODULE: the commit that its version main is.
-commit() { go list -m -f '{{.Origin.Hash}}' "$1@main"; }
+# commit MODULE: the commit that the go command finds for the version.
+commit() { go list -m -f '{{.Origin.Hash}}' "$1@$version"; }
+
+# wanted_commit MODULE: the commit that it should find.
+wanted_commit() {
+	tag=${1#"$module"}/$version
+	if [ "$version" = main ]; then git -C "$top" rev-parse HEAD; else git -C "$top" rev-parse "${tag#/}^{commit}"; fi
+}
 
 for dir in $published; do
 	if grep -q '^replace' "$top/$dir/go.mod"; then
@@ -25,22 +31,22 @@ for program in "$top"/internal/release/testdata/*/main.go; do
 	(
 		cd "$work/service"
 		go mod init example.com/service
-		go get "$path@main"
+		go get "$path@$version"
 		go mod tidy # for what the program itself imports beside it
 	) 2>"$work/log" || { cat "$work/log" >&2; exit 1; }
 	got=$(go -C "$work/service" list -m -f '{{.Version}}' "$path")
-	want=$(go list -m -f '{{.Version}}' "$path@main")
-	if [ "$got" != "$want" ] || [ "$(commit "$path")" != "$head" ]; then
-		echo "go get $path@main: got $got, want $want of commit $head" >&2
+	want=$(go list -m -f '{{.Version}}' "$path@$version")
+	if [ "$got" != "$want" ] || [ "$(commit "$path")" != "$(wanted_commit "$path")" ]; then
+		echo "go get $path@$version: got $got, want $want of commit $(wanted_commit "$path")" >&2
 		exit 1
 	fi
 	go -C "$work/service" run .
 	rm -r "$work/service"
 done
 
-GOBIN=$work go install "$module/cmd/holdfast@main"
+GOBIN=$work go install "$module/cmd/holdfast@$version"
 said=$("$work/holdfast" version)
-want=$(go list -m -f '{{.Version}}' "$module/cmd/holdfast@main")
+want=$(go list -m -f '{{.Version}}' "$module/cmd/holdfast@$version")
 case $said in
 "holdfast $want "*) echo "$said" ;;
 *) echo "holdfast version says: $said; want $want" >&2 && exit 1 ;;

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Lets the published modules require the root module as it is at HEAD, and tidies all modules.
+# If HEAD has a tag, they require that. It is read from the clone, so it need not have been pushed.
 set -eu
 . "$(dirname "$0")/from-clone.sh"
 version=$(go list -m -f '{{.Version}}' "$module@main")
