@@ -4,7 +4,7 @@
 // Most services need only six things:
 //
 //   - [New], once for the process, with [WithPrefix].
-//   - [Locker.Do] runs a function under a lock.
+//   - [Locker.Do] runs a function under a lock. If the function writes, add [WithoutCancel].
 //   - [WithWait] limits how long it waits for the lock. In a handler, add [WithMaxWaiters].
 //   - [OnSchedule] makes it run a scheduled job on one replica.
 //   - [Locker.Lead] elects a leader, for work that never ends.
@@ -20,7 +20,7 @@
 //
 //	err = locker.Do(ctx, "order:1", func(ctx context.Context) error {
 //		return ship(ctx, order)
-//	})
+//	}, holdfast.WithoutCancel()) // a write that has begun finishes under the lock
 //
 // # Run work under a lock
 //

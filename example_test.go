@@ -63,7 +63,7 @@ func Example() {
 
 	err = locker.Do(ctx, "order:1", func(ctx context.Context) error {
 		return ship(ctx, "1") // ctx is cancelled if the lock is lost
-	}, holdfast.WithWait(5*time.Second), holdfast.WithTTL(10*time.Second))
+	}, holdfast.WithWait(5*time.Second), holdfast.WithTTL(10*time.Second), holdfast.WithoutCancel())
 	if err != nil {
 		log.Fatal("order 1: ", err)
 	}
@@ -160,7 +160,7 @@ func ExampleLocker_Do() {
 
 	err = locker.Do(ctx, "order:2", func(ctx context.Context) error {
 		return ship(ctx, "2") // ctx ends the moment ownership can no longer be trusted
-	})
+	}, holdfast.WithoutCancel()) // a write that has begun finishes under the lock
 	fmt.Println("error:", err)
 	// Output:
 	// shipped order 2
@@ -174,7 +174,7 @@ func ExampleLock_Err() {
 		return
 	}
 	defer locker.Close()
-	lock, err := locker.Acquire(ctx, "ledger")
+	lock, err := locker.Acquire(ctx, "ledger", holdfast.WithoutCancel())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -315,7 +315,8 @@ func Example_handler() {
 		order := r.FormValue("order")
 		err := locker.Do(r.Context(), "order:"+order, func(ctx context.Context) error {
 			return ship(ctx, order)
-		}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10)) // A short queue leaves each request time for its work.
+		}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10), // A short queue leaves each request time for its work.
+			holdfast.WithoutCancel(), holdfast.WithMaxHold(time.Minute)) // The write finishes even if the client hangs up.
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
@@ -345,7 +346,7 @@ func Example_acquire() {
 	}
 	defer locker.Close()
 
-	lock, err := locker.Acquire(ctx, "shipping", holdfast.WithWait(10*time.Second))
+	lock, err := locker.Acquire(ctx, "shipping", holdfast.WithWait(10*time.Second), holdfast.WithoutCancel())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -378,7 +379,7 @@ func Example_nested() {
 				fmt.Println("moved from", from, "to", to)
 				return nil
 			})
-		})
+		}, holdfast.WithoutCancel())
 	}
 	fmt.Println("error:", transfer("b", "a"))
 	fmt.Println("deadlock:", errors.Is(transfer("a", "a"), holdfast.ErrDeadlock))
@@ -388,7 +389,8 @@ func Example_nested() {
 	// deadlock: true
 }
 
-// Every replica runs this loop, and one of them writes each hour's report.
+// Every replica runs this loop, and one of them writes each hour's report. SIGTERM lets a running report finish, because
+// the other replicas have already skipped it.
 func Example_schedule() {
 	locker, err := holdfast.New(client)
 	if err != nil {
@@ -406,7 +408,7 @@ func Example_schedule() {
 			return
 		case <-time.After(time.Until(planned)):
 		}
-		err := locker.Do(stop, "report", writeReport, holdfast.ForTick(planned))
+		err := locker.Do(stop, "report", writeReport, holdfast.ForTick(planned), holdfast.WithoutCancel())
 		if err != nil && !errors.Is(err, holdfast.ErrTickSkipped) && stop.Err() == nil {
 			log.Print("report: ", err)
 		}
@@ -419,7 +421,7 @@ func Example_shutdown() {
 		fmt.Println(err)
 		return
 	}
-	lock, err := locker.Acquire(ctx, "order:3")
+	lock, err := locker.Acquire(ctx, "order:3", holdfast.WithoutCancel())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -504,7 +506,7 @@ func ExampleLock_Detach() {
 	}
 
 	// In the other process:
-	lock, err = locker.Attach(ctx, "order:7", owner)
+	lock, err = locker.Attach(ctx, "order:7", owner, holdfast.WithoutCancel())
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -553,7 +555,7 @@ func ExampleWithMinHold() {
 		err = locker.Do(ctx, "mail", func(context.Context) error {
 			sent++
 			return nil
-		}, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute), holdfast.WithWait(0))
+		}, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute), holdfast.WithWait(0), holdfast.WithoutCancel())
 	}
 	fmt.Println(sent, "sent, then refused:", errors.Is(err, holdfast.ErrNotAcquired))
 	// Output: 20 sent, then refused: true
@@ -571,7 +573,7 @@ func ExampleLock_Slot() {
 	err = locker.Do(ctx, "shards", func(ctx context.Context) error {
 		fmt.Println("writing shard", holdfast.LockFrom(ctx).Slot())
 		return nil
-	}, holdfast.WithLimit(8))
+	}, holdfast.WithLimit(8), holdfast.WithoutCancel())
 	fmt.Println("error:", err)
 	// Output:
 	// writing shard 0
@@ -619,7 +621,7 @@ func ExampleLock_Share() {
 		}
 		fmt.Println("reading beside other readers")
 		return nil
-	})
+	}, holdfast.WithoutCancel())
 	fmt.Println("error:", err)
 	// Output:
 	// writing alone
@@ -637,7 +639,7 @@ func ExampleLocker_DoAll() {
 
 	err = locker.DoAll(ctx, []string{"order:4", "stock:17"}, func(ctx context.Context) error {
 		return ship(ctx, "4") // ctx is canceled if either lock is lost
-	}, holdfast.WithWait(5*time.Second))
+	}, holdfast.WithWait(5*time.Second), holdfast.WithoutCancel())
 	fmt.Println("error:", err)
 	// Output:
 	// shipped order 4
@@ -675,7 +677,8 @@ func ExampleLocker_Lead() {
 	}
 	defer locker.Close()
 
-	// Every replica calls Lead, and one at a time runs the function.
+	// Every replica calls Lead, and one at a time runs the function. A leader that writes uses sqlfence, or
+	// runs each step under a second key with WithoutCancel, as examples/service does.
 	err = locker.Lead(ctx, "scheduler", func(ctx context.Context) error {
 		fmt.Println("leading") // a real leader works until ctx is canceled
 		return nil
@@ -719,7 +722,7 @@ func ExampleEachTick() {
 	defer locker.Close()
 
 	// All replicas may call this at any time: it runs at most once in each period of five minutes.
-	err = locker.Do(ctx, "digest", writeReport, holdfast.EachTick(5*time.Minute))
+	err = locker.Do(ctx, "digest", writeReport, holdfast.EachTick(5*time.Minute), holdfast.WithoutCancel())
 	fmt.Println("error:", err)
 	// Output:
 	// wrote the report
@@ -736,7 +739,7 @@ func ExampleForTick() {
 
 	planned := time.Now().Truncate(time.Hour)
 	for range 2 { // as two replicas would
-		err := locker.Do(ctx, "hourly", writeReport, holdfast.ForTick(planned))
+		err := locker.Do(ctx, "hourly", writeReport, holdfast.ForTick(planned), holdfast.WithoutCancel())
 		if errors.Is(err, holdfast.ErrTickSkipped) {
 			fmt.Println("another replica writes it, or has written it")
 		} else if err != nil {

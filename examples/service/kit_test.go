@@ -54,12 +54,8 @@ func witnessed() {
 			tick := fmt.Sprint(holdfast.TickFrom(ctx).Unix())
 			return w.alone("report", tick, func() error { return w.pass(ctx, "report") })
 		},
-		relayOutbox: func(ctx context.Context) error {
-			return w.alone("outbox", "", func() error {
-				<-ctx.Done()
-				time.Sleep(200 * time.Millisecond) // it cleans up, and must still be the only leader
-				return ctx.Err()
-			})
+		relayBatch: func(ctx context.Context) error {
+			return w.alone("outbox", "", func() error { return w.pass(ctx, "outbox") })
 		},
 	}
 	if err := s.run(); err != nil {
@@ -247,7 +243,7 @@ func (f *fleet) next(kind, prefix string) event {
 	return f.events(kind, prefix)[seen]
 }
 
-// running waits until a work that is blocked or never ends is running, and returns its beginning.
+// running waits until a work that is blocked is running, and returns its beginning.
 func (f *fleet) running(work string) (begin event) {
 	f.Helper()
 	f.await(work+" is running", func() bool {
@@ -266,8 +262,7 @@ func (f *fleet) checkWork(statuses map[int]int) {
 	f.Helper()
 	f.Log("replies by status:", statuses)
 	require.Empty(f, f.events("overlap", ""))
-	require.Empty(f, f.events("failed", "order"))
-	require.Empty(f, f.events("failed", "report"))
+	require.Empty(f, f.events("failed", ""))
 	require.Zero(f, statuses[http.StatusInternalServerError])
 	require.NotZero(f, statuses[http.StatusNoContent])
 	require.GreaterOrEqual(f, len(f.events("done", "order")), statuses[http.StatusNoContent])

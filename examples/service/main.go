@@ -18,6 +18,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"io"
 	"log"
 	"net/http"
 	"os"
@@ -42,7 +43,7 @@ import (
 type service struct {
 	ship        func(ctx context.Context, order string) error // for each order, one request at a time
 	writeReport func(ctx context.Context) error               // once for each time of schedule
-	relayOutbox func(ctx context.Context) error               // all the time, on one replica
+	relayBatch  func(ctx context.Context) error               // again and again, on one replica
 	schedule    cron.Schedule
 
 	locker *holdfast.Locker
@@ -56,12 +57,8 @@ func main() {
 	s := &service{
 		ship:        func(ctx context.Context, order string) error { return work(ctx, "shipping order "+order) },
 		writeReport: func(ctx context.Context) error { return work(ctx, "writing the report") },
-		relayOutbox: func(ctx context.Context) error {
-			log.Print("relaying the outbox")
-			<-ctx.Done()
-			return ctx.Err()
-		},
-		schedule: schedule,
+		relayBatch:  func(ctx context.Context) error { return work(ctx, "relaying a batch of the outbox") },
+		schedule:    schedule,
 	}
 	if err := s.run(); err != nil {
 		log.Fatal(err)
@@ -109,12 +106,12 @@ func (s *service) serve(stop context.Context) error {
 	public := http.NewServeMux()
 	public.HandleFunc("POST /orders/{id}/ship", s.shipOrder)
 	public.HandleFunc("GET /readyz", s.ready)
-	server := &http.Server{Addr: cmp.Or(os.Getenv("LISTEN"), "localhost:8080"), Handler: public, ReadHeaderTimeout: 5 * time.Second}
+	server := newServer(cmp.Or(os.Getenv("LISTEN"), "localhost:8080"), public)
 
 	private := http.NewServeMux()
 	private.Handle("/metrics", promhttp.Handler())
 	private.Handle("/debug/locks", dashboard.New(s.locker))
-	admin := &http.Server{Addr: cmp.Or(os.Getenv("ADMIN_LISTEN"), "localhost:8081"), Handler: private, ReadHeaderTimeout: 5 * time.Second}
+	admin := newServer(cmp.Or(os.Getenv("ADMIN_LISTEN"), "localhost:8081"), private)
 	defer admin.Close()
 
 	timer := cron.New()
@@ -141,12 +138,32 @@ func (s *service) serve(stop context.Context) error {
 	return err
 }
 
+// newServer returns a server on which a stalled client cannot keep a handler forever.
+func newServer(addr string, handler http.Handler) *http.Server {
+	return &http.Server{
+		Addr:         addr,
+		Handler:      handler,
+		ReadTimeout:  5 * time.Second,  // for the header and the body
+		WriteTimeout: 90 * time.Second, // more than shipOrder's read, wait, maximum hold and release together
+		IdleTimeout:  15 * time.Minute, // more than a load balancer's; the default would be ReadTimeout
+	}
+}
+
 // shipOrder ships an order under its lock. The wait is long enough for a planned failover. The queue is short, so that
 // in a rush a request gets the lock while it still has time for its work. docs/usage.md says how to choose its length.
+//
+// The body is read first, because net/http notices no hang-up before that. A hang-up ends the wait, but not the work:
+// a canceled write could take effect after the next holder has read. The maximum hold is longer than any caller waits.
 func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
-	err := s.locker.Do(r.Context(), "order:"+r.PathValue("id"), func(ctx context.Context) error {
+	_, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
+	if err != nil {
+		http.Error(w, "bad request", http.StatusBadRequest)
+		return
+	}
+	err = s.locker.Do(r.Context(), "order:"+r.PathValue("id"), func(ctx context.Context) error {
 		return s.ship(ctx, r.PathValue("id"))
-	}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10))
+	}, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10),
+		holdfast.WithoutCancel(), holdfast.WithMaxHold(time.Minute))
 	switch {
 	case err == nil:
 		w.WriteHeader(http.StatusNoContent)
@@ -170,6 +187,22 @@ func (s *service) report() {
 	case errors.Is(err, holdfast.ErrClosed): // This replica is shutting down.
 	case err != nil:
 		log.Print("report: ", err)
+	}
+}
+
+// relayOutbox is the leader's function. A shutdown cancels ctx, which would not take back a write in flight. So each
+// step runs under a second key with WithoutCancel: it finishes before another replica leads, but stops if the lead is lost.
+func (s *service) relayOutbox(ctx context.Context) error {
+	for {
+		err := s.locker.Do(ctx, "outbox:step", s.relayBatch, holdfast.WithoutCancel())
+		if err != nil {
+			return err
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
 }
 

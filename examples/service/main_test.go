@@ -45,7 +45,7 @@ func TestExitsIfAPartFails(t *testing.T) {
 func TestSIGTERMUnderLoad(t *testing.T) {
 	server := redistest.Start(t)
 	f := newFleet(t, "REDIS_ADDRS="+server.Addr(), "PERIOD=1s")
-	finishReport, finishOrder := f.block("report"), f.block("order-slow")
+	finishReport, finishOrder, finishBatch := f.block("report"), f.block("order-slow"), f.block("outbox")
 	r := f.start("witnessed")
 	stopLoad := f.load()
 	f.next("done", "order")
@@ -60,6 +60,8 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	report := f.running("report")
 
 	f.terminate(r)
+	require.Contains(t, server.Keys(), "lock:outbox", "the leader finishes its step")
+	finishBatch()
 	f.await("the leader hands over first", func() bool { return server.Admin().Exists(t.Context(), "lock:outbox").Val() == 0 })
 	finishOrder()
 	require.Equal(t, http.StatusNoContent, <-slow)
@@ -74,7 +76,7 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	require.Len(t, f.events("done", "order"), statuses[http.StatusNoContent]+2, "each shipment got its reply")
 	require.Equal(t, report.tick, f.events("done", "report")[0].tick)
 	require.NotEmpty(t, server.Admin().Get(t.Context(), "lock:report:tick:done").Val(), "the success is recorded")
-	for _, key := range []string{"outbox", "report", "order:0", "order:1", "order:slow"} {
+	for _, key := range []string{"outbox", "outbox:step", "report", "order:0", "order:1", "order:slow"} {
 		require.NotContains(t, server.Keys(), "lock:"+key)
 	}
 }
@@ -84,7 +86,7 @@ func TestFailoverAndRollingUpdate(t *testing.T) {
 	const period = 15 * time.Second // much longer than a step, also on a busy machine
 	set := redistest.StartSentinel(t)
 	f := newFleet(t, "REDIS_ADDRS="+strings.Join(set.SentinelAddrs(), ","), "REDIS_MASTER="+set.MasterName, fmt.Sprint("PERIOD=", period))
-	finishReport := f.block("report")
+	finishReport, finishBatch := f.block("report"), f.block("outbox")
 	old := []*replica{f.start("witnessed"), f.start("witnessed"), f.start("witnessed")}
 	stopLoad := f.load()
 
@@ -101,6 +103,7 @@ func TestFailoverAndRollingUpdate(t *testing.T) {
 	})
 	f.next("done", "order")
 	require.Len(t, f.events("begin", "outbox"), 1, "the leader has kept its lock")
+	finishBatch()
 
 	// The replica that runs the job goes first, while the others wait for that run.
 	f.await("the job has finished", func() bool { return len(f.events("done", "report")) == len(f.events("begin", "report")) })
@@ -118,7 +121,7 @@ func TestFailoverAndRollingUpdate(t *testing.T) {
 		}
 	}
 	require.Contains(t, f.replicas, f.next("done", "report").pid)
-	require.Contains(t, f.replicas, f.running("outbox").pid)
+	require.Contains(t, f.replicas, f.next("done", "outbox").pid)
 
 	f.checkWork(stopLoad())
 	reports := f.events("done", "report")

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,6 +87,88 @@ func TestHandlerStatus(t *testing.T) {
 
 		s.ship = func(context.Context, string) error { return errors.New("no such order") }
 		require.Equal(t, http.StatusInternalServerError, call(s.shipOrder))
+	})
+}
+
+// pipeListener accepts one connection. A bubble cannot have sockets.
+type pipeListener struct{ conn net.Conn }
+
+func (l *pipeListener) Accept() (conn net.Conn, err error) {
+	if l.conn == nil {
+		return nil, net.ErrClosed
+	}
+	conn, l.conn = l.conn, nil
+	return conn, nil
+}
+
+func (*pipeListener) Close() error   { return nil }
+func (*pipeListener) Addr() net.Addr { return nil }
+
+// post announces a body of two bytes to a server of the service, and sends body.
+func post(t *testing.T, s *service, body string) net.Conn {
+	conn, accepted := net.Pipe()
+	require.ErrorIs(t, newServer("", http.HandlerFunc(s.shipOrder)).Serve(&pipeListener{accepted}), net.ErrClosed)
+	fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 2\r\n\r\n", body)
+	return conn
+}
+
+// The key is busy for nearly the whole wait, and shipping takes nearly the maximum hold.
+func TestSlowAndLeavingClients(t *testing.T) {
+	for name, c := range map[string]struct {
+		body      string
+		patience  time.Duration
+		reply     string
+		shipments int32
+	}{
+		"stays":                    {"{}", time.Hour, "HTTP/1.1 204 No Content\r\n", 1},
+		"stalls in its body":       {"{", time.Hour, "HTTP/1.1 400 Bad Request\r\n", 0},
+		"hangs up during the wait": {"{}", time.Second, "", 0},
+		"hangs up during the work": {"{}", 20 * time.Second, "", 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var server holdfasttest.Server
+				var shipments atomic.Int32
+				s := inMemory(t, &server)
+				s.ship = func(ctx context.Context, _ string) error {
+					time.Sleep(59 * time.Second)
+					if ctx.Err() == nil {
+						shipments.Add(1)
+					}
+					return ctx.Err()
+				}
+				busy, err := s.locker.Acquire(t.Context(), "order:")
+				require.NoError(t, err)
+				time.AfterFunc(9*time.Second, func() { _ = busy.Release() })
+
+				conn := post(t, s, c.body)
+				time.AfterFunc(c.patience, func() { _ = conn.Close() })
+				reply, _ := bufio.NewReader(conn).ReadString('\n') // A client that hangs up has no reply.
+				time.Sleep(time.Hour)
+				require.Equal(t, c.reply, reply)
+				require.Equal(t, c.shipments, shipments.Load())
+			})
+		})
+	}
+}
+
+// A step that outlasts SIGTERM still stops when the lead is lost.
+func TestStepStopsWithoutTheLead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		s := inMemory(t, &server)
+		running, terminate := context.WithCancel(t.Context())
+		defer terminate()
+		s.relayBatch = func(ctx context.Context) error {
+			terminate()
+			time.Sleep(time.Minute)
+			require.NoError(t, ctx.Err())
+			server.Lose("outbox")
+			time.Sleep(time.Minute)
+			require.ErrorIs(t, context.Cause(ctx), holdfast.ErrLost)
+			return ctx.Err()
+		}
+		require.ErrorIs(t, s.locker.Lead(running, "outbox", s.relayOutbox), holdfast.ErrLost)
 	})
 }
 

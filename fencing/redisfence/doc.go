@@ -14,6 +14,9 @@
 // Enter before you read. Without it an old holder may still write between the read and
 // the first write of the new one, and that write is lost.
 //
+// Read from the primary, not from a replica or a client-side cache. These may still lack the
+// last holder's write, and no token reveals that a new value was computed from an old one.
+//
 // # Marks
 //
 // The highest token and its owner are the mark of a key: a hash beside it, in the same

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing/redisfence"
 )
 
-// addSale adds to a total in Redis.
+// addSale adds to a total in Redis. client must read from the primary, because a replica may lack the last sale.
 func addSale(ctx context.Context, locker *holdfast.Locker, client *redis.Client, totals *redisfence.Fence, cents int) error {
 	return locker.Do(ctx, "total:1", func(ctx context.Context) error {
 		claim, _ := fencing.ClaimFrom(ctx)

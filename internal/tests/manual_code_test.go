@@ -58,7 +58,11 @@ func startService() {
 
 func shipOrder(w http.ResponseWriter, r *http.Request) {
 	lock, err := locker.Acquire(r.Context(), "order:"+r.PathValue("id"),
-		holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10))
+		holdfast.WithWait(10*time.Second), // wait this long for the lock
+		holdfast.WithMaxWaiters(10),       // fail at once if ten others are waiting
+		holdfast.WithoutCancel(),          // finish the work if the client hangs up
+		holdfast.WithMaxHold(time.Minute), // cancel work that is stuck
+	)
 	if err != nil {
 		http.Error(w, "try again", http.StatusServiceUnavailable)
 		return
@@ -102,15 +106,16 @@ var export = func(ctx context.Context, order string) error {
 }
 
 func exportOrders(ctx context.Context, orders []string) (err error) {
-	lock, err := locker.Acquire(ctx, "export", holdfast.WithWait(10*time.Second), holdfast.WithMaxHold(2*time.Hour))
+	lock, err := locker.Acquire(ctx, "export",
+		holdfast.WithWait(10*time.Second), holdfast.WithoutCancel(), holdfast.WithMaxHold(2*time.Hour))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Release()) }()
 
 	for _, order := range orders {
-		if err := lock.Err(); err != nil {
-			return err // the lock is lost: write nothing more
+		if err := errors.Join(lock.Err(), ctx.Err()); err != nil {
+			return err // lost or canceled: write nothing more
 		}
 		if err := export(lock.Context(), order); err != nil {
 			return err
@@ -178,7 +183,7 @@ func transfer(ctx context.Context, from, to string) error {
 		return locker.Do(ctx, "account:"+second, func(ctx context.Context) error {
 			return move(ctx, from, to)
 		})
-	})
+	}, holdfast.WithoutCancel())
 }
 
 func Example_nested() {
@@ -202,7 +207,7 @@ func step(text string) func(context.Context) error {
 
 func callAPI(ctx context.Context, call func(context.Context) error) error {
 	return locker.Do(ctx, "api:payments", call, holdfast.WithLimit(20),
-		holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(40))
+		holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(40), holdfast.WithoutCancel())
 }
 
 func Example_withLimit() {
@@ -218,7 +223,8 @@ func Example_withLimit() {
 }
 
 func sendMail(ctx context.Context, send func(context.Context) error) error {
-	return locker.Do(ctx, "mail", send, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute), holdfast.WithWait(0))
+	return locker.Do(ctx, "mail", send, holdfast.WithLimit(20), holdfast.WithMinHold(time.Minute),
+		holdfast.WithWait(0), holdfast.WithoutCancel())
 }
 
 func Example_withMinHold() {
@@ -237,7 +243,7 @@ func writeShard(ctx context.Context, gate *fencing.Gate, write func(context.Cont
 	return locker.Do(ctx, "shards", func(ctx context.Context) error {
 		lock := holdfast.LockFrom(ctx)
 		return gate.Do(ctx, fmt.Sprint("shard:", lock.Slot()), lock.Token(), write) // one high-water mark for each permit
-	}, holdfast.WithLimit(8), holdfast.WithFencing())
+	}, holdfast.WithLimit(8), holdfast.WithFencing(), holdfast.WithoutCancel())
 }
 
 func Example_slot() {
@@ -268,7 +274,7 @@ func Example_shared() {
 func pay(ctx context.Context, from, to string) error {
 	return locker.DoAll(ctx, []string{"account:" + from, "account:" + to}, func(ctx context.Context) error {
 		return move(ctx, from, to) // ctx is canceled if either lock is lost
-	}, holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(10))
+	}, holdfast.WithWait(5*time.Second), holdfast.WithMaxWaiters(10), holdfast.WithoutCancel())
 }
 
 func Example_doAll() {

@@ -153,9 +153,12 @@ func TestManualHandlersInARush(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/", load), func(t *testing.T) {
 				aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
 					var served atomic.Int32
+					type callerKey struct{}
 					work := func(ctx context.Context) error {
 						err := sleepUnder(ctx, c.hold)
-						if err == nil && sinceMidnight() <= rush {
+						caller, _ := ctx.Value(callerKey{}).(context.Context)
+						inTime := caller.Err() == nil && sinceMidnight() <= rush
+						if err == nil && inTime {
 							served.Add(1)
 						}
 						return err
@@ -169,7 +172,7 @@ func TestManualHandlersInARush(t *testing.T) {
 						callers.Go(func() {
 							ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 							defer cancel()
-							c.call(ctx, work)
+							c.call(context.WithValue(ctx, callerKey{}, ctx), work)
 						})
 						time.Sleep(rush / time.Duration(load*possible))
 					}
@@ -178,6 +181,44 @@ func TestManualHandlersInARush(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The caller leaves during a write that takes longer than a TTL. Each recipe lets the write finish under the lock.
+func TestManualFinishesWrites(t *testing.T) {
+	gate, err := fencing.NewGate()
+	require.NoError(t, err)
+	for name, call := range map[string]func(context.Context, recipeWork) error{
+		"callAPI":      callAPI,
+		"sendMail":     sendMail,
+		"exportOrders": func(ctx context.Context, _ recipeWork) error { return exportOrders(ctx, []string{"1"}) },
+		"transfer":     func(ctx context.Context, _ recipeWork) error { return transfer(ctx, "a", "b") },
+		"pay":          func(ctx context.Context, _ recipeWork) error { return pay(ctx, "a", "b") },
+		"writeShard":   func(ctx context.Context, write recipeWork) error { return writeShard(ctx, gate, write) },
+		"forTenant":    func(ctx context.Context, write recipeWork) error { return forTenant(ctx, locker, "a", "1", write) },
+		"remind":       func(ctx context.Context, write recipeWork) error { return remind(ctx, locker, write) },
+		"runWithDelay": func(ctx context.Context, write recipeWork) error { return runWithDelay(ctx, locker, write) },
+		"runCatalogJob": func(ctx context.Context, write recipeWork) error {
+			return runCatalogJob(ctx, locker, "import", everyHour{}, write)
+		},
+		"catchUp": func(ctx context.Context, write recipeWork) error {
+			return catchUp(ctx, locker, everyHour{}, func(ctx context.Context, _ time.Time) error { return write(ctx) })
+		},
+		"runUnique": func(ctx context.Context, write recipeWork) error {
+			return enqueueUnique(ctx, locker, "sync", func(owner string) error { return runUnique(ctx, locker, "sync", owner, write) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
+				write := func(ctx context.Context) error { return sleepUnder(ctx, 45*time.Second) }
+				export = func(ctx context.Context, _ string) error { return write(ctx) }
+				move = func(ctx context.Context, _, _ string) error { return write(ctx) }
+				leaving, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				require.NoError(t, call(leaving, write))
+				require.Error(t, leaving.Err(), "the write has outlasted its caller")
+			})
+		})
 	}
 }
 

@@ -55,7 +55,7 @@ func (c *catalog) product(ctx context.Context, id string) (string, error) {
 
 func (c *catalog) invalidate(ctx context.Context, id string) error {
 	key := "product:" + id
-	return c.locker.Do(ctx, "fill:"+key, func(ctx context.Context) error {
+	return c.locker.Do(context.WithoutCancel(ctx), "fill:"+key, func(ctx context.Context) error {
 		return c.client.Del(ctx, key).Err()
 	}, holdfast.WithWait(2*time.Minute))
 }
@@ -91,7 +91,7 @@ func TestManualFillCachesNotFound(t *testing.T) {
 	})
 }
 
-// A row changes just after another replica has read it. The next request gets the new row.
+// A row changes just after another replica has read it, and the writer's client hangs up. The next request gets the new row.
 func TestManualFillIsInvalidated(t *testing.T) {
 	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
 		var row atomic.Value
@@ -108,7 +108,9 @@ func TestManualFillIsInvalidated(t *testing.T) {
 		})
 		time.Sleep(time.Second / 2)
 		row.Store("new")
-		require.NoError(t, replicas[1].invalidate(t.Context(), "7"))
+		leaving, cancel := context.WithTimeout(t.Context(), time.Second/4)
+		defer cancel()
+		require.NoError(t, replicas[1].invalidate(leaving, "7"))
 		request.Wait()
 
 		product, err := replicas[2].product(t.Context(), "7")

@@ -53,7 +53,7 @@ func catchUp(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Sch
 			err = run(ctx, next)
 		}
 		return err
-	}, holdfast.OnSchedule(schedule), holdfast.WithMaxHold(holdfast.Unlimited))
+	}, holdfast.OnSchedule(schedule), holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithoutCancel())
 }
 
 type everyHour struct{}
@@ -104,11 +104,12 @@ func runWithDelay(ctx context.Context, locker *holdfast.Locker, run func(context
 			return err
 		}
 		return errors.Join(run(ctx), locker.Do(ctx, "sync:delay", nothing, holdfast.WithMinHold(time.Hour)))
-	}, holdfast.WithWait(0))
+	}, holdfast.WithWait(0), holdfast.WithoutCancel())
 }
 
 func remind(ctx context.Context, locker *holdfast.Locker, send func(context.Context) error) error {
-	return locker.Do(ctx, "reminder", send, holdfast.WithWait(0), holdfast.WithMinHold(time.Hour), holdfast.WithTTL(time.Hour))
+	return locker.Do(ctx, "reminder", send, holdfast.WithWait(0), holdfast.WithoutCancel(),
+		holdfast.WithMinHold(time.Hour), holdfast.WithTTL(time.Hour))
 }
 
 // Runs take five minutes, and each process ends after its call.
@@ -137,7 +138,7 @@ func TestManualDelays(t *testing.T) {
 func runCatalogJob(ctx context.Context, locker *holdfast.Locker, job string, schedule holdfast.Schedule, run func(context.Context) error) error {
 	return locker.Do(ctx, job, func(ctx context.Context) error {
 		return locker.Do(ctx, "catalog", run, holdfast.WithWait(time.Hour), holdfast.WithMaxHold(time.Hour))
-	}, holdfast.OnSchedule(schedule), holdfast.WithMaxHold(2*time.Hour))
+	}, holdfast.OnSchedule(schedule), holdfast.WithWait(2*time.Hour), holdfast.WithMaxHold(2*time.Hour), holdfast.WithoutCancel())
 }
 
 // Two jobs are due at once on three replicas, and each takes longer than the default maximum hold.
@@ -171,6 +172,27 @@ func TestManualKeepsJobsApart(t *testing.T) {
 	})
 }
 
+// The rebuild is waiting for the import when its replica is stopped. Another replica takes over.
+func TestManualCatalogJobOutlastsADeploy(t *testing.T) {
+	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
+		stopped, other := start(), start()
+		importing, err := other.Acquire(t.Context(), "catalog")
+		require.NoError(t, err)
+		var runs atomic.Int32
+		var calls sync.WaitGroup
+		for _, l := range []*holdfast.Locker{stopped, other} {
+			calls.Go(func() {
+				_ = runCatalogJob(t.Context(), l, "rebuild", everyHour{}, func(context.Context) error { runs.Add(1); return nil })
+			})
+			time.Sleep(time.Minute)
+		}
+		require.NoError(t, stopped.Close())
+		require.NoError(t, importing.Release())
+		calls.Wait()
+		require.EqualValues(t, 1, runs.Load())
+	})
+}
+
 func enqueueUnique(ctx context.Context, locker *holdfast.Locker, key string, push func(owner string) error) error {
 	lock, err := locker.TryAcquire(ctx, key, holdfast.WithTTL(time.Hour)) // the longest wait in the queue
 	if err != nil {
@@ -188,8 +210,14 @@ func enqueueUnique(ctx context.Context, locker *holdfast.Locker, key string, pus
 	return nil
 }
 
+var errObsolete = errors.New("the job's lock is gone")
+
 func runUnique(ctx context.Context, locker *holdfast.Locker, key, owner string, run func(context.Context) error) (err error) {
-	lock, err := locker.Attach(ctx, key, owner, holdfast.WithMaxHold(2*time.Hour)) // the longest run
+	lock, err := locker.Attach(ctx, key, owner, holdfast.WithoutCancel(), holdfast.WithMaxHold(2*time.Hour)) // the longest run
+	held, refused := errors.AsType[*holdfast.HeldError](err)
+	if refused && held.Holder == "" {
+		return errObsolete
+	}
 	if err != nil {
 		return err
 	}
@@ -218,16 +246,17 @@ func TestManualKeepsAJobUnique(t *testing.T) {
 		require.NoError(t, deliver(func(ctx context.Context) error {
 			require.NoError(t, sleepUnder(ctx, 11*time.Minute))
 			require.ErrorIs(t, enqueue(), holdfast.ErrNotAcquired, "while it runs")
+			require.ErrorIs(t, deliver(fail), holdfast.ErrNotAcquired, "the message is kept while the lock has a holder")
 			return nil
 		}))
-		require.ErrorIs(t, deliver(fail), holdfast.ErrNotAcquired, "a second delivery")
+		require.ErrorIs(t, deliver(fail), errObsolete, "a second delivery")
 
 		require.NoError(t, enqueue(), "after a success")
 		require.ErrorIs(t, deliver(fail), errors.ErrUnsupported)
 		require.NoError(t, enqueue(), "after a failure")
 
 		time.Sleep(61 * time.Minute)
-		require.ErrorIs(t, deliver(fail), holdfast.ErrNotAcquired, "a late delivery")
+		require.ErrorIs(t, deliver(fail), errObsolete, "a late delivery")
 		require.NoError(t, enqueue(), "after the lock has expired")
 	})
 }
@@ -284,7 +313,8 @@ func TestManualPrefersALeader(t *testing.T) {
 }
 
 func forTenant(ctx context.Context, locker *holdfast.Locker, tenant, order string, work func(context.Context) error) error {
-	return locker.Do(ctx, "order:"+url.QueryEscape(tenant)+":"+order, work) // escaped, so no tenant can name another's key
+	key := "order:" + url.QueryEscape(tenant) + ":" + order // escaped, so no tenant can name another's key
+	return locker.Do(ctx, key, work, holdfast.WithoutCancel())
 }
 
 func TestManualKeepsTenantsApart(t *testing.T) {
