@@ -51,18 +51,21 @@ func (k *Lock) Detach() error {
 //
 // The new Lock has a new owner value, and the TTL and labels of its own options. If the lock had more time left, Attach
 // shortens it with [Lock.Extend], which may take another 5 seconds.
-// If both calls have WithFencing, it has the Token and Claim of the old one.
+// If both calls have WithFencing, it has the Token and Claim of the old one. Never pass WithFencing to Attach alone:
+// on Redis, the Lock can then get the token of an earlier holder of the key.
 //
 // Attach returns ErrNotAcquired if the lock is not detached, has expired, or was attached by somebody else. With
-// WithFencing it returns ErrUnavailable if the lock has no token; the lock then remains detached. Other errors are
+// WithFencing it returns ErrUnavailable if it finds no token; the lock then remains detached. Other errors are
 // those of TryAcquire.
 //
 // An Attach that fails never frees or shortens the lock. If its request was executed all the same, the Locker undoes it
 // as soon as the store replies, and tries that for at least ten minutes. Until then a retry gets ErrNotAcquired. On a store of
-// your own nothing is undone, and the lock expires.
+// your own nothing is undone, and the lock expires. After ErrNotAcquired, a worker should therefore drop its message
+// only if the [*HeldError] has an empty Holder.
 //
 // If Redis fails over before it has replicated an Attach, the caller keeps the lock and its fencing token. But the lock's
-// labels may be missing, and the Owner of its Claim may change.
+// labels may be missing, and the Owner of its Claim may change. If Redis restarts from a snapshot, a lock that was attached
+// for over a minute and then released can return as detached, and be attached again. Make such work safe to repeat.
 func (l *Locker) Attach(ctx context.Context, key, owner string, opts ...Option) (*Lock, error) {
 	cfg, err := l.settings(ctx, opts)
 	switch {
