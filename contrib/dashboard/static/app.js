@@ -33,19 +33,29 @@ async function refresh() {
     receive(await fetchState(AbortSignal.any([request.signal, AbortSignal.timeout(requestTimeout)])));
   } catch (error) {
     if (request.signal.aborted) return;
-    fail("This page’s server does not answer", `${error.message}.`);
+    // A redirect to a login on another site fails in the same way as a server that is down.
+    if (error instanceof LoginError) fail("Your login may have expired: reload this page", `${error.message}.`);
+    else fail("This page’s server does not answer", `${error.message}. If your login has expired, reload this page.`);
   }
   page.timer = setTimeout(refresh, page.state?.refreshIn ?? retryAfter);
   render();
 }
 
+/** Something in front of the dashboard has refused a request, or has replied in its place. */
+class LoginError extends Error {}
+
 async function fetchState(signal) {
   const response = await fetch(endpoint(`state&${new URLSearchParams({ filter: byId("filter").value, lock: openedID() })}`), { signal });
+  if ([401, 403].includes(response.status)) throw new LoginError(`The request was refused with status ${response.status}`);
   if (!response.ok) throw new Error(`Status ${response.status}`);
+  const state = await response.json().catch((error) => {
+    if (error.name !== "SyntaxError") throw error;
+  });
+  if (state?.refreshIn === undefined) throw new LoginError("The reply did not come from the dashboard, but perhaps from a login page");
   const empty = {
     servers: [], counts: {}, groups: [], gaps: [], primaries: [], deadlocks: [], locks: [], waits: [], leaders: [], jobs: [], findings: [],
   };
-  return { ...empty, ...await response.json() };
+  return { ...empty, ...state };
 }
 
 function receive(state) {

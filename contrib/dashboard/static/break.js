@@ -54,6 +54,7 @@ async function sendBreak(url, { key, owner }) {
       signal: AbortSignal.timeout(15000),
     });
     if (response.status === 204) return null;
+    if (response.status === 401) return "The lock was not broken. Your login may have expired: reload this page.";
     return response.ok ? "The reply did not come from the dashboard, but perhaps from a login page. Reload this page, and check whether the lock is still held." : (await response.text()) || `Status ${response.status}.`;
   } catch (error) {
     return `It is not known whether the lock was broken, so check its holder before you retry: ${error.message}`;

@@ -12,6 +12,7 @@ const problemKinds = {
   deadlock: { label: "deadlock", level: "bad" },
   failedCheck: { label: "failed server check", level: "bad" },
   lossyPrimary: { label: "new primary that has lost locks", several: "new primaries that have lost locks", level: "bad" },
+  lostVote: { label: "server without a vote", several: "servers without a vote", level: "warning" },
   newPrimary: { label: "new primary", several: "new primaries", level: "warning" },
   failingJob: {
     label: "failing job",
@@ -53,6 +54,16 @@ const failedChecks = (state) => state.findings.filter((finding) => finding.level
 const missingLeaders = (state) => state.leaders.filter((leader) => !leader.holder);
 const lossyPrimaries = (state) => state.primaries.filter((primary) => primary.lost > 0);
 const otherPrimaries = (state) => state.primaries.filter((primary) => primary.lost === 0);
+const majorityCheck = (state) => state.findings.find((finding) => finding.check === "majority");
+
+/**
+ * Returns a finding for each server of a majority that does not answer or has just started. The level of the majority's
+ * own check would not do: with one or two servers it is a warning even if all of them vote.
+ */
+function lostVotes(state) {
+  if (!majorityCheck(state)) return [];
+  return state.findings.filter(({ check, level }) => level === "warning" && ["reachable", "vote"].includes(check));
+}
 
 function problemsInWords(kind, count) {
   return plural(count, problemKinds[kind].label, problemKinds[kind].several);
@@ -64,6 +75,7 @@ function countsOf(state) {
     ...state.counts,
     failedCheck: failedChecks(state).length,
     lossyPrimary: lossyPrimaries(state).length,
+    lostVote: lostVotes(state).length,
     newPrimary: otherPrimaries(state).length,
     missingLeader: missingLeaders(state).length,
   };
@@ -72,8 +84,9 @@ function countsOf(state) {
 /** Returns the cards of a state, the worst first. A card stands for count problems of one kind. */
 function problemsOf(state) {
   const deadlocks = state.deadlocks.map((deadlock) => ({ kind: "deadlock", count: 1, body: deadlockBody(deadlock, state.canBreak) }));
-  const checks = listCard("failedCheck", state, failedChecks(state), (finding) =>
-    `${finding.server}, ${finding.check}: ${finding.text} (checked ${formatAgo(state.checkedAgo)})`);
+  const checked = `(checked ${formatAgo(state.checkedAgo)})`;
+  const checks = listCard("failedCheck", state, failedChecks(state), ({ server, check, text }) => `${server}, ${check}: ${text} ${checked}`);
+  const votes = listCard("lostVote", state, lostVotes(state), ({ server, text }) => [html("code", {}, server), `: ${text} ${checked}`]);
   const lossy = listCard("lossyPrimary", state, lossyPrimaries(state), describePrimary);
   const primaries = listCard("newPrimary", state, otherPrimaries(state), describePrimary);
   const leaders = listCard("missingLeader", state, missingLeaders(state), (leader) => ["Nobody leads ", lockLink(leader.key), "."]);
@@ -81,7 +94,7 @@ function problemsOf(state) {
     listCard(kind, state, all, (job) => [html("code", {}, job.key.text), " ", problemKinds[kind].describeJob(job)]));
   const awaited = state.groups.filter((group) => group.waiters > 0).map(groupCard);
   const others = state.groups.filter((group) => group.waiters === 0).map(groupCard);
-  return [deadlocks, awaited, checks, lossy, primaries, leaders, jobs, others].flat(2);
+  return [deadlocks, awaited, checks, lossy, votes, primaries, leaders, jobs, others].flat(2);
 }
 
 function describePrimary({ server, ago, counted, kept, lost }) {
@@ -122,7 +135,8 @@ function verdictOf(state, isCurrent) {
   const kinds = Object.keys(problemKinds).filter((kind) => counts[kind] > 0);
   if (kinds.length > 0) {
     const title = kinds.map((kind) => problemsInWords(kind, counts[kind])).join(", ");
-    return { level: problemKinds[kinds[0]].level, title: state.complete || !state.canList ? title : `At least ${title}` };
+    const text = counts.lostVote > 0 && majorityCheck(state).text;
+    return { level: problemKinds[kinds[0]].level, title: state.complete || !state.canList ? title : `At least ${title}`, text };
   }
   const unchecked = `Not checked: ${state.unchecked.join("; ")}.`;
   if (!isCurrent) return { level: "unknown", title: "No problem seen, but the data is out of date", unchecked };

@@ -244,6 +244,42 @@ func TestOldOrPartialReadingIsNotGreen(t *testing.T) {
 	b.saveScreenshots("partial-")
 }
 
+func TestExpiredLoginAsksForAReload(t *testing.T) {
+	t.Parallel()
+	b := newTab(t)
+	s := startService(t, dashboard.WithBreaking())
+	s.hold("web-1", "order")
+	openBehind := func(refusedQuery string, status int, body string) {
+		page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path == "/login":
+				_, _ = fmt.Fprint(w, body)
+			case r.URL.Query().Has(refusedQuery):
+				http.Redirect(w, r, "/login", status)
+			default:
+				s.server.Config.Handler.ServeHTTP(w, r)
+			}
+		}))
+		t.Cleanup(page.Close)
+		b.open(page.URL + "/admin/locks/")
+	}
+	for _, status := range []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusFound} {
+		openBehind("state", status, "<!doctype html><h1>Sign in</h1>")
+		b.await("h1", "reload this page")
+	}
+	b.saveScreenshots("login-")
+	openBehind("state", http.StatusFound, `{"error": "sign in"}`)
+	b.await("h1", "reload this page")
+	openBehind("state", http.StatusBadGateway, "")
+	b.await("h1", "does not answer")
+
+	openBehind("break", http.StatusUnauthorized, "")
+	b.click("#locks a")
+	b.click("#holders button")
+	b.click("#confirm-break")
+	b.await("#confirm-error", "reload this page")
+}
+
 func TestMissingLeaderIsAProblem(t *testing.T) {
 	t.Parallel()
 	b := newTab(t)
@@ -281,6 +317,7 @@ func TestNothingStaleLooksCurrent(t *testing.T) {
 
 	s.server.Close()
 	b.await("h1", "This page’s server does not answer")
+	b.await("#verdict", "If your login has expired, reload")
 	b.awaitCount("tbody tr", 0)
 }
 

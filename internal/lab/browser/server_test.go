@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/contrib/dashboard"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/redlock"
 	rueidisstore "github.com/holdfast-go/holdfast/store/rueidis"
 )
 
@@ -61,6 +62,41 @@ func TestFailoverThatLosesALock(t *testing.T) {
 	b.await("#scope", set.Replica.Addr())
 	b.saveScreenshots("failover-")
 	require.ErrorIs(t, lost.Err(), holdfast.ErrLost)
+}
+
+func TestMajorityIsYellowOnlyWithoutAVote(t *testing.T) {
+	t.Parallel()
+	b, servers := newTab(t), redistest.StartN(t, 5, redistest.Persistent())
+	majority := func(n int, opt holdfast.Option) *holdfast.Locker {
+		var clients []redis.UniversalClient
+		for _, server := range servers[:n] {
+			clients = append(clients, server.Client())
+		}
+		locker, err := redlock.New(clients, opt, quiet, holdfast.WithTTL(time.Hour), redlock.WithNodeTimeout(2*time.Second))
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = locker.Close() })
+		return locker
+	}
+	five := majority(5, redlock.WithDurableInstances())
+	hold(t, five, "order")
+	for _, n := range []int{1, 2, 5} {
+		b.openPage(majority(n, redlock.WithDurableInstances()))
+		b.await(".verdict.ok", "the server's settings")
+	}
+
+	b.openPage(majority(3, redlock.WithLongestTTL(time.Hour)))
+	b.await(".verdict.warning", "because servers have just started")
+
+	servers[0].Kill()
+	b.openPage(five)
+	b.await(".verdict.warning", "1 more may fail")
+
+	servers[1].Kill()
+	b.openPage(five)
+	b.await("h1", "2 servers without a vote")
+	b.await(".verdict.warning", "If one more server fails, no lock can be taken")
+	b.await(".problem", servers[1].Addr())
+	b.saveScreenshots("votes-")
 }
 
 // The page either finds the policy, or says that it cannot.
