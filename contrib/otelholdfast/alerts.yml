@@ -1,53 +1,108 @@
 # Alert rules for Prometheus. Adjust the thresholds to your service.
+#
+# The rules tell services apart by Prometheus's label "job". If an election or a scheduled job spans two Prometheus
+# jobs, or one Prometheus job scrapes several services, replace "job" with a label that is the same for exactly those
+# processes that share their locks.
 groups:
   - name: holdfast
     rules:
-      # "increase" does not see what a series has counted before its first scrape. The part after "or" does.
+      # "increase" does not see what a series has counted before its first scrape, or in a long gap between scrapes.
+      # The part after "or" does. It looks back an hour, so that a failed scrape does not make an old count seem new.
       - alert: LockLost
         expr: |
-          sum by (holdfast_name, holdfast_reason) (
+          sum by (job, holdfast_name, holdfast_reason) (
             increase(holdfast_lock_losses_total[5m]) > 0
-            or (holdfast_lock_losses_total > 0 unless holdfast_lock_losses_total offset 5m)
+            or (
+              last_over_time(holdfast_lock_losses_total[5m]) > 0
+              unless last_over_time(holdfast_lock_losses_total[5m])
+                == last_over_time(holdfast_lock_losses_total[1h] offset 5m)
+            )
           )
         annotations:
-          summary: 'A lock "{{ $labels.holdfast_name }}" was lost ({{ $labels.holdfast_reason }}); its work may have overlapped with another holder''s.'
+          summary: '{{ $labels.job }}: A lock "{{ $labels.holdfast_name }}" was lost ({{ $labels.holdfast_reason }}); its work may have overlapped with another holder''s.'
+          description: 'Search the log for "lock lost" and "no longer held" to find the key, and check the data that this lock protects.'
 
       # With the default options a renewal is confirmed with 0.55 of the TTL left. At 0 the lock is lost.
       # Lower the threshold if you have raised WithRenewEvery or WithMargin.
       - alert: LeaseNearlyExpired
         expr: |
-          sum by (holdfast_name) (
+          sum by (job, holdfast_name) (
             increase(holdfast_lease_left_share_bucket{le="0.3"}[5m]) > 0
-            or (holdfast_lease_left_share_bucket{le="0.3"} > 0 unless holdfast_lease_left_share_bucket offset 5m)
+            or (
+              last_over_time(holdfast_lease_left_share_bucket{le="0.3"}[5m]) > 0
+              unless last_over_time(holdfast_lease_left_share_bucket{le="0.3"}[5m])
+                == last_over_time(holdfast_lease_left_share_bucket{le="0.3"}[1h] offset 5m)
+            )
           )
         annotations:
-          summary: 'Renewals of "{{ $labels.holdfast_name }}" are late; check the store, the network and pauses of the process.'
+          summary: '{{ $labels.job }}: Renewals of "{{ $labels.holdfast_name }}" are late.'
+          description: 'Check the latency of the store and the network, and look for pauses of the process. If such delays are normal, raise WithTTL.'
+
+      # "for" is two minutes longer than the range, so a failover that is shorter than that stays quiet. The part after
+      # "or" is for a service whose calls are minutes apart. A call counts only when it returns.
+      - alert: LocksUnavailable
+        expr: |
+          sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[3m]))
+            / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count[3m])) > 0.05
+          or (
+            sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[15m]))
+              / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count[15m])) > 0.99
+            and on (job) rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[15m] offset 15m) > 0
+          )
+        for: 5m
+        annotations:
+          summary: '{{ $labels.job }}: {{ $value | humanizePercentage }} of the calls get no lock because the store is unavailable.'
+          description: 'Check that the store is up and that the service can reach it; on Redis, run "holdfast doctor". The errors of the calls name the cause.'
 
       # It also fires in a standstill, when no wait ends and the histogram of waits shows nothing.
       - alert: LockQueueDoesNotDrain
-        expr: sum by (holdfast_name) (holdfast_lock_waiting{holdfast_kind!="leader"}) >= 10
+        expr: sum by (job, holdfast_name) (holdfast_lock_waiting{holdfast_kind!="leader"}) >= 10
         for: 2m
         annotations:
-          summary: '{{ $value }} calls are waiting for locks "{{ $labels.holdfast_name }}".'
+          summary: '{{ $labels.job }}: {{ $value }} calls are waiting for locks "{{ $labels.holdfast_name }}".'
+          description: 'Open the dashboard or run "holdfast ls" to see whether a holder is stuck or the store is down. If a key gets more calls than it can serve, set WithMaxWaiters.'
 
       # It needs a live candidate. For a service that is down altogether, alert on "up".
+      #
+      # A process reports no keys with WithName, beyond 100 keys, or with an older otelholdfast. While such a process
+      # leads, it may lead any key, so the elections of that name are judged together.
       - alert: NoLeader
-        expr: sum by (holdfast_name) (holdfast_leader) == 0
+        expr: |
+          (
+            sum by (job, holdfast_name, holdfast_key) (holdfast_leader_by_key)
+              unless on (job, holdfast_name) (holdfast_leader > 0 unless ignoring (holdfast_key) holdfast_leader_by_key)
+            or on (job, holdfast_name) sum by (job, holdfast_name) (holdfast_leader)
+          ) == 0
         for: 2m
         annotations:
-          summary: 'No process leads "{{ $labels.holdfast_name }}".'
+          summary: '{{ $labels.job }}: No process leads "{{ or $labels.holdfast_key $labels.holdfast_name }}".'
+          description: 'Read the log of a candidate: the function given to Lead may keep failing, or the store may be down. "holdfast ls" shows whether somebody else holds the key.'
 
-      # For a daily job. Copy the rule with a selector for each other period. The range keeps the success of a replica
-      # that has been restarted since.
+      # For a daily job whose run takes less than two hours: the age counts from the planned time. Copy the rule for
+      # each other period, and change the 26 in both places. Select the jobs of each copy in both ranges of 7 days, as
+      # in {holdfast_key="cron:sync"} or {holdfast_name!="weekly"}. These ranges keep the success of a replica that has
+      # been restarted since.
+      #
+      # If a process has reported a name without keys in the last 26 hours, it may have run any job of that name, so
+      # these jobs are judged together.
       - alert: JobOverdue
-        expr: time() - max by (holdfast_name) (max_over_time(holdfast_job_last_success_seconds[7d])) > 26 * 3600
+        expr: |
+          time() - (
+            max by (job, holdfast_name, holdfast_key) (max_over_time(holdfast_job_last_success_by_key_seconds[7d]))
+              unless on (job, holdfast_name) count_over_time((
+                holdfast_job_last_success_seconds
+                  unless ignoring (holdfast_key) holdfast_job_last_success_by_key_seconds{holdfast_key!=""}
+              )[26h:5m])
+            or on (job, holdfast_name) max by (job, holdfast_name) (max_over_time(holdfast_job_last_success_seconds[7d]))
+          ) > 26 * 3600
         for: 15m
         annotations:
-          summary: 'The job "{{ $labels.holdfast_name }}" has not succeeded for over a day.'
+          summary: '{{ $labels.job }}: The job "{{ or $labels.holdfast_key $labels.holdfast_name }}" has not succeeded for over a day.'
+          description: 'Run "holdfast jobs" to see whether the job has failed or is still running, and read its log. If you have removed the job, silence this alert for seven days.'
 
-      # The log of the process has the cure, and so has holdfast doctor.
       - alert: LocksUnprotected
-        expr: sum by (holdfast_cause) (holdfast_unprotected) > 0
+        expr: sum by (job, holdfast_cause) (holdfast_unprotected) > 0
         for: 2m
         annotations:
-          summary: 'A failover or an eviction could give a lock two holders (cause: {{ $labels.holdfast_cause }}).'
+          summary: '{{ $labels.job }}: A failover or an eviction could give a lock two holders (cause: {{ $labels.holdfast_cause }}).'
+          description: 'Read the warning in the log of the service, or run "holdfast doctor". Both say what to change.'

@@ -94,7 +94,7 @@ func attributeOf(span sdktrace.ReadOnlySpan, key attribute.Key) string {
 	return value.AsString()
 }
 
-// values returns the points of a metric by the values of their attributes, which are sorted by key: kind, name,
+// values returns the points of a metric by the values of their attributes, which are sorted by key: key, kind, name,
 // outcome or reason, and the server's address and port. The value of a histogram is its sum.
 func (m *telemetry) values(name string) map[string]float64 {
 	m.t.Helper()

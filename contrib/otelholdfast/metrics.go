@@ -90,7 +90,7 @@ func (m *metrics) seriesOf(ctx context.Context, name, kind string) *series {
 		for _, reason := range lossKinds {
 			m.losses.Add(ctx, 0, s.with(reasonKey.String(reason.String())))
 		}
-		m.addHeld(ctx, s, 0)
+		m.held.Add(ctx, 0, s.attributes)
 		found, _ = m.series.LoadOrStore(id, s)
 	}
 	return found.(*series)
@@ -100,13 +100,6 @@ var lossKinds = []holdfast.LossKind{
 	holdfast.LossExpired, holdfast.LossGone, holdfast.LossTaken, holdfast.LossMaxHold, holdfast.LossBroken, holdfast.LossOther,
 }
 
-func (m *metrics) addHeld(ctx context.Context, s *series, n int64) {
-	m.held.Add(ctx, n, s.attributes)
-	if s.kind == kindLeader {
-		m.states.addLeader(s.name, leader{terms: n})
-	}
-}
-
 func (m *metrics) waitStarted(ctx context.Context, s *series) { m.waiting.Add(ctx, 1, s.attributes) }
 
 func (m *metrics) waitEnded(ctx context.Context, s *series, e holdfast.WaitEnd, o outcome) {
@@ -114,10 +107,10 @@ func (m *metrics) waitEnded(ctx context.Context, s *series, e holdfast.WaitEnd, 
 	m.waits.Record(ctx, e.Duration.Seconds(), s.with(outcomeKey.String(string(o))))
 }
 
-func (m *metrics) holdStarted(ctx context.Context, s *series) { m.addHeld(ctx, s, 1) }
+func (m *metrics) holdStarted(ctx context.Context, s *series) { m.held.Add(ctx, 1, s.attributes) }
 
 func (m *metrics) holdEnded(ctx context.Context, s *series, e holdfast.HoldEnd, o outcome) {
-	m.addHeld(ctx, s, -1)
+	m.held.Add(ctx, -1, s.attributes)
 	m.holds.Record(ctx, e.Duration.Seconds(), s.with(outcomeKey.String(string(o))))
 	if reason, ok := lossKind(e); ok {
 		m.losses.Add(ctx, 1, s.with(reasonKey.String(reason.String())))

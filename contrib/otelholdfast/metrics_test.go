@@ -62,6 +62,31 @@ func TestOutcomesOfWaits(t *testing.T) {
 	})
 }
 
+func TestOutcomeWhenTheCallerHangsUp(t *testing.T) {
+	for name, test := range map[string]struct {
+		prepare  func(service)
+		patience time.Duration
+		want     string
+	}{
+		"the store refuses":    {func(s service) { s.server.Refuse(errors.New("LOADING")) }, 200 * time.Millisecond, "unavailable"},
+		"the store hangs":      {func(s service) { s.server.Hang() }, 300 * time.Millisecond, "unavailable"},
+		"a reply is in flight": {func(s service) { s.server.Hang() }, 100 * time.Millisecond, "canceled"},
+		"the key is busy":      {func(s service) { s.hold(s.t.Context(), "order:1") }, time.Minute, "canceled"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, s service) {
+				test.prepare(s)
+				defer s.server.Answer()
+				ctx, hangUp := context.WithCancel(t.Context())
+				time.AfterFunc(test.patience, hangUp)
+				_, err := s.Acquire(ctx, "order:1")
+				require.ErrorIs(t, err, context.Canceled)
+				require.Contains(t, s.values("holdfast.lock.wait.duration"), "exclusive order "+test.want)
+			})
+		})
+	}
+}
+
 func TestLeaseLeftWarnsBeforeALoss(t *testing.T) {
 	inBubble(t, func(t *testing.T, s service) {
 		s.hold(t.Context(), "order:1", holdfast.WithTTL(30*time.Second), holdfast.WithDrift(0, 0)) // valid for 27 s
@@ -217,6 +242,17 @@ func TestNames(t *testing.T) {
 	second := otelholdfast.WithName(func(key string) string { return strings.Split(key, ":")[1] })
 	require.Equal(t, "cart", nameOf(t, "tenant7:cart:1", second))
 	require.Equal(t, "other", nameOf(t, "panics", second))
+}
+
+func TestLockersThatShareAnInstrumentShareItsNames(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		for i := range 300 {
+			tenant := s.server.Locker(s.option)
+			require.NoError(t, tenant.Do(t.Context(), fmt.Sprintf("%d:order", i), func(context.Context) error { return nil }))
+			require.NoError(t, tenant.Close())
+		}
+		require.Len(t, s.values("holdfast.lock.held"), 100+1)
+	})
 }
 
 func TestNamesAreCapped(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 const (
 	maxNames      = 100
 	maxNameLength = 64
+	maxKeyLength  = 256
 	otherName     = "other"
 )
 
@@ -65,19 +66,25 @@ type nameSet struct {
 
 // admit returns name if it is in the set or there is room for it, and else otherName.
 func (s *nameSet) admit(name string) string {
+	admitted := s.add(name)
+	if admitted == "" {
+		s.reported.Do(func() { otel.Handle(errTooManyNames) })
+		return otherName
+	}
+	return admitted
+}
+
+// add returns the set's copy of name, or "" if there is no room for it.
+func (s *nameSet) add(name string) string {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	admitted, ok := s.names[name]
 	if !ok && len(s.names) < maxNames {
 		if s.names == nil {
 			s.names = make(map[string]string)
 		}
-		admitted, ok = strings.Clone(name), true
+		admitted = strings.Clone(name)
 		s.names[admitted] = admitted
-	}
-	s.mu.Unlock()
-	if !ok {
-		s.reported.Do(func() { otel.Handle(errTooManyNames) })
-		return otherName
 	}
 	return admitted
 }

@@ -5,7 +5,8 @@
 // Each acquisition has a span for its wait and a span for its hold, both children of the caller's span. With
 // [holdfast.WithInspect], the span of a wait links to the spans of the holders that it has waited for.
 //
-// Metrics never carry a key. They carry its name, which is the key's first part by default; see [WithName].
+// Metrics carry the name of a key, which is its first part by default. Only jobs and leaders are also reported with
+// their whole key, for at most 100 keys. [WithName] changes the names, and keeps all keys out of the metrics.
 // The metrics are listed in docs/observability.md, and alerts.yml has alert rules for Prometheus.
 package otelholdfast
 
@@ -14,6 +15,7 @@ import (
 	"errors"
 	"runtime/debug"
 	"sync"
+	"time"
 
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
@@ -41,6 +43,7 @@ var version = sync.OnceValue(func() string {
 // Attributes of metrics and spans.
 const (
 	nameKey    = attribute.Key("holdfast.name")
+	keyKey     = attribute.Key("holdfast.key")
 	kindKey    = attribute.Key("holdfast.kind")
 	outcomeKey = attribute.Key("holdfast.outcome")
 	reasonKey  = attribute.Key("holdfast.reason")
@@ -76,13 +79,17 @@ func WithTracerProvider(provider trace.TracerProvider) Option {
 // without either is named "other", unless it is that of a job or a leader, which is its own name.
 //
 // Whatever the function returns, there are at most 100 names for jobs and leaders and 100 for other locks, of at
-// most 64 bytes. Further names are reported as "other".
+// most 64 bytes. Further names are reported as "other". These limits hold for each call of [Instrument].
+//
+// With this option no metric carries a key. Give each job and each election a name of its own, because in the
+// alerts a healthy one can hide a failing one of the same name.
 func WithName(name func(key string) string) Option {
 	return func(c *config) { c.name = name }
 }
 
 // Instrument returns an option for [holdfast.New] and the other constructors that reports all locks of the Locker.
-// It works beside any [holdfast.WithObserver]. Several Lockers may share one result.
+// It works beside any [holdfast.WithObserver]. A process with many Lockers should pass one result to all of them,
+// so that they share the limits of [WithName].
 //
 // Errors of OpenTelemetry go to its global error handler, see [otel.Handle].
 func Instrument(opts ...Option) holdfast.Option {
@@ -157,7 +164,7 @@ func (o *observer) waitEnded(ctx context.Context, e holdfast.WaitEnd) {
 	op.stopLinking()
 	o.metrics.waitEnded(ctx, op.series, e, outcome)
 	if e.Job && e.Err != nil && outcome != skipped { // JobChecked does not follow if the record could not be read
-		o.metrics.states.recordJob(op.series.name, holdfast.JobStatus{Key: e.Key})
+		o.metrics.states.recordJob(o.subjectOf(op.series.name, e.Key), holdfast.JobStatus{Key: e.Key})
 	}
 	endWait(op.span, e, outcome)
 }
@@ -166,7 +173,10 @@ func (o *observer) holdStarted(ctx context.Context, e holdfast.LockEvent) contex
 	op := &operation{series: o.seriesOf(ctx, e)}
 	op.span = startSpan(ctx, o.tracer, "holdfast.hold", op.series, e)
 	o.metrics.holdStarted(ctx, op.series)
-	if !e.Leader { // all work of a term, which may last for weeks, would be one trace
+	if e.Leader {
+		o.metrics.states.addLeader(o.subjectOf(op.series.name, e.Key), leader{terms: 1})
+	} else {
+		// A leader's work gets no parent span: a term may last for weeks, and all of it would be one trace.
 		ctx = trace.ContextWithSpan(ctx, op.span)
 	}
 	return context.WithValue(ctx, operationKey{}, op)
@@ -175,6 +185,9 @@ func (o *observer) holdStarted(ctx context.Context, e holdfast.LockEvent) contex
 func (o *observer) holdEnded(ctx context.Context, e holdfast.HoldEnd) {
 	op, outcome := operationFrom(ctx), holdOutcome(e)
 	o.metrics.holdEnded(ctx, op.series, e, outcome)
+	if e.Leader {
+		o.metrics.states.addLeader(o.subjectOf(op.series.name, e.Key), leader{terms: -1})
+	}
 	endHold(op.span, e, outcome)
 }
 
@@ -192,11 +205,19 @@ func (o *observer) renewalEnded(ctx context.Context, e holdfast.Renewal) {
 }
 
 func (o *observer) jobChecked(_ context.Context, e holdfast.JobStatus) {
-	o.metrics.states.recordJob(o.names.name(e.Key, true), e)
+	o.metrics.states.recordJob(o.subjectOf(o.names.name(e.Key, true), e.Key), e)
 }
 
 func (o *observer) addCampaigns(e holdfast.LockEvent, n int64) {
-	o.metrics.states.addLeader(o.names.name(e.Key, true), leader{campaigns: n})
+	o.metrics.states.addLeader(o.subjectOf(o.names.name(e.Key, true), e.Key), leader{campaigns: n})
+}
+
+// subjectOf returns the subject of a job or an election. It has no key with [WithName], or if there are too many keys.
+func (o *observer) subjectOf(name, key string) subject {
+	if o.names.custom != nil {
+		return subject{name: name}
+	}
+	return subject{name, o.metrics.states.keys.add(validText(key, maxKeyLength))}
 }
 
 // The values of the attribute holdfast.kind.
@@ -239,13 +260,23 @@ const (
 	unavailable outcome = "unavailable"
 )
 
+// replyOverdue is the time after which a healthy store would have replied.
+const replyOverdue = 250 * time.Millisecond
+
+// storeFailed reports whether a canceled call was waiting for a failing store. ErrUnavailable alone does not tell: a
+// call also returns it if it is canceled before a healthy store can reply.
+func storeFailed(e holdfast.WaitEnd) bool {
+	retriedOrOverdue := e.Attempts > 1 || e.Duration >= replyOverdue
+	return retriedOrOverdue && errors.Is(e.Err, holdfast.ErrUnavailable)
+}
+
 func waitOutcome(e holdfast.WaitEnd) outcome {
 	switch {
 	case e.Err == nil:
 		return acquired
 	case errors.Is(e.Err, holdfast.ErrClosed):
 		return closed
-	case errors.Is(e.Err, context.Canceled):
+	case errors.Is(e.Err, context.Canceled) && !storeFailed(e):
 		return canceled
 	case errors.Is(e.Err, holdfast.ErrDeadlock):
 		return deadlock

@@ -13,7 +13,6 @@ import (
 
 // Attributes of spans alone.
 const (
-	keyKey       = attribute.Key("holdfast.key")
 	holderKey    = attribute.Key("holdfast.holder")
 	attemptsKey  = attribute.Key("holdfast.attempts")
 	leftKey      = attribute.Key("holdfast.lease.left")

@@ -3,7 +3,7 @@ package otelholdfast
 import (
 	"context"
 	"errors"
-	"maps"
+	"math"
 	"reflect"
 	"sync"
 	"time"
@@ -19,12 +19,27 @@ const maxJobs = 10_000
 
 // states is what the asynchronous instruments report: the state of jobs and leaders.
 type states struct {
+	keys nameSet // the keys that may be reported
+
 	mu      sync.Mutex
 	jobs    map[job]time.Time // the latest success
-	leaders map[string]leader // by name
+	leaders map[subject]leader
 }
 
-type job struct{ name, key string }
+// subject identifies a series of jobs or elections. Without a key it stands for all of that name.
+type subject struct{ name, key string }
+
+func (s subject) attributes() metric.MeasurementOption {
+	if s.key == "" {
+		return metric.WithAttributes(nameKey.String(s.name))
+	}
+	return metric.WithAttributes(nameKey.String(s.name), keyKey.String(s.key))
+}
+
+type job struct {
+	subject subject
+	key     string // It tells apart the jobs of a subject that has no key.
+}
 
 // leader counts the calls of Lead that are in progress, and those of them that lead.
 type leader struct{ campaigns, terms int64 }
@@ -35,7 +50,7 @@ var statesByMeter sync.Map
 
 // statesOf returns the states that a meter reports.
 func statesOf(meter metric.Meter) *states {
-	s := &states{jobs: make(map[job]time.Time), leaders: make(map[string]leader)}
+	s := &states{jobs: make(map[job]time.Time), leaders: make(map[subject]leader)}
 	if reflect.ValueOf(meter).Comparable() {
 		if known, found := statesByMeter.LoadOrStore(meter, s); found {
 			return known.(*states)
@@ -45,30 +60,36 @@ func statesOf(meter metric.Meter) *states {
 		metric.WithDescription("Planned time of a job's latest success, since the Unix epoch; 0 if there is none."))
 	leads, leaderErr := meter.Int64ObservableUpDownCounter("holdfast.leader", metric.WithUnit("{leader}"),
 		metric.WithDescription("1 while this process leads, 0 while it is a candidate."))
+	lastSuccessByKey, jobKeyErr := meter.Float64ObservableGauge("holdfast.job.last_success_by_key", metric.WithUnit("s"),
+		metric.WithDescription("The same as holdfast.job.last_success, for each key."))
+	leadsByKey, leaderKeyErr := meter.Int64ObservableUpDownCounter("holdfast.leader_by_key", metric.WithUnit("{leader}"),
+		metric.WithDescription("The same as holdfast.leader, for each key."))
 	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
-		oldest, leaders := s.snapshot()
-		for name, at := range oldest {
-			seconds := 0.0
-			if !at.IsZero() {
-				seconds = float64(at.UnixMilli()) / 1000
-			}
-			o.ObserveFloat64(lastSuccess, seconds, metric.WithAttributes(nameKey.String(name)))
+		oldest, terms := s.snapshot()
+		for of, seconds := range byName(oldest, math.Min) {
+			o.ObserveFloat64(lastSuccess, seconds, of.attributes())
 		}
-		for name, l := range leaders {
-			o.ObserveInt64(leads, l.terms, metric.WithAttributes(nameKey.String(name)))
+		for of, seconds := range byKey(oldest) {
+			o.ObserveFloat64(lastSuccessByKey, seconds, of.attributes())
+		}
+		for of, n := range byName(terms, func(a, b int64) int64 { return a + b }) {
+			o.ObserveInt64(leads, n, of.attributes())
+		}
+		for of, n := range byKey(terms) {
+			o.ObserveInt64(leadsByKey, n, of.attributes())
 		}
 		return nil
-	}, lastSuccess, leads)
-	if err := errors.Join(jobErr, leaderErr, err); err != nil {
+	}, lastSuccess, leads, lastSuccessByKey, leadsByKey)
+	if err := errors.Join(jobErr, leaderErr, jobKeyErr, leaderKeyErr, err); err != nil {
 		otel.Handle(err)
 	}
 	return s
 }
 
-func (s *states) recordJob(name string, status holdfast.JobStatus) {
+func (s *states) recordJob(of subject, status holdfast.JobStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id := job{name, status.Key}
+	id := job{of, status.Key}
 	known, ok := s.jobs[id]
 	switch {
 	case !ok && len(s.jobs) >= maxJobs:
@@ -78,27 +99,58 @@ func (s *states) recordJob(name string, status holdfast.JobStatus) {
 	}
 }
 
-// addLeader changes the counts of a name. A name for which nobody campaigns has no series.
-func (s *states) addLeader(name string, change leader) {
+// addLeader changes the counts of a subject. A subject for which nobody campaigns has no series.
+func (s *states) addLeader(of subject, change leader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sum := leader{s.leaders[name].campaigns + change.campaigns, s.leaders[name].terms + change.terms}
-	s.leaders[name] = sum
+	sum := leader{s.leaders[of].campaigns + change.campaigns, s.leaders[of].terms + change.terms}
+	s.leaders[of] = sum
 	if sum == (leader{}) {
-		delete(s.leaders, name)
+		delete(s.leaders, of)
 	}
 }
 
-// snapshot returns the leaders, and for each name of jobs the oldest success, so that a healthy job cannot hide a
-// failing one.
-func (s *states) snapshot() (oldest map[string]time.Time, leaders map[string]leader) {
+// snapshot returns for each subject the oldest success of its jobs, in seconds since the Unix epoch, and its terms.
+func (s *states) snapshot() (oldest map[subject]float64, terms map[subject]int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	oldest = make(map[string]time.Time)
+	oldest, terms = make(map[subject]float64), make(map[subject]int64)
 	for job, lastSuccess := range s.jobs {
-		if at, ok := oldest[job.name]; !ok || lastSuccess.Before(at) {
-			oldest[job.name] = lastSuccess
+		seconds := 0.0
+		if !lastSuccess.IsZero() {
+			seconds = float64(lastSuccess.UnixMilli()) / 1000
+		}
+		if known, ok := oldest[job.subject]; !ok || seconds < known {
+			oldest[job.subject] = seconds
 		}
 	}
-	return oldest, maps.Clone(s.leaders)
+	for of, l := range s.leaders {
+		terms[of] = l.terms
+	}
+	return oldest, terms
+}
+
+// byName merges the values of each name.
+func byName[V int64 | float64](values map[subject]V, merge func(V, V) V) map[subject]V {
+	merged := make(map[subject]V)
+	for of, value := range values {
+		of.key = ""
+		if known, ok := merged[of]; ok {
+			value = merge(known, value)
+		}
+		merged[of] = value
+	}
+	return merged
+}
+
+// byKey returns the values of the names whose subjects all have keys. The rules in alerts.yml rely on getting all keys
+// of a name or none: they would miss the success or the leader of a key that is left out.
+func byKey[V int64 | float64](values map[subject]V) map[subject]V {
+	keyed := make(map[subject]V)
+	for of, value := range values {
+		if _, incomplete := values[subject{name: of.name}]; !incomplete {
+			keyed[of] = value
+		}
+	}
+	return keyed
 }

@@ -38,7 +38,7 @@ var stories = map[string]func(s *story){
 	"LockLost": func(s *story) {
 		s.hold("order:1")
 		s.after(2)
-		require.True(s.t, s.server.Lose("order:1"))
+		require.True(s.t, s.server.Lose("shop:order:1"))
 		s.after(1, "LockLost")
 		s.after(6)
 	},
@@ -49,6 +49,14 @@ var stories = map[string]func(s *story){
 		time.AfterFunc(22*time.Second, s.server.Answer)
 		s.after(1, "LeaseNearlyExpired")
 		s.after(6)
+	},
+	"LocksUnavailable": func(s *story) {
+		s.serve(10*time.Second, time.Minute)
+		s.quietFor(5)
+		s.server.Refuse(errFailed)
+		s.after(8, "LocksUnavailable")
+		s.server.Answer()
+		s.after(5)
 	},
 	"LockQueueDoesNotDrain": func(s *story) {
 		k := s.hold("order:1")
@@ -71,7 +79,7 @@ var stories = map[string]func(s *story){
 			}
 			return errFailed
 		})
-		s.after(4, "NoLeader") // it spends nearly all its time in the pauses after a failure
+		s.after(4, "NoLeader scheduler") // it spends nearly all its time in the pauses after a failure
 		s.after(2)
 		cancel()
 		s.after(5)
@@ -80,13 +88,13 @@ var stories = map[string]func(s *story){
 		daily := holdfast.EachTick(24 * time.Hour)
 		s.server.Refuse(errFailed)
 		require.ErrorIs(s.t, s.locker.Do(s.t.Context(), "report", nothing, daily), holdfast.ErrUnavailable)
-		s.after(20, "JobOverdue")
+		s.after(20, "JobOverdue report")
 		s.server.Answer()
 		require.NoError(s.t, s.locker.Do(s.t.Context(), "report", nothing, daily))
 		s.after(1)
-		s.after(25 * 60)
+		s.quietFor(25 * 60)
 		require.Error(s.t, s.locker.Do(s.t.Context(), "report", func(context.Context) error { return errFailed }, daily))
-		s.after(60, "JobOverdue")
+		s.after(60, "JobOverdue report")
 		require.NoError(s.t, s.locker.Do(s.t.Context(), "report", nothing, daily))
 		s.after(1)
 	},
@@ -117,12 +125,17 @@ func TestAlertsFireAndStop(t *testing.T) {
 	rules, err := os.ReadFile(rulesFile)
 	require.NoError(t, err)
 	require.Len(t, stories, strings.Count(string(rules), "- alert:"), "each rule has a story")
+	require.Len(t, stories, strings.Count(string(rules), "description:"), "each rule says what to do")
+	tellAll(t, stories)
+}
+
+func tellAll(t *testing.T, stories map[string]func(*story)) {
 	for name, tell := range stories {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			var test string
 			synctest.Test(t, func(t *testing.T) {
 				s := newStory(t)
-				defer s.locker.Close()
 				tell(s)
 				test = s.ruleTest()
 			})
@@ -148,31 +161,84 @@ func promtool(t *testing.T, args ...string) {
 	require.NoError(t, err, "%s", output)
 }
 
-// story is one instrumented process, which is scraped each minute.
+// story is instrumented processes on one store, which are scraped each minute.
 type story struct {
-	t        *testing.T
-	locker   *holdfast.Locker
-	server   *holdfasttest.Server
-	options  []holdfast.Option // of locker
-	registry *prometheus.Registry
-	start    time.Time
+	*process // the first one, of the service "shop"
+
+	t         *testing.T
+	server    holdfasttest.Server
+	processes []*process
+	began     time.Time
 
 	minutes int
 	values  map[string][]string // by series, one for each minute since the start
 	checks  strings.Builder
 }
 
+// process is a target of Prometheus.
+type process struct {
+	ctx      context.Context
+	stop     func()
+	locker   *holdfast.Locker
+	options  []holdfast.Option // of locker
+	registry *prometheus.Registry
+	labels   string
+
+	unreachable bool
+	older       bool // Its exporter has no metrics by key.
+}
+
 func newStory(t *testing.T) *story {
-	s := &story{t: t, registry: prometheus.NewRegistry(), start: time.Now(), values: map[string][]string{}}
-	exporter, err := otelprometheus.New(otelprometheus.WithRegisterer(s.registry))
-	require.NoError(t, err)
+	s := &story{t: t, began: time.Now(), values: map[string][]string{}}
+	s.process = s.start("shop")
+	return s
+}
+
+// start starts a replica of a service. Each service has its own prefix of keys.
+func (s *story) start(service string) *process {
+	p := &process{registry: prometheus.NewRegistry(), labels: fmt.Sprintf(`job=%q,instance="%d",`, service, len(s.processes))}
+	exporter, err := otelprometheus.New(otelprometheus.WithRegisterer(p.registry))
+	require.NoError(s.t, err)
 	meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter))
-	s.options = []holdfast.Option{
-		otelholdfast.Instrument(otelholdfast.WithMeterProvider(meters)),
+	p.options = []holdfast.Option{
+		otelholdfast.Instrument(otelholdfast.WithMeterProvider(meters)), holdfast.WithPrefix(service + ":"),
 		holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
 	}
-	s.locker, s.server = holdfasttest.New(s.options...)
-	return s
+	p.locker = s.server.Locker(p.options...)
+	ctx, cancel := context.WithCancel(s.t.Context())
+	p.ctx, p.stop = ctx, func() {
+		cancel()
+		_ = p.locker.Close()
+		p.unreachable = true
+	}
+	s.t.Cleanup(p.stop)
+	s.processes = append(s.processes, p)
+	return p
+}
+
+// serve handles a request at each interval. Its client hangs up when its patience is over.
+func (p *process) serve(interval, patience time.Duration) {
+	go func() { // ends with the process
+		for requests := time.Tick(interval); p.ctx.Err() == nil; {
+			select {
+			case <-p.ctx.Done():
+			case <-requests:
+				ctx, hangUp := context.WithCancel(p.ctx)
+				time.AfterFunc(patience, hangUp)
+				_ = p.locker.Do(ctx, "order:1", nothing, holdfast.WithWait(10*time.Second))
+			}
+		}
+	}()
+}
+
+func (p *process) lead(key string, fn func(context.Context) error) {
+	go p.locker.Lead(p.ctx, key, fn, holdfast.WithTTL(10*time.Minute)) //nolint:errcheck // ends with the process
+	synctest.Wait()
+}
+
+func (p *process) runDaily(key string, fn func(context.Context) error) {
+	go p.locker.Do(p.ctx, key, fn, holdfast.EachTick(24*time.Hour)) //nolint:errcheck // ends with fn
+	synctest.Wait()
 }
 
 func (s *story) hold(key string) *holdfast.Lock {
@@ -181,45 +247,70 @@ func (s *story) hold(key string) *holdfast.Lock {
 	return k
 }
 
-// after lets minutes pass, and expects that then exactly these alerts fire.
+// after lets minutes pass, and expects that then exactly these alerts fire. An alert is given as its name, followed by
+// its key if it has one. All must name the service "shop".
 func (s *story) after(minutes int, firing ...string) {
+	s.pass(minutes)
+	var samples []string
+	for _, alert := range firing {
+		name, key, hasKey := strings.Cut(alert, " ")
+		labels := fmt.Sprintf(`alertname=%q,job="shop"`, name)
+		if hasKey {
+			labels += fmt.Sprintf(",holdfast_key=%q", key)
+		}
+		samples = append(samples, fmt.Sprintf(`{labels: '{%s}', value: 1}`, labels))
+	}
+	s.expect(`count by (alertname, job, holdfast_key) (ALERTS{alertstate="firing"})`, samples...)
+}
+
+// quietFor lets minutes pass, in none of which an alert may fire.
+func (s *story) quietFor(minutes int) {
+	s.pass(minutes)
+	s.expect(fmt.Sprintf(`count_over_time(ALERTS{alertstate="firing"}[%ds])`, 60*minutes-1))
+}
+
+func (s *story) expect(query string, samples ...string) {
+	fmt.Fprintf(&s.checks, "      - {expr: '%s', eval_time: %dm, exp_samples: [%s]}\n", query, s.minutes, strings.Join(samples, ", "))
+}
+
+func (s *story) pass(minutes int) {
 	for range minutes {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		s.minutes++
-		s.scrape()
+		for _, p := range s.processes {
+			if !p.unreachable {
+				s.scrape(p)
+			}
+		}
+		for series, values := range s.values {
+			if len(values) == s.minutes { // it is not on the page any more
+				s.values[series] = append(values, "stale")
+			}
+		}
 	}
-	var samples []string
-	for _, alert := range firing {
-		samples = append(samples, fmt.Sprintf(`{labels: '{alertname=%q}', value: 1}`, alert))
-	}
-	fmt.Fprintf(&s.checks, `      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: %dm, exp_samples: [%s]}`+"\n",
-		s.minutes, strings.Join(samples, ", "))
 }
 
-func (s *story) scrape() {
+func (s *story) scrape(p *process) {
 	page := httptest.NewRecorder()
-	promhttp.HandlerFor(s.registry, promhttp.HandlerOpts{}).ServeHTTP(page, httptest.NewRequestWithContext(s.t.Context(), "GET", "/", nil))
+	promhttp.HandlerFor(p.registry, promhttp.HandlerOpts{}).ServeHTTP(page, httptest.NewRequestWithContext(s.t.Context(), "GET", "/", nil))
 	for line := range strings.Lines(page.Body.String()) {
-		if !strings.HasPrefix(line, "holdfast_") {
+		unused := strings.Contains(line, "_seconds_bucket{") // These are most series, and would slow promtool down.
+		missing := p.older && strings.Contains(line, "_by_key")
+		if !strings.HasPrefix(line, "holdfast_") || unused || missing {
 			continue
 		}
 		space := strings.LastIndexByte(line, ' ')
-		series := line[:space]
+		series := strings.Replace(line[:space], "{", "{"+p.labels, 1)
 		value, err := strconv.ParseFloat(strings.TrimSpace(line[space:]), 64)
 		require.NoError(s.t, err)
 		if strings.HasPrefix(series, "holdfast_job_last_success") { // the time of promtool begins at 0
-			value -= float64(s.start.Unix())
+			value -= float64(s.began.Unix())
 		}
 		if s.values[series] == nil {
 			s.values[series] = slices.Repeat([]string{"_"}, s.minutes)
 		}
 		s.values[series] = append(s.values[series], strconv.FormatFloat(value, 'f', -1, 64))
-	}
-	for series, values := range s.values {
-		if len(values) == s.minutes { // it is not on the page any more
-			s.values[series] = append(values, "stale")
-		}
 	}
 }
 

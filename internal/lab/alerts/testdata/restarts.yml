@@ -25,3 +25,12 @@ tests:
       - expr: count(ALERTS)
         eval_time: 20m
         exp_samples: []
+
+  - interval: 1m
+    input_series: # the process loses another lock while it cannot be scraped
+      - series: holdfast_lock_losses_total{holdfast_name="order", holdfast_reason="expired"}
+        values: 1x10 stale _x10 2x10
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{labels: '{}', value: 1}]
