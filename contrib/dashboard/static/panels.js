@@ -34,7 +34,7 @@ function checksView({ findings, checkedAgo }) {
   const groups = [["bad", "failed"], ["warning", "with a warning"], ["ok", "passed"]].filter(([level]) => byLevel.has(level));
   const votes = findings.filter((finding) => finding.check === "majority" && finding.level !== "ok");
   return panel("checks", "Server checks", formatAgo(checkedAgo),
-    votes.map(({ text }) => html("p", {}, text)),
+    votes.map(({ text }) => note(text)),
     groups.map(([level, words]) =>
       html("details", { class: level },
         html("summary", {}, `${byLevel.get(level).length} ${words}`),

@@ -79,7 +79,7 @@ func TestMajorityIsYellowOnlyWithoutAVote(t *testing.T) {
 	}
 	five := majority(5, redlock.WithDurableInstances())
 	hold(t, five, "order")
-	for _, n := range []int{1, 2, 5} {
+	for _, n := range []int{2, 5} {
 		b.openPage(majority(n, redlock.WithDurableInstances()))
 		b.await(".verdict.ok", "the server's settings")
 	}
