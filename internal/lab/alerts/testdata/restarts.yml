@@ -34,3 +34,22 @@ tests:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 23m
         exp_samples: [{labels: '{}', value: 1}]
+
+  - interval: 1m
+    input_series: # one service has been restarted with an exporter that reports keys, and the other has not
+      - series: holdfast_leader{job="shop", holdfast_name="leader"}
+        values: 0x10
+      - series: holdfast_leader_by_key{job="shop", holdfast_name="leader", holdfast_key="leader:b"}
+        values: _x5 0x5
+      - series: holdfast_leader{job="billing", holdfast_name="leader"}
+        values: 0x10
+    alert_rule_test:
+      - alertname: NoLeader
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: shop, holdfast_name: leader, holdfast_key: "leader:b"}
+            exp_annotations:
+              summary: 'shop: No process leads "leader:b".'
+              description: &advice 'Read the log of a candidate: the function given to Lead may keep failing, or the store may be down. "holdfast ls" shows whether somebody else holds the key.'
+          - exp_labels: {job: billing, holdfast_name: leader}
+            exp_annotations: {summary: 'billing: No process leads "leader".', description: *advice}
