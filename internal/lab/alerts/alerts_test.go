@@ -119,7 +119,10 @@ var stories = map[string]func(s *story){
 	},
 }
 
-func nothing(context.Context) error { return nil }
+func nothing(context.Context) error  { return nil }
+func fail(context.Context) error     { return errFailed }
+func stay(ctx context.Context) error { <-ctx.Done(); return nil }
+func work(context.Context) error     { time.Sleep(30 * time.Second); return nil }
 
 func TestAlertsFireAndStop(t *testing.T) {
 	rules, err := os.ReadFile(rulesFile)

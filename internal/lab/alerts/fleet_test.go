@@ -1,17 +1,12 @@
 package alerts_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
-
-func fail(context.Context) error     { return errFailed }
-func stay(ctx context.Context) error { <-ctx.Done(); return nil }
-func work(context.Context) error     { time.Sleep(30 * time.Second); return nil }
 
 func TestIncidentsAreNotHidden(t *testing.T) {
 	tellAll(t, map[string]func(*story){
