@@ -19,7 +19,10 @@ func TestCommandsOnALargeServer(t *testing.T) {
 	t.Parallel()
 	server, ctx := redistest.Start(t), t.Context()
 	client := server.Client(func(o *redis.Options) { o.ReadTimeout = patience })
-	must(t, client.Eval(ctx, `for i = 1, 400000 do redis.call('SET', 'cache:' .. i, 'x') end return 1`, nil).Err())
+	// On a busy machine, a single script for all keys can outlast the client's timeout.
+	for batch := range 40 {
+		must(t, client.Eval(ctx, `for i = 1, 10000 do redis.call('SET', 'cache:' .. (ARGV[1] * 10000 + i), 'x') end return 1`, nil, batch).Err())
+	}
 	for key := "old:backup:tick:done"; ; key = strings.Replace(key, "backup", "backup2", 1) { // beyond the first page of a scan
 		must(t, client.Set(ctx, key, time.Now().UnixMilli(), time.Hour).Err())
 		found, _, err := client.Scan(ctx, 0, key, 20_000).Result()
