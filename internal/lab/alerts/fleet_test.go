@@ -1,5 +1,7 @@
 package alerts_test
 
+// These stories have several processes or services. Like all stories, they run on virtual time.
+
 import (
 	"fmt"
 	"testing"
