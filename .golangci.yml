@@ -99,9 +99,9 @@ linters:
         - name: unreachable-code
         - name: var-declaration
   exclusions:
-    paths:
-      - internal/lab/compat # as users might have written it
     rules:
+      - path: internal/lab/compat/ # as users might have written it, so only govet applies
+        linters: [depguard, errcheck, errorlint, forbidigo, gochecknoinits, godoclint, ineffassign, revive, staticcheck, unused]
       - path: ^(cmd|examples|internal/(lab|leaktest|redistest|zktest))/ # programs, and helpers of tests
         linters: [forbidigo]
         text: a library

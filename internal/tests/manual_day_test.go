@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/holdfasttest"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 // These tests run the recipes of manual_code_test.go on virtual time, for a day with an outage at noon. They set
@@ -33,6 +34,7 @@ var discardLogs = holdfast.WithLogger(slog.New(slog.DiscardHandler))
 
 // aDay runs f in a bubble whose server is silent from 12:00 to 12:10.
 func aDay(t *testing.T, f func(t *testing.T, server *holdfasttest.Server)) {
+	redistest.NoServer(t)
 	oldShip, oldExport, oldMove := ship, export, move
 	defer func() { ship, export, move = oldShip, oldExport, oldMove }()
 	synctest.Test(t, func(t *testing.T) {

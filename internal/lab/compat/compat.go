@@ -38,22 +38,30 @@ func Releases() (releases []Release) {
 // Since returns the release with this number, counted from 1, and all later ones.
 func Since(number int) []Release { return Releases()[number-1:] }
 
-// Extract returns a directory with the source of the release, under the module path of the checkout.
-// It needs a clone with the whole history.
+// Extract returns a new directory with the source of the release.
 func (r Release) Extract(t *testing.T) string {
+	dir := t.TempDir()
+	r.ExtractTo(t, dir)
+	return dir
+}
+
+// ExtractTo replaces the contents of dir with the source of the release, under the module path of the checkout. It needs
+// a clone with the whole history. If releases take turns in one directory, a package that they share is compiled only once.
+func (r Release) ExtractTo(t *testing.T, dir string) {
+	require.NoError(t, os.RemoveAll(dir))
+	require.NoError(t, os.Mkdir(dir, 0o700))
 	run := func(program string, args ...string) string {
 		out, err := exec.Command(program, args...).CombinedOutput()
 		require.NoError(t, err, "%s %v: %s", program, args, out)
 		return strings.TrimSpace(string(out))
 	}
-	dir, archive := t.TempDir(), filepath.Join(t.TempDir(), "source.tar")
+	archive := filepath.Join(t.TempDir(), "source.tar")
 	root := run("git", "rev-parse", "--show-toplevel")
 	run("git", "-C", root, "archive", "-o", archive, r.Commit)
 	run("tar", "-C", dir, "-xf", archive)
 	if released, current := modulePath(t, dir), modulePath(t, root); released != current {
 		require.NoError(t, renameModule(dir, released, current))
 	}
-	return dir
 }
 
 func modulePath(t *testing.T, dir string) string {

@@ -52,10 +52,10 @@ func useWorkspace(t *testing.T, source string, modules ...string) {
 
 // buildWorkers returns a directory with this program as built with each release, and with the checkout.
 func buildWorkers(t *testing.T) string {
-	bin := t.TempDir()
+	bin, source := t.TempDir(), t.TempDir()
 	runIn(t, ".", "go", "build", noSymbols, "-o", filepath.Join(bin, "checkout"), ".")
 	for _, release := range compat.Releases() {
-		source := release.Extract(t)
+		release.ExtractTo(t, source)
 		useWorkspace(t, source, ".")
 		dir := filepath.Join(source, "worker")
 		must(t, os.CopyFS(dir, os.DirFS(".")))
@@ -84,9 +84,10 @@ func TestReleasedModulesCompile(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it compiles a release")
 	}
+	source := t.TempDir()
 	for _, release := range compat.Since(2) {
 		t.Run(release.Name, func(t *testing.T) {
-			source := release.Extract(t)
+			release.ExtractTo(t, source)
 			modules := libraryModules(t, source)
 			useWorkspace(t, source, modules...)
 			args := []string{"build"}
