@@ -8,10 +8,26 @@ on:
 permissions:
   contents: read
 
+# A new push cancels the run that it supersedes.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
 jobs:
   test:
+    name: ${{ matrix.steps }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        # Together the groups have all steps of .ci/run. The steps of a group share much of what they compile.
+        steps:
+          - test servers browser
+          - lint install 32bit
+          - long
+          - race
+          - simulation newest-go
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
@@ -25,4 +41,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }}

@@ -24,6 +24,10 @@ jobs:
               GOWORK=off go mod tidy
               make redis
               GOWORK=off HOLDFAST_REQUIRE_REDIS=1 go test -vet=off -p 3 -timeout 30m ./...
+          - name: nested modules on the newest Go
+            run: |
+              make tools
+              HOLDFAST_REQUIRE_REDIS=1 go test -short -p 3 ./cmd/holdfast/... ./contrib/gocronlock/... ./contrib/otelholdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/redigo/... ./store/rueidis/... ./store/valkey/... ./store/zookeeper/...
           - name: govulncheck
             run: |
               go install golang.org/x/vuln/cmd/govulncheck@v1.11.0
