@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/etcd
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20261231111521-ab2517458b85
+	github.com/holdfast-go/holdfast v0.0.0-20261231162020-5873b3728e0d
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
@@ -58,7 +58,7 @@ require (
 	go.uber.org/goleak v1.3.0 // indirect
 	go.uber.org/multierr v1.11.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.3 // indirect
-	go.yaml.in/yaml/v3 v3.0.5 // indirect
+	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/crypto v0.58.0 // indirect
 	golang.org/x/net v0.62.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
