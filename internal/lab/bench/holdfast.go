@@ -10,7 +10,7 @@ import (
 	rueidisstore "github.com/holdfast-go/holdfast/store/rueidis"
 )
 
-// holdfastSubject is set as in its README: nothing but the TTL of all subjects.
+// holdfastSubject has the default options, but for the TTL and the prefix of all subjects.
 type holdfastSubject struct {
 	closeClients func()
 	locks        *holdfast.Locker
