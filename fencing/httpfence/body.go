@@ -22,13 +22,18 @@ type watchedBody struct {
 	body     io.ReadCloser
 	inFlight atomic.Int32 // This many calls of Read and Close have not returned.
 	unread   atomic.Int64 // This many bytes are left. It is negative if their number is unknown.
+
+	// mayBeCut is true if an outer middleware may have ended the body early, and left its rest on the connection.
+	mayBeCut bool
 }
 
 // watch puts b in place of the body of r, unless no client can block that.
 func (b *watchedBody) watch(r *http.Request) {
 	if r.Body == nil || r.Body == http.NoBody || isBuffered(r.Body) {
+		b.mayBeCut = true
 		return
 	}
+	b.mayBeCut = r.ContentLength < 0 && !isOfNetHTTP(reflect.TypeOf(r.Body))
 	if !hasParsedBody(r) {
 		b.unread.Store(r.ContentLength)
 	}

@@ -158,18 +158,30 @@ func TestEachWayToWaitForAnUploadIsInterrupted(t *testing.T) {
 
 // The handler has seen an EOF, but its write waits until net/http has discarded the rest of the upload.
 func TestTruncatedUploadIsInterrupted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		fenced := guarded(t, func(w http.ResponseWriter, r *http.Request) {
-			readAll(w, r)
-			_ = http.NewResponseController(w).Flush()
+	limit := func(r *http.Request) { r.Body = io.NopCloser(io.LimitReader(r.Body, 1)) }
+	for name, c := range map[string]struct {
+		truncate func(*http.Request)
+		within   time.Duration
+	}{
+		"known length": {func(r *http.Request) { limit(r); r.ContentLength = int64(len(longForm)) }, time.Millisecond},
+		"chunked":      {limit, 6 * time.Second},
+		"buffered":     {func(r *http.Request) { r.Body = io.NopCloser(strings.NewReader("first")) }, 6 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				fenced := guarded(t, func(w http.ResponseWriter, r *http.Request) {
+					readAll(w, r)
+					_ = http.NewResponseController(w).Flush()
+				})
+				s := newScene(t, false, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					c.truncate(r)
+					fenced.ServeHTTP(w, r)
+				}))
+				s.begin(s.pausedBody())
+				s.overtake(c.within)
+			})
 		})
-		s := newScene(t, false, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			r.Body, r.ContentLength = io.NopCloser(io.LimitReader(r.Body, 1)), int64(len(longForm))
-			fenced.ServeHTTP(w, r)
-		}))
-		s.begin(s.pausedBody())
-		s.overtake(time.Millisecond)
-	})
+	}
 }
 
 // ParseForm reads more than 10 MB only from a MaxBytesReader.

@@ -23,6 +23,9 @@ const (
 
 	// pulseLength is how long writes fail after each poll on HTTP/1. A blocked write needs that time to wake up.
 	pulseLength = time.Millisecond
+
+	// trustingPolls is how many polls trust the end of a body that an outer middleware may have cut.
+	trustingPolls = 5
 )
 
 // longAgo is a deadline that has passed.
@@ -122,13 +125,14 @@ func (i *interrupter) poll() {
 }
 
 func (i *interrupter) setDeadlines() {
-	i.polls++
-	switch {
-	case i.pulsing:
+	if i.pulsing {
 		i.endPulse()
-	case i.http1:
+		return
+	}
+	i.polls++
+	if i.http1 {
 		i.interruptHTTP1()
-	default:
+	} else {
 		i.interruptHTTP2()
 	}
 }
@@ -147,7 +151,8 @@ func (i *interrupter) interruptHTTP1() {
 	// An unread body can also block a write, because net/http discards it before the response. After the body, net/http
 	// reads on to notice a hang-up, and would take a deadline for one.
 	conn := http.NewResponseController(i.w)
-	readMayBlock := i.body.inUse() || !i.body.atEnd()
+	endInDoubt := i.body.mayBeCut && i.polls > trustingPolls
+	readMayBlock := i.body.inUse() || !i.body.atEnd() || endInDoubt
 	if readMayBlock && conn.SetReadDeadline(longAgo) == nil {
 		i.readsFail = true
 	}
