@@ -1,8 +1,10 @@
 package filefence
 
 import (
+	"fmt"
 	"os"
 	"slices"
+	"strings"
 )
 
 // unchanged is the owner or group that [os.File.Chown] leaves as it is.
@@ -27,7 +29,7 @@ func chown(f ownedFile, uid, gid int) {
 	if !newOwner && !newGroup {
 		return
 	}
-	permitted := os.Geteuid() == 0 || (!newOwner && isMemberOf(gid))
+	permitted := (!newOwner && isMemberOf(gid)) || mayGiveFilesAway()
 	if permitted {
 		_ = f.Chown(uid, gid)
 	}
@@ -37,4 +39,16 @@ func chown(f ownedFile, uid, gid int) {
 func isMemberOf(gid int) bool {
 	groups, _ := os.Getgroups()
 	return gid == os.Getegid() || slices.Contains(groups, gid)
+}
+
+// mayGiveFilesAway reports whether this process has the capability CAP_CHOWN or, if the system does not tell, is root.
+func mayGiveFilesAway() bool {
+	const capChown = 1 << 0
+	status, _ := os.ReadFile("/proc/self/status")
+	_, rest, _ := strings.Cut(string(status), "\nCapEff:")
+	var capabilities uint64
+	if _, err := fmt.Sscanf(rest, "%x", &capabilities); err != nil {
+		return os.Geteuid() == 0
+	}
+	return capabilities&capChown != 0
 }
