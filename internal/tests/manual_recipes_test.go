@@ -41,8 +41,8 @@ func reportIsDue(ctx context.Context, locker *holdfast.Locker, schedule holdfast
 	return !schedule.Next(jobs[0].LastTick).After(time.Now())
 }
 
-func catchUp(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Schedule, run func(context.Context, time.Time) error) error {
-	return locker.Do(ctx, "report", func(ctx context.Context) error {
+func catchUp(stop context.Context, locker *holdfast.Locker, schedule holdfast.Schedule, run func(context.Context, time.Time) error) error {
+	return locker.Do(stop, "report", func(ctx context.Context) error {
 		latest := holdfast.TickFrom(ctx)
 		next := latest
 		jobs, err := locker.Jobs(ctx, "report")
@@ -50,6 +50,9 @@ func catchUp(ctx context.Context, locker *holdfast.Locker, schedule holdfast.Sch
 			next = schedule.Next(jobs[0].LastTick)
 		}
 		for ; err == nil && !next.After(latest); next = schedule.Next(next) {
+			if stop.Err() != nil {
+				return context.Cause(stop) // stop between two runs
+			}
 			err = run(ctx, next)
 		}
 		return err
