@@ -8,6 +8,7 @@ groups:
     rules:
       # "increase" does not see what a series has counted before its first scrape, or in a long gap between scrapes.
       # The part after "or" does. It looks back an hour, so that a failed scrape does not make an old count seem new.
+      # So it misses a process that restarts within that hour, and is back at its old count by its first scrape.
       - alert: LockLost
         expr: |
           sum by (job, holdfast_name, holdfast_reason) (
@@ -84,7 +85,7 @@ groups:
       # been restarted since.
       #
       # If a process has reported a name without keys in the last 26 hours, it may have run any job of that name, so
-      # these jobs are judged together.
+      # these jobs are judged together. A copy that selects a key is silent meanwhile, so select by name where you can.
       - alert: JobOverdue
         expr: |
           time() - (

@@ -66,17 +66,17 @@ func statesOf(meter metric.Meter) *states {
 		metric.WithDescription("The same as holdfast.leader, for each key."))
 	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
 		oldest, terms := s.snapshot()
-		for of, seconds := range byName(oldest, math.Min) {
-			o.ObserveFloat64(lastSuccess, seconds, of.attributes())
+		for subj, seconds := range byName(oldest, math.Min) {
+			o.ObserveFloat64(lastSuccess, seconds, subj.attributes())
 		}
-		for of, seconds := range byKey(oldest) {
-			o.ObserveFloat64(lastSuccessByKey, seconds, of.attributes())
+		for subj, seconds := range byKey(oldest) {
+			o.ObserveFloat64(lastSuccessByKey, seconds, subj.attributes())
 		}
-		for of, n := range byName(terms, func(a, b int64) int64 { return a + b }) {
-			o.ObserveInt64(leads, n, of.attributes())
+		for subj, n := range byName(terms, func(a, b int64) int64 { return a + b }) {
+			o.ObserveInt64(leads, n, subj.attributes())
 		}
-		for of, n := range byKey(terms) {
-			o.ObserveInt64(leadsByKey, n, of.attributes())
+		for subj, n := range byKey(terms) {
+			o.ObserveInt64(leadsByKey, n, subj.attributes())
 		}
 		return nil
 	}, lastSuccess, leads, lastSuccessByKey, leadsByKey)
@@ -86,10 +86,10 @@ func statesOf(meter metric.Meter) *states {
 	return s
 }
 
-func (s *states) recordJob(of subject, status holdfast.JobStatus) {
+func (s *states) recordJob(subj subject, status holdfast.JobStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id := job{of, status.Key}
+	id := job{subj, status.Key}
 	known, ok := s.jobs[id]
 	switch {
 	case !ok && len(s.jobs) >= maxJobs:
@@ -100,13 +100,13 @@ func (s *states) recordJob(of subject, status holdfast.JobStatus) {
 }
 
 // addLeader changes the counts of a subject. A subject for which nobody campaigns has no series.
-func (s *states) addLeader(of subject, change leader) {
+func (s *states) addLeader(subj subject, change leader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sum := leader{s.leaders[of].campaigns + change.campaigns, s.leaders[of].terms + change.terms}
-	s.leaders[of] = sum
+	sum := leader{s.leaders[subj].campaigns + change.campaigns, s.leaders[subj].terms + change.terms}
+	s.leaders[subj] = sum
 	if sum == (leader{}) {
-		delete(s.leaders, of)
+		delete(s.leaders, subj)
 	}
 }
 
@@ -124,8 +124,8 @@ func (s *states) snapshot() (oldest map[subject]float64, terms map[subject]int64
 			oldest[job.subject] = seconds
 		}
 	}
-	for of, l := range s.leaders {
-		terms[of] = l.terms
+	for subj, l := range s.leaders {
+		terms[subj] = l.terms
 	}
 	return oldest, terms
 }
@@ -133,12 +133,12 @@ func (s *states) snapshot() (oldest map[subject]float64, terms map[subject]int64
 // byName merges the values of each name.
 func byName[V int64 | float64](values map[subject]V, merge func(V, V) V) map[subject]V {
 	merged := make(map[subject]V)
-	for of, value := range values {
+	for subj, value := range values {
 		of.key = ""
-		if known, ok := merged[of]; ok {
+		if known, ok := merged[subj]; ok {
 			value = merge(known, value)
 		}
-		merged[of] = value
+		merged[subj] = value
 	}
 	return merged
 }
@@ -147,9 +147,9 @@ func byName[V int64 | float64](values map[subject]V, merge func(V, V) V) map[sub
 // of a name or none: they would miss the success or the leader of a key that is left out.
 func byKey[V int64 | float64](values map[subject]V) map[subject]V {
 	keyed := make(map[subject]V)
-	for of, value := range values {
-		if _, incomplete := values[subject{name: of.name}]; !incomplete {
-			keyed[of] = value
+	for subj, value := range values {
+		if _, incomplete := values[subject{name: subj.name}]; !incomplete {
+			keyed[subj] = value
 		}
 	}
 	return keyed
