@@ -111,7 +111,7 @@ type extraState struct {
 	epoch     int32         // counts Extends: renewals sent before one say nothing
 	longest   time.Duration // of all leases that Extend has asked for
 	ceiling   time.Duration // a lease that an Extend of unknown fate may yet set; 0: none
-	uncapped  time.Duration // The TTL would be this without the ceiling. It is 0 before the first Extend.
+	uncapped  time.Duration // This is the ttl of the latest Extend, which Detach uses. It may be 0.
 
 	nested       int         // Locks on this grant that were not released, but for this one
 	nestedScoped int         // how many of them are scoped
