@@ -431,7 +431,8 @@ func TestConfigCache(t *testing.T) {
 	base := defaults()
 	var cache configCache
 	lists := [][]Option{
-		{WithWait(time.Second), WithMaxWaiters(10)},
+		{WithWait(time.Second), WithMaxWaiters(10), WithoutCancel(), WithMaxHold(time.Minute)},
+		{WithMaxHold(time.Second)},
 		{WithWait(time.Second)},
 		{WithTTL(time.Second)},
 		{WithWait(time.Second), WithHolder("a")},
