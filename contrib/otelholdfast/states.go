@@ -134,7 +134,7 @@ func (s *states) snapshot() (oldest map[subject]float64, terms map[subject]int64
 func byName[V int64 | float64](values map[subject]V, merge func(V, V) V) map[subject]V {
 	merged := make(map[subject]V)
 	for subj, value := range values {
-		of.key = ""
+		subj.key = ""
 		if known, ok := merged[subj]; ok {
 			value = merge(known, value)
 		}
