@@ -18,7 +18,7 @@ export GONOPROXY="$module" GONOSUMDB="$module" GOWORK=off GOFLAGS="${GOFLAGS:-} 
 
 # A tag that is not pushed may yet be deleted and made again, and a module cache would keep its first contents.
 # So tagged versions go into a temporary cache, which takes the dependencies from the usual one.
-if [ -n "$(git -C "$top" tag --points-at HEAD)" ]; then
+if [ -n "$(git -C "$top" tag --points-at HEAD --list '*v[0-9]*')" ]; then
 	GOPROXY="file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)"
 	export GOPROXY GOMODCACHE="$work/modules" GOFLAGS="$GOFLAGS -modcacherw"
 fi
