@@ -24,17 +24,18 @@ type watchedBody struct {
 	unread   atomic.Int64 // This many bytes are left. It is negative if their number is unknown.
 
 	// mayBeCut is true if an outer middleware may have ended the body early, and left its rest on the connection.
-	mayBeCut bool
+	mayBeCut atomic.Bool
 }
 
 // watch puts b in place of the body of r, unless no client can block that.
 func (b *watchedBody) watch(r *http.Request) {
 	if r.Body == nil || r.Body == http.NoBody || isBuffered(r.Body) {
-		b.mayBeCut = true
+		b.mayBeCut.Store(true)
 		return
 	}
-	b.mayBeCut = r.ContentLength < 0 && !isOfNetHTTP(reflect.TypeOf(r.Body))
-	if !hasParsedBody(r) {
+	if hasParsedBody(r) {
+		b.mayBeCut.Store(true)
+	} else {
 		b.unread.Store(r.ContentLength)
 	}
 	b.body, r.Body = r.Body, b
@@ -82,7 +83,7 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 
 	// An EOF before the declared length comes from a wrapper such as io.LimitReader, which leaves the rest unread.
 	if errors.Is(err, io.EOF) && unread < 0 {
-		b.unread.Store(0)
+		b.assumeEnd()
 	}
 	return n, err
 }
@@ -95,7 +96,17 @@ func (b *watchedBody) Close() error {
 
 	// The Close of a wrapper such as io.NopCloser may leave the rest unread.
 	if err == nil && isOfNetHTTP(reflect.TypeOf(b.body)) {
-		b.unread.Store(0)
+		b.assumeEnd()
 	}
 	return err
+}
+
+// assumeEnd records that the body has ended. That is certain only at the declared length, or without an outer wrapper.
+func (b *watchedBody) assumeEnd() {
+	t := reflect.TypeOf(b.body)
+	wrapped := !isOfNetHTTP(t) || t == maxBytesReaderType
+	if wrapped && !b.atEnd() {
+		b.mayBeCut.Store(true)
+	}
+	b.unread.Store(0)
 }

@@ -165,6 +165,7 @@ func TestTruncatedUploadIsInterrupted(t *testing.T) {
 	}{
 		"known length": {func(r *http.Request) { limit(r); r.ContentLength = int64(len(longForm)) }, time.Millisecond},
 		"chunked":      {limit, 6 * time.Second},
+		"two limits":   {func(r *http.Request) { limit(r); r.Body = http.MaxBytesReader(nil, r.Body, 10) }, 6 * time.Second},
 		"buffered":     {func(r *http.Request) { r.Body = io.NopCloser(strings.NewReader("first")) }, 6 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {

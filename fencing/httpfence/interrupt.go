@@ -151,7 +151,7 @@ func (i *interrupter) interruptHTTP1() {
 	// An unread body can also block a write, because net/http discards it before the response. After the body, net/http
 	// reads on to notice a hang-up, and would take a deadline for one.
 	conn := http.NewResponseController(i.w)
-	endInDoubt := i.body.mayBeCut && i.polls > trustingPolls
+	endInDoubt := i.body.mayBeCut.Load() && i.polls > trustingPolls
 	readMayBlock := i.body.inUse() || !i.body.atEnd() || endInDoubt
 	if readMayBlock && conn.SetReadDeadline(longAgo) == nil {
 		i.readsFail = true

@@ -75,11 +75,11 @@ type problem struct {
 //   - A canceled handler should answer within a second. After that, on HTTP/2 behind a wrapper, its stream is reset.
 //     On HTTP/1, its writes fail during one millisecond of each second. It also loses its write deadline, and the server's
 //     WriteTimeout starts again, once. All of this applies to a hijacked connection too.
-//   - A read on a hijacked connection is not interrupted. Close that connection when the context is canceled.
+//   - A read on a hijacked connection is not reliably interrupted. Close that connection when the context is canceled.
 //   - A long or chunked body counts as unfinished until the handler has read it to its end, unless an outer middleware has
 //     buffered it or parsed it as a form. On HTTP/1 the handler gets a wrapper of such a body, and interrupting
-//     it may also cancel the request's context around the middleware. After five seconds, that also happens to a body that
-//     an outer middleware has replaced, because that may have cut the upload.
+//     it may also cancel the request's context around the middleware. After five seconds, that can also happen to a body that
+//     an outer middleware has replaced or parsed, because that may have cut the upload.
 //   - HTTP/2 cannot reset a stream while the client reads nothing from the whole connection. Set
 //     [http.HTTP2Config.WriteByteTimeout], which closes such a connection.
 func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string, checked bool), rules ...fencing.Rule) func(http.Handler) http.Handler {
