@@ -16,7 +16,8 @@
 //
 // A write keeps the permissions of an object's file, and its owner and group as far as the writer may: root keeps
 // both, and another user keeps a group that it belongs to. A new object belongs to its first writer, so do not
-// create objects as root for a service that runs as another user. A write calls fchown only to make such a change.
+// create objects as root for a service that runs as another user. A write calls fchown only to keep an owner or a group,
+// or to give a new lock file those of the folder.
 package filefence
 
 import (
