@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261231171806-43a553e3931d
+	github.com/holdfast-go/holdfast v0.0.0-20261231172030-6b20fb61b4a6
 	github.com/stretchr/testify v1.12.1
 )
 
