@@ -54,6 +54,8 @@ func WithTable(name string) SQLOption {
 // because a COMMIT that hangs ignores its context. Its errors are for bad arguments.
 // Make the table with Create, or with Schema in your migrations.
 //
+// Open db for this store alone: callers that hold connections of the same pool can block [Runner.Run] forever.
+//
 // A process that is paused before its COMMIT keeps the row of its id locked, which blocks Resolve and Forget, and
 // Run if the id is new. Set idle_in_transaction_session_timeout on PostgreSQL, or wait_timeout on MySQL, for
 // the sessions of db.

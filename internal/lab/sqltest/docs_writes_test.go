@@ -12,19 +12,39 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// These tests cancel the manual's code during a write, and judge it by the rows in the database.
+// These tests hold back a commit of the manual's code, and judge that code by the rows in the database.
 
-// The README's handler takes these for given. Only TestDocsClientHangsUp sets them.
+// The manual's code uses these variables, so the tests that set them do not run in parallel.
 var (
 	locker *holdfast.Locker
-	ship   func(ctx context.Context, order string) error
+	db     *sql.DB
 )
+
+func ship(ctx context.Context, order string) error {
+	tx, err := db.BeginTx(ctx, nil) // under the lock, and on the primary
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback() // does nothing after Commit
+
+	var shipped bool
+	err = tx.QueryRowContext(ctx, "SELECT EXISTS (SELECT 1 FROM shipments WHERE order_id = $1)", order).Scan(&shipped)
+	if err != nil || shipped {
+		return err // A repeated request changes nothing.
+	}
+	if _, err := tx.ExecContext(ctx, "INSERT INTO shipments (order_id) VALUES ($1)", order); err != nil {
+		return err
+	}
+	return tx.Commit() // before the lock is released
+}
 
 func shipOrder(w http.ResponseWriter, r *http.Request) {
 	lock, err := locker.Acquire(r.Context(), "order:"+r.PathValue("id"),
@@ -69,7 +89,7 @@ func (s *service) relayOutbox(ctx context.Context) error {
 func TestDocsWritersAreCopies(t *testing.T) {
 	copies, err := os.ReadFile("docs_writes_test.go")
 	require.NoError(t, err)
-	for page, name := range map[string]string{"README.md": "shipOrder", "docs/usage.md": "relayOutbox"} {
+	for name, page := range map[string]string{"shipOrder": "README.md", "ship": "docs/usage.md", "relayOutbox": "docs/usage.md"} {
 		text, err := os.ReadFile("../../../" + page)
 		require.NoError(t, err)
 		function := regexp.MustCompile(`(?m)^func .*` + name + `\((?s:.*?)^}`)
@@ -85,8 +105,19 @@ type shipments struct {
 	reads       chan context.Context // the contexts of the first two calls of ship, after each has read
 }
 
+// shipments creates the table in a schema of its own, and points the manual's db at that schema.
+// The table has no unique index, which would hide a failure of the lock.
 func (e *env) shipments() *shipments {
-	s := &shipments{env: e, table: e.create("shipments", "id TEXT"), gate: e.create("gate", ""), reads: make(chan context.Context, 2)}
+	schema := "shop" + e.suffix
+	s := &shipments{env: e, table: schema + ".shipments", gate: e.create("gate", ""), reads: make(chan context.Context, 2)}
+	e.exec("CREATE SCHEMA " + schema)
+	e.exec("CREATE TABLE " + s.table + " (order_id TEXT)")
+	config, err := pgx.ParseConfig(e.dsn + " search_path=" + schema + ",public")
+	require.NoError(e, err)
+	config.Tracer = s
+	db = stdlib.OpenDB(*config)
+	e.Cleanup(func() { require.NoError(e, db.Close()) })
+
 	// One cancellation can arrive twice, the second time in the handler of the first.
 	e.exec(`CREATE FUNCTION pass_` + s.gate + `() RETURNS trigger LANGUAGE plpgsql AS $$
 		BEGIN
@@ -103,7 +134,6 @@ func (e *env) shipments() *shipments {
 		END $$`)
 	e.exec("CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON " + s.table +
 		" INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pass_" + s.gate + "()")
-	var err error
 	s.closed, err = e.db.BeginTx(e.Context(), nil)
 	require.NoError(e, err)
 	_, err = s.closed.ExecContext(e.Context(), "LOCK TABLE "+s.gate)
@@ -111,28 +141,30 @@ func (e *env) shipments() *shipments {
 	return s
 }
 
-// ship ships an order unless that has been done.
-func (s *shipments) ship(ctx context.Context, order string) error {
-	var shipped bool
-	err := s.db.QueryRowContext(ctx, "SELECT COUNT(*) > 0 FROM "+s.table+" WHERE id = $1", order).Scan(&shipped)
-	if err != nil {
-		return err
+// TraceQueryStart implements [pgx.QueryTracer].
+func (*shipments) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+	return ctx
+}
+
+// TraceQueryEnd records the reads of ship.
+func (s *shipments) TraceQueryEnd(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryEndData) {
+	if !query.CommandTag.Select() {
+		return
 	}
 	select {
 	case s.reads <- ctx:
 	default:
 	}
-	if !shipped {
-		_, err = s.db.ExecContext(ctx, "INSERT INTO "+s.table+" VALUES ($1)", order)
-	}
-	return err
+}
+
+// heldCommits counts the commits at the gate.
+func (s *shipments) heldCommits() int64 {
+	return s.int("SELECT COUNT(*) FROM pg_locks WHERE NOT granted AND relation = '" + s.gate + "'::regclass")
 }
 
 // awaitCommits waits until n commits are at the gate.
 func (s *shipments) awaitCommits(n int64) {
-	redistest.Eventually(s.T, limit, "commits wait at the gate", func() bool {
-		return s.int("SELECT COUNT(*) FROM pg_locks WHERE NOT granted AND relation = '"+s.gate+"'::regclass") == n
-	})
+	redistest.Eventually(s.T, limit, "commits wait at the gate", func() bool { return s.heldCommits() == n })
 }
 
 // openAfter opens the gate after caller, the context of the first holder's call, is canceled. If that has interrupted the
@@ -163,34 +195,54 @@ func (e *env) newLocker(redis *redistest.Server) *holdfast.Locker {
 	return l
 }
 
-// Two requests want to ship one order, and the client of the first hangs up during its write.
-func TestDocsClientHangsUp(t *testing.T) {
-	t.Parallel()
+// clickTwice sends two requests for one order, the first of them with ctx. It returns when the first is committing,
+// and the second is waiting for the lock or, wrongly, committing too.
+func (s *shipments) clickTwice(ctx context.Context, handler http.HandlerFunc) (first, second <-chan error) {
+	locker = s.newLocker(redistest.Start(s.T))
+	routes := http.NewServeMux()
+	routes.Handle("POST /orders/{id}", handler)
+	web := httptest.NewServer(routes)
+	s.Cleanup(web.Close)
+	request := func(ctx context.Context) <-chan error {
+		result := make(chan error, 1)
+		go func() { result <- post(ctx, web.Client(), web.URL+"/orders/7") }() // ends with ctx
+		return result
+	}
+
+	first = request(ctx)
+	s.awaitCommits(1)
+	second = request(s.Context())
+	redistest.Eventually(s.T, limit, "the second request waits", func() bool {
+		state, err := locker.Inspect(s.Context(), "order:7")
+		queued := err == nil && len(state.Waiters) == 1
+		return queued || s.heldCommits() == 2
+	})
+	return first, second
+}
+
+// A second request for an order arrives while the first is committing.
+func TestDocsDoubleClick(t *testing.T) {
 	run(t, "postgres", postgres, func(e *env) {
 		table := e.shipments()
-		locker, ship = e.newLocker(redistest.Start(e.T)), table.ship
-		requests := make(chan context.Context, 2)
-		routes := http.NewServeMux()
-		routes.HandleFunc("POST /orders/{id}", func(w http.ResponseWriter, r *http.Request) {
-			requests <- r.Context()
-			shipOrder(w, r)
-		})
-		web := httptest.NewServer(routes)
-		e.Cleanup(web.Close)
-		request := func(ctx context.Context) <-chan error {
-			result := make(chan error, 1)
-			go func() { result <- post(ctx, web.Client(), web.URL+"/orders/7") }() // ends with ctx
-			return result
-		}
+		first, second := table.clickTwice(e.Context(), shipOrder)
+		require.NoError(e, table.closed.Rollback())
 
+		require.NoError(e, <-first)
+		require.NoError(e, <-second)
+		require.Equal(e, int64(1), table.rows(), "shipments of the order")
+	})
+}
+
+// Two requests want to ship one order, and the client of the first hangs up during its write.
+func TestDocsClientHangsUp(t *testing.T) {
+	run(t, "postgres", postgres, func(e *env) {
+		table := e.shipments()
+		requests := make(chan context.Context, 2)
 		leaving, hangUp := context.WithCancel(e.Context())
 		defer hangUp()
-		first := request(leaving)
-		table.awaitCommits(1)
-		second := request(e.Context())
-		redistest.Eventually(e.T, limit, "the second request waits", func() bool {
-			state, err := locker.Inspect(e.Context(), "order:7")
-			return err == nil && len(state.Waiters) == 1
+		first, second := table.clickTwice(leaving, func(w http.ResponseWriter, r *http.Request) {
+			requests <- r.Context()
+			shipOrder(w, r)
 		})
 		hangUp()
 		table.openAfter(<-requests)
@@ -203,11 +255,10 @@ func TestDocsClientHangsUp(t *testing.T) {
 
 // A leader gets SIGTERM during its write, and shuts down as the manual says. Another replica takes over.
 func TestDocsLeaderIsDeployed(t *testing.T) {
-	t.Parallel()
 	run(t, "postgres", postgres, func(e *env) {
 		table, redis := e.shipments(), redistest.Start(e.T)
 		start := func(running context.Context) <-chan error {
-			s := &service{e.newLocker(redis), func(ctx context.Context) error { return table.ship(ctx, "7") }}
+			s := &service{e.newLocker(redis), func(ctx context.Context) error { return ship(ctx, "7") }}
 			go func() { _ = s.locker.Lead(running, "outbox", s.relayOutbox) }() // ends with running
 			exited := make(chan error, 1)
 			context.AfterFunc(running, func() { exited <- s.locker.Shutdown(e.Context()) })
