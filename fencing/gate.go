@@ -180,6 +180,11 @@ func (g *Gate) Enter(ctx context.Context, resource string, token Token, rules ..
 // before the newer holder begins. It is not rolled back. If fn returns an error then, that of Do
 // matches ErrStale, too.
 //
+// A canceled write to another system can take effect after fn has returned. So check ctx.Err()
+// before each such write, and run it with context.WithTimeout(context.WithoutCancel(ctx), time.Minute).
+// A write that hangs keeps newer holders out until that timeout, and may still take effect later.
+// A transaction that uses package sqlfence needs none of this.
+//
 // Work under the same token runs side by side. An fn that takes no notice of its context
 // delays newer holders for as long as it runs, and must not call Do or Enter for the same
 // resource with a newer token: that would wait for itself.

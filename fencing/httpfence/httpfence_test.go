@@ -316,6 +316,9 @@ func TestNilPanics(t *testing.T) {
 	require.Panics(t, func() { httpfence.Middleware(nil, byPath) })
 }
 
+// saveStock stands for a write to a database.
+func saveStock(ctx context.Context, sku string) error { return ctx.Err() }
+
 // A service that keeps stock, and refuses who has lost the lock meanwhile.
 func ExampleMiddleware() {
 	gate, err := fencing.NewGate() // add fencing.WithMarks, and a restart forgets nothing
@@ -327,7 +330,20 @@ func ExampleMiddleware() {
 	})
 	mux := http.NewServeMux()
 	mux.Handle("PUT /stock/{sku}", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.WriteHeader(http.StatusNoContent) // write here, while r.Context() lasts
+		// Check before each write whether a newer holder has arrived, or the client has hung up.
+		if r.Context().Err() != nil {
+			w.WriteHeader(http.StatusConflict)
+			return
+		}
+		// Let the write finish, because a canceled one could take effect after the next holder has read.
+		// Without the timeout, a write that hangs would keep newer holders out indefinitely.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), time.Minute)
+		defer cancel()
+		if err := saveStock(ctx, r.PathValue("sku")); err != nil {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		w.WriteHeader(http.StatusNoContent)
 	})))
 	// This route changes nothing. A new holder calls it before it reads.
 	mux.Handle("POST /stock/{sku}/enter", guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))

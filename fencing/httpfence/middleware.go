@@ -62,8 +62,9 @@ type problem struct {
 // request is cancelled, and the newer request waits for its end, unless its client goes (which
 // net/http notices only if the body was read: the middleware reads one with a Content-Length of up to
 // 64 KiB before the check, but never a chunked one). A handler must therefore
-// respect its context, and do its writes before it returns. One that stops for that answers so
-// itself, with 409: else the client gets 200. The context carries the claim.
+// begin no write after its context is canceled, and finish those that it has begun before it returns, as
+// [fencing.Gate.Do] describes. A handler that stops early must reply with 409 itself, or the client
+// gets 200. The context carries the claim.
 //
 // A client that is paused in an upload or a download does not keep newer holders out. A newer token makes
 // reads of an unfinished body fail at once, and a blocked write after a second or two. An HTTP/1 connection is then closed
