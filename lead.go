@@ -39,6 +39,8 @@ var ErrStepDown = errors.New("holdfast: step down")
 //   - if fn returned another error, that is logged, and Lead campaigns again after a pause that grows to 30 s;
 //   - if fn returned nil, so does Lead.
 //
+// Lead does not recover a panic of fn. Return it as an error, or it crashes each replica that takes over.
+//
 // Canceling ctx cancels the context of fn at once, but the lock is renewed until fn has returned, for at most
 // ten minutes, or one TTL if that is longer. Lead then returns the error and cause of ctx, joined with the [LostError]
 // if the lock was lost meanwhile. It also returns with ErrClosed; with ErrInvalid; with ErrDeadlock

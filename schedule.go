@@ -31,6 +31,8 @@ type Schedule interface {
 // that is skipped because the key is held, planned times that have passed without a success, and a job's first call
 // that is skipped far from any planned time.
 //
+// Do does not recover a panic of the function. Return it as an error, or it crashes each replica that runs the job.
+//
 // A schedule that has no planned time, does not advance, or counts from the time of the call, as "@every 1h"
 // does, is refused with [ErrInvalid]. Only Do takes this option.
 //

@@ -45,6 +45,7 @@ func witnessed() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	log.SetOutput(io.MultiWriter(os.Stderr, w.openForAppend("log")))
 	s := &service{
 		schedule: every(period),
 		ship: func(ctx context.Context, order string) error {
@@ -68,28 +69,38 @@ type witness string
 
 func (w witness) path(name string) string { return filepath.Join(string(w), name) }
 
-// event is a line of the witness's journal. kind is "begin", "done", "failed" or "overlap".
+// event is a line of the witness's journal. kind is "begin", "done", "failed", "panic" or "overlap".
 type event struct {
 	kind, work, tick string
 	pid              int
 }
 
-func (w witness) record(kind, work, tick string) {
-	journal, err := os.OpenFile(w.path("journal"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+// openForAppend opens a file that all replicas write.
+func (w witness) openForAppend(name string) *os.File {
+	file, err := os.OpenFile(w.path(name), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		log.Fatal(err)
 	}
+	return file
+}
+
+func (w witness) record(kind, work, tick string) {
+	journal := w.openForAppend("journal")
 	defer func() { _ = journal.Close() }()
 	fmt.Fprintf(journal, "%s,%s,%s,%d\n", kind, work, tick, os.Getpid())
 }
 
-// alone runs f, and records an overlap if the same work is running anywhere else.
+// alone runs f, and records an overlap if the same work is running anywhere else. It panics while the work is poisoned.
 func (w witness) alone(work, tick string, f func() error) error {
 	if err := os.Mkdir(w.path(work+".running"), 0o700); err != nil {
 		w.record("overlap", work, tick)
 		return err
 	}
 	defer os.RemoveAll(w.path(work + ".running"))
+	if _, err := os.Stat(w.path(work + ".poisoned")); err == nil {
+		w.record("panic", work, tick)
+		panic("a bad row")
+	}
 	w.record("begin", work, tick)
 	if err := f(); err != nil {
 		w.record("failed", work, tick)
@@ -219,6 +230,12 @@ func (f *fleet) anyURL() string {
 func (f *fleet) block(work string) (unblock func()) {
 	require.NoError(f, os.WriteFile(f.path(work+".blocked"), nil, 0o600))
 	return func() { require.NoError(f, os.Remove(f.path(work+".blocked"))) }
+}
+
+// poison makes a work panic until repair is called.
+func (f *fleet) poison(work string) (repair func()) {
+	require.NoError(f, os.WriteFile(f.path(work+".poisoned"), nil, 0o600))
+	return func() { require.NoError(f, os.Remove(f.path(work+".poisoned"))) }
 }
 
 // events returns those of one kind, in order, for the works that begin with a prefix.

@@ -18,11 +18,13 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io"
 	"log"
 	"net/http"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"strings"
 	"syscall"
 	"time"
@@ -122,7 +124,7 @@ func (s *service) serve(stop context.Context) error {
 	defer fail(nil)
 	go func() { fail(server.ListenAndServe()) }()
 	go func() { fail(admin.ListenAndServe()) }()
-	go func() { fail(s.locker.Lead(running, "outbox", s.relayOutbox)) }()
+	go func() { fail(s.locker.Lead(running, "outbox", recoverPanics(s.relayOutbox))) }()
 
 	<-running.Done() // 1. The leader's function is canceled. When it returns, another replica leads.
 	timer.Stop()     // 2. No new job starts. Do not wait here: a job may be waiting for its lock.
@@ -180,7 +182,7 @@ func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
 
 // report is called on every replica at each planned time. One runs the job; the others wait, and take over if it fails.
 func (s *service) report() {
-	err := s.locker.Do(context.Background(), "report", s.writeReport,
+	err := s.locker.Do(context.Background(), "report", recoverPanics(s.writeReport),
 		holdfast.OnSchedule(s.schedule), holdfast.WithWait(5*time.Minute))
 	switch {
 	case errors.Is(err, holdfast.ErrTickSkipped): // Another replica has run the job, or is still running it.
@@ -203,6 +205,20 @@ func (s *service) relayOutbox(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
+	}
+}
+
+// recoverPanics wraps a job or a leader, and returns its panic as an error. Otherwise the panic would crash each replica
+// that takes the work over. It logs the panic itself, because callers drop some errors, such as those in a shutdown.
+func recoverPanics(fn func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) (err error) {
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+				log.Printf("%v\n%s", err, debug.Stack())
+			}
+		}()
+		return fn(ctx)
 	}
 }
 

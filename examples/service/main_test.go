@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -39,6 +41,38 @@ func TestExitsIfAPartFails(t *testing.T) {
 	defer func() { _ = taken.Close() }()
 	env := []string{"REDIS_ADDRS=" + redistest.Start(t).Addr(), "LISTEN=" + taken.Addr().String(), "ADMIN_LISTEN=127.0.0.1:0"}
 	require.Equal(t, 1, redistest.Child(t, "main", env...).Wait())
+}
+
+// The job or the leader panics on each replica in turn. All keep serving, and the work resumes when the cause is gone.
+func TestReplicasSurvivePanics(t *testing.T) {
+	for _, work := range []string{"report", "outbox"} {
+		t.Run(work, func(t *testing.T) {
+			f := newFleet(t, "REDIS_ADDRS="+redistest.Start(t).Addr(), "PERIOD=1s")
+			replicas := []*replica{f.start("witnessed"), f.start("witnessed"), f.start("witnessed")}
+			repair := f.poison(work)
+			for _, r := range replicas {
+				f.await("the work panics on each replica", func() bool {
+					return slices.ContainsFunc(f.events("panic", work), func(e event) bool { return e.pid == r.PID() })
+				})
+			}
+			for _, r := range replicas {
+				require.Equal(t, http.StatusNoContent, f.status(http.MethodPost, r.url+"/orders/7/ship"))
+			}
+
+			repair()
+			f.next("done", work)
+			for _, r := range replicas {
+				f.terminate(r)
+				require.Zero(t, r.Wait())
+			}
+			require.Empty(t, f.events("overlap", ""))
+			logged, err := os.ReadFile(f.path("log"))
+			require.NoError(t, err)
+			require.Contains(t, string(logged), "panic: a bad row")
+			stacks := strings.Count(string(logged), ".witness.alone(")
+			require.Len(t, f.events("panic", work), stacks, "each panic is logged with its stack")
+		})
+	}
 }
 
 // SIGTERM finds the only replica leading, running the job, and with requests that hold and await locks.

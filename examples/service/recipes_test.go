@@ -172,6 +172,29 @@ func TestStepStopsWithoutTheLead(t *testing.T) {
 	})
 }
 
+// A run that panics does not count as a success, so the next replica repeats it.
+func TestJobIsRepeatedAfterAPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		hourly, err := cron.ParseStandard("CRON_TZ=UTC 0 * * * *")
+		require.NoError(t, err)
+		runs := 0
+		for range 3 {
+			s := inMemory(t, &server)
+			s.schedule = hourly
+			s.writeReport = func(context.Context) error {
+				runs++
+				if runs == 1 {
+					panic("a bad row")
+				}
+				return nil
+			}
+			require.NotPanics(t, s.report)
+		}
+		require.Equal(t, 2, runs)
+	})
+}
+
 // Each hour has one report, although a run fails and the server is down at a planned time.
 func TestJobForADay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
