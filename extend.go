@@ -218,7 +218,7 @@ func (l *Locker) extended(k *Lock, before, ttl time.Duration, sent clock.Instant
 		return errTooLate
 	}
 	l.setLease(k, ttl)
-	if end := contract.CapAt(k.since, k.config.maxHoldOf(k.ttl)); end > k.holdEnd && !k.extra.draining {
+	if end := contract.CapAt(k.since, k.config.maxHoldOf(ttl)); end > k.holdEnd && !k.extra.draining {
 		k.holdEnd, k.warned = end, false
 	}
 	l.confirm(k, sent, k.ttl)

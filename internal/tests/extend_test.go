@@ -189,6 +189,32 @@ func TestExtendBeyondTheCap(t *testing.T) {
 	})
 }
 
+// An Extend without a reply limits later leases, but not the default maximum hold that a later Extend raises.
+func TestExtendRaisesMaxHoldAfterLostReply(t *testing.T) {
+	for name, test := range map[string]struct {
+		options []Option
+		want    time.Duration
+	}{
+		"default":        {nil, time.Hour},
+		"WithMaxHold":    {[]Option{WithMaxHold(5 * time.Minute)}, 5 * time.Minute},
+		"WithoutRenewal": {[]Option{WithoutRenewal()}, time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				s.inject("extend", nextCalls(1, newGate(t).holdReply))
+				k, acquired := hold(t, fakeLocker(t, s), "k", test.options...), time.Now()
+				require.ErrorIs(t, k.Extend(timeoutAfter(t, time.Second), time.Minute), ErrUnavailable)
+				require.NoError(t, k.Extend(t.Context(), time.Hour))
+				for k.Err() == nil {
+					require.LessOrEqual(t, time.Until(k.ValidUntil()), time.Minute, "the first Extend may still be executed")
+					time.Sleep(time.Second)
+				}
+				require.Equal(t, test.want, time.Since(acquired).Round(time.Minute))
+			})
+		})
+	}
+}
+
 // A fixed lease that the cap on the hold is about to end gets the warning that a renewed lock gets.
 func TestExtendWarnsOfTheCap(t *testing.T) {
 	type extension struct{ minute, by time.Duration }
