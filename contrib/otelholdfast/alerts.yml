@@ -41,13 +41,16 @@ groups:
 
       # "for" is two minutes longer than the range, so a failover that is shorter than that stays quiet. The part after
       # "or" is for a service whose calls are minutes apart. A call counts only when it returns.
+      #
+      # Canceled calls are left out. In an outage the first call of a batch can use up the time of all the others,
+      # which would then keep the share below the threshold.
       - alert: LocksUnavailable
         expr: |
           sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[3m]))
-            / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count[3m])) > 0.05
+            / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome!="canceled"}[3m])) > 0.05
           or (
             sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[15m]))
-              / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count[15m])) > 0.99
+              / sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome!="canceled"}[15m])) > 0.99
             and on (job) rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[15m] offset 15m) > 0
           )
         for: 5m

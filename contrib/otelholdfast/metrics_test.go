@@ -87,6 +87,39 @@ func TestOutcomeWhenTheCallerHangsUp(t *testing.T) {
 	}
 }
 
+// The first call spends the caller's time on a store that hangs. The second begins too late to learn anything of the store.
+func TestOutcomeWhenTheDeadlineHasPassed(t *testing.T) {
+	work := func(context.Context) error { return nil }
+	for name, call := range map[string]func(ctx context.Context, s service, key string) error{
+		"Do": func(ctx context.Context, s service, key string) error { return s.Do(ctx, key, work) },
+		"WithoutCancel": func(ctx context.Context, s service, key string) error {
+			return s.Do(ctx, key, work, holdfast.WithoutCancel())
+		},
+		"DoAll": func(ctx context.Context, s service, key string) error {
+			return s.DoAll(ctx, []string{key + ":1", key + ":2"}, work)
+		},
+		"a job": func(ctx context.Context, s service, key string) error {
+			return s.Do(ctx, key, work, holdfast.EachTick(time.Hour))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, s service) {
+				s.server.Hang()
+				defer s.server.Answer()
+				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Microsecond)
+				defer cancel()
+				for _, key := range []string{"first:1", "second:1"} {
+					err := call(ctx, s, key)
+					require.ErrorIs(t, err, holdfast.ErrUnavailable)
+					require.ErrorIs(t, err, context.DeadlineExceeded)
+				}
+				require.Equal(t, "unavailable", attributeOf(s.span("holdfast.wait first"), "holdfast.outcome"))
+				require.Equal(t, "canceled", attributeOf(s.span("holdfast.wait second"), "holdfast.outcome"))
+			})
+		})
+	}
+}
+
 func TestLeaseLeftWarnsBeforeALoss(t *testing.T) {
 	inBubble(t, func(t *testing.T, s service) {
 		s.hold(t.Context(), "order:1", holdfast.WithTTL(30*time.Second), holdfast.WithDrift(0, 0)) // valid for 27 s

@@ -160,7 +160,7 @@ func (o *observer) waitStarted(ctx context.Context, e holdfast.LockEvent) contex
 }
 
 func (o *observer) waitEnded(ctx context.Context, e holdfast.WaitEnd) {
-	op, outcome := operationFrom(ctx), waitOutcome(e)
+	op, outcome := operationFrom(ctx), waitOutcome(ctx, e)
 	op.stopLinking()
 	o.metrics.waitEnded(ctx, op.series, e, outcome)
 	if e.Job && e.Err != nil && outcome != skipped { // JobChecked does not follow if the record could not be read
@@ -270,13 +270,23 @@ func storeFailed(e holdfast.WaitEnd) bool {
 	return retriedOrOverdue && errors.Is(e.Err, holdfast.ErrUnavailable)
 }
 
-func waitOutcome(e holdfast.WaitEnd) outcome {
+// beganAfterDeadline reports whether a call has failed because it had no time at all, which says nothing about the store.
+// e.Attempts cannot tell: it is also 0 for a job that has spent its time on reading its record from a store that hangs.
+func beganAfterDeadline(ctx context.Context, e holdfast.WaitEnd) bool {
+	if !errors.Is(e.Err, context.DeadlineExceeded) {
+		return false
+	}
+	deadline, ok := ctx.Deadline()
+	return ok && !e.Start.Before(deadline)
+}
+
+func waitOutcome(ctx context.Context, e holdfast.WaitEnd) outcome {
 	switch {
 	case e.Err == nil:
 		return acquired
 	case errors.Is(e.Err, holdfast.ErrClosed):
 		return closed
-	case errors.Is(e.Err, context.Canceled) && !storeFailed(e):
+	case errors.Is(e.Err, context.Canceled) && !storeFailed(e), beganAfterDeadline(ctx, e):
 		return canceled
 	case errors.Is(e.Err, holdfast.ErrDeadlock):
 		return deadlock

@@ -234,6 +234,24 @@ func (p *process) serve(interval, patience time.Duration) {
 	}()
 }
 
+// runBatches has 20 s at each interval for 50 orders that take a second each. It goes on to the next order after an error.
+func (p *process) runBatches(interval time.Duration) {
+	ship := func(context.Context) error { time.Sleep(time.Second); return nil }
+	go func() { // ends with the process
+		for batches := time.Tick(interval); p.ctx.Err() == nil; {
+			select {
+			case <-p.ctx.Done():
+			case <-batches:
+				ctx, cancel := context.WithTimeout(p.ctx, 20*time.Second)
+				for i := range 50 {
+					_ = p.locker.Do(ctx, fmt.Sprint("order:", i), ship)
+				}
+				cancel()
+			}
+		}
+	}()
+}
+
 func (p *process) lead(key string, fn func(context.Context) error) {
 	go p.locker.Lead(p.ctx, key, fn, holdfast.WithTTL(10*time.Minute)) //nolint:errcheck // ends with the process
 	synctest.Wait()

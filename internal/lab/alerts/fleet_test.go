@@ -28,6 +28,22 @@ func TestIncidentsAreNotHidden(t *testing.T) {
 			s.server.Answer()
 			s.after(6)
 		},
+		"by the late calls of a batch": func(s *story) {
+			s.runBatches(time.Minute)
+			s.quietFor(5)
+			s.server.Hang()
+			s.after(10, "LocksUnavailable")
+			s.server.Answer()
+			s.after(5)
+		},
+		"by the late calls of a rare batch": func(s *story) {
+			s.runBatches(5 * time.Minute)
+			s.quietFor(20)
+			s.server.Hang()
+			s.after(35, "LocksUnavailable")
+			s.server.Answer()
+			s.after(6)
+		},
 		"by another job after a deploy": func(s *story) {
 			s.runDaily("cron:backup", fail)
 			s.after(2)
@@ -93,6 +109,10 @@ func TestNoFalseAlarm(t *testing.T) {
 				time.AfterFunc(90*time.Second, s.server.Answer)
 				s.quietFor(51)
 			}
+		},
+		"when a batch runs out of time": func(s *story) {
+			s.runBatches(time.Minute)
+			s.quietFor(30)
 		},
 		"on a busy key": func(s *story) {
 			s.hold("order:1")
