@@ -31,6 +31,17 @@ for page in CHANGELOG.md docs/upgrading.md; do
 	grep '^## ' $page | grep -Fqw "${version%%-*}" || refuse "$page has no section for ${version%%-*}"
 done
 
+# If the remote is ahead, it rejects the push. A pull would then let the push through, with tags that lack the pulled
+# commits. A clone without a remote, and a remote without main, have nothing to compare.
+remote=$(git config branch.main.remote || git remote | grep -x origin || git remote | head -n 1)
+if [ -n "$remote" ]; then
+	remote_main=$(git ls-remote "$remote" refs/heads/main) || refuse "cannot read $remote to check that main is up to date"
+	remote_commit=$(echo "$remote_main" | cut -f 1)
+	if [ -n "$remote_commit" ] && ! git merge-base --is-ancestor "$remote_commit" HEAD 2>/dev/null; then
+		refuse "main is behind $remote: run git pull --no-rebase $remote main"
+	fi
+fi
+
 echo "== make test"
 make --no-print-directory test
 [ -z "$(git status --porcelain --untracked-files=normal)" ] || refuse "the tree has changed during the tests: see git status"
@@ -70,8 +81,7 @@ echo "== install each module at its tag"
 trap - EXIT
 
 # Without main, "@main" of a nested module would resolve to a version below its tag.
-remote=$(git config branch.main.remote || echo origin)
 echo
 echo "$version is tagged, and nothing is pushed. Publish it with:"
 echo
-echo git push --atomic "$remote" main "$version" $nested_tags
+echo git push --atomic "${remote:-origin}" main "$version" $nested_tags

@@ -118,6 +118,7 @@ func TestRefusals(t *testing.T) {
 		"another branch": {"git switch -c topic", "v0.1.0", "not main"},
 		"tag":            {"git tag v0.1.0", "v0.1.0", "v0.1.0 exists"},
 		"nested tag":     {"git tag cmd/holdfast/v0.1.0", "v0.1.0", "cmd/holdfast/v0.1.0 exists"},
+		"missing remote": {"rm -rf ../remote", "v0.1.0", "cannot read origin"},
 		"failing test":   {"echo broken >>lock.go; git commit -am broken", "v0.1.0", "lock.go"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -126,6 +127,44 @@ func TestRefusals(t *testing.T) {
 			c.requireNoRelease(test.version, test.message)
 		})
 	}
+}
+
+// mergeFix publishes the clone, and then adds a commit to the remote alone.
+const mergeFix = `git push origin main; git clone -b main ../remote ../other; touch ../other/fix; git -C ../other add fix
+	git -C ../other -c user.name=test -c user.email=test@example.com commit -m fix; git -C ../other push`
+
+func TestCloneIsBehind(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ prepare, remote string }{
+		"not fetched":       {"", "origin"},
+		"fetched":           {"git fetch", "origin"},
+		"diverged":          {"git commit --allow-empty -m local", "origin"},
+		"renamed remote":    {"git remote rename origin github", "github"},
+		"upstream is a URL": {"git remote remove origin; git config branch.main.remote ../remote", "../remote"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newClone(t)
+			c.run(mergeFix)
+			c.run(test.prepare)
+			c.requireNoRelease("v0.1.0", "git pull --no-rebase "+test.remote+" main")
+		})
+	}
+}
+
+func TestReleaseAfterAPull(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.run(mergeFix)
+	c.run("git commit --allow-empty -m local; git pull --no-rebase origin main")
+	c.run(release + "v0.1.0")
+	require.Equal(t, "fix", c.run("git ls-tree --name-only v0.1.0 fix"))
+}
+
+func TestReleaseWithoutARemote(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.run("git remote remove origin")
+	require.Contains(t, c.run(release+"v0.1.0"), "git push --atomic origin main v0.1.0")
 }
 
 // The second attempt compiles only if no cache has kept the root module of the first.
