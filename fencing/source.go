@@ -21,7 +21,7 @@ type Source interface {
 }
 
 // ClockFloor is an option of holdfast.WithFencing: the counter's key expires a week after the
-// last grant. That is safe because a token is the counter plus one, or the server's clock in
+// last grant. On a single Redis that is safe because a token is the counter plus one, or the server's clock in
 // microseconds if that is greater, so a counter that is gone does not bring old numbers back.
 // Tokens have that floor without the option too, but then the counter stays.
 //
@@ -31,7 +31,8 @@ type Source interface {
 //
 // On a majority (package redlock) the counter expires a week after the last grant or release.
 // Tokens still grow if all callers of the key use this option, because a server then refuses a
-// token that is six days behind its clock.
+// token that is six days behind its clock. But they can fall there if counters are deleted, flushed
+// or evicted before they expire.
 //
 // It is only an option, and no source: its Next returns an error.
 var ClockFloor Source = clockFloor{}

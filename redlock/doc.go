@@ -7,7 +7,8 @@
 // critics have asked for: validity counts from before the first request and is checked by
 // the Locker until the very end; an instance that came back without its data has no vote
 // until every lease that it may have forgotten has ended; and WithFencing gives tokens
-// that grow whatever the clients' clocks say, for a resource that refuses stale ones.
+// for a resource that refuses stale ones. They grow whatever the clients' clocks say, as long
+// as the instances keep their counters: see "Fencing tokens that fall" in docs/majority.md.
 //
 // What it does not do: it cannot stop a paused process between its last check and its
 // write (only the resource can, by the token), and it relies on clock rates that differ

@@ -34,8 +34,9 @@ const (
 	// Redis has this level.
 	TokensClockFloor
 
-	// TokensQuorum means that tokens grow whatever the clocks do, unless a majority of the servers lose their data at the
-	// same time.
+	// TokensQuorum means that tokens grow whatever the clocks do, as long as the servers keep their counters. A token can
+	// fall if counters are deleted, flushed or evicted. After a server has restarted empty or was replaced, or a counter
+	// has expired, tokens also depend on clocks: see "Fencing tokens that fall" in docs/majority.md.
 	TokensQuorum
 
 	// TokensLinearizable means that tokens always grow. They come from a log that a majority has agreed on and stored.

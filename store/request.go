@@ -36,7 +36,7 @@ type Request struct {
 	// The remaining fields are zero unless the store's [CallChecker] allows their options, or it implements
 	// the interface that they name.
 
-	ClockFloor   bool          // with Fencing: a token that cannot go back if counters are lost, see [fencing.ClockFloor]
+	ClockFloor   bool          // with Fencing: a token that does not go back when its counter expires, see [fencing.ClockFloor]
 	MaxWaiters   int           // for an [Awaiter]: as many others may have a place; 0: any number
 	Replicas     int           // acknowledgements to wait for; 0: none
 	ReplicaLimit time.Duration // how long to wait for them
