@@ -16,6 +16,9 @@ import (
 // This file interrupts the I/O of a stale request, because canceling a context ends neither Body.Read nor Write.
 // A write that fails destroys the response, so it tries to hit only a write that is blocked, and not a slow handler.
 // It cannot wrap every writer to find out, because handlers assert the types of their own wrappers.
+//
+// Simpler designs are worse for users. A plain write deadline loses the reply of a handler that is merely slow.
+// A read in a goroutine of its own can be abandoned, but it still holds the body's mutex, which blocks a flushed reply.
 
 const (
 	// pollInterval is how long a stale request may write undisturbed.
