@@ -35,8 +35,8 @@ done
 # commits. A clone without a remote, and a remote without main, have nothing to compare.
 remote=$(git config branch.main.remote || git remote | grep -x origin || git remote | head -n 1)
 if [ -n "$remote" ]; then
-	remote_main=$(git ls-remote "$remote" refs/heads/main) || refuse "cannot read $remote to check that main is up to date"
-	remote_commit=$(echo "$remote_main" | cut -f 1)
+	remote_refs=$(git ls-remote --heads "$remote") || refuse "cannot read $remote to check that main is up to date"
+	remote_commit=$(echo "$remote_refs" | awk '$2 == "refs/heads/main" {print $1}')
 	if [ -n "$remote_commit" ] && ! git merge-base --is-ancestor "$remote_commit" HEAD 2>/dev/null; then
 		refuse "main is behind $remote: run git pull --no-rebase $remote main"
 	fi

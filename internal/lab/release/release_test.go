@@ -156,6 +156,7 @@ func TestReleaseAfterAPull(t *testing.T) {
 	c := newClone(t)
 	c.run(mergeFix)
 	c.run("git commit --allow-empty -m local; git pull --no-rebase origin main")
+	c.run("git push origin main:refs/original/refs/heads/main") // A ref that only ends like main does not count.
 	c.run(release + "v0.1.0")
 	require.Equal(t, "fix", c.run("git ls-tree --name-only v0.1.0 fix"))
 }
