@@ -43,7 +43,8 @@ groups:
       # "or" is for a service whose calls are minutes apart. A call counts only when it returns.
       #
       # Canceled calls are left out. In an outage the first call of a batch can use up the time of all the others,
-      # which would then keep the share below the threshold.
+      # which would then keep the share below the threshold. Such a batch counts as one call, so busy replicas can hide
+      # that its replica is cut off. And while most callers hang up, a few failures are enough to fire the alert.
       - alert: LocksUnavailable
         expr: |
           sum by (job) (rate(holdfast_lock_wait_duration_seconds_count{holdfast_outcome="unavailable"}[3m]))
@@ -55,7 +56,7 @@ groups:
           )
         for: 5m
         annotations:
-          summary: '{{ $labels.job }}: {{ $value | humanizePercentage }} of the calls get no lock because the store is unavailable.'
+          summary: '{{ $labels.job }}: {{ $value | humanizePercentage }} of the calls, not counting canceled ones, get no lock because the store is unavailable.'
           description: 'Check that the store is up and that the service can reach it; on Redis, run "holdfast doctor". The errors of the calls name the cause.'
 
       # It also fires in a standstill, when no wait ends and the histogram of waits shows nothing.

@@ -106,6 +106,7 @@ func TestOutcomeWhenTheDeadlineHasPassed(t *testing.T) {
 			inBubble(t, func(t *testing.T, s service) {
 				s.server.Hang()
 				defer s.server.Answer()
+				// However little time a call had, it must not hide an outage.
 				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Microsecond)
 				defer cancel()
 				for _, key := range []string{"first:1", "second:1"} {
