@@ -43,7 +43,7 @@ const (
 	TokensNone         = store.TokensNone         // there are no tokens
 	TokensCounter      = store.TokensCounter      // as long as the counter is not lost
 	TokensClockFloor   = store.TokensClockFloor   // also then, unless the new server's clock is far behind
-	TokensQuorum       = store.TokensQuorum       // as long as the servers of a majority keep their counters
+	TokensQuorum       = store.TokensQuorum       // as long as the servers keep their counters
 	TokensLinearizable = store.TokensLinearizable // always
 )
 
