@@ -176,8 +176,8 @@ func (g *Gate) Enter(ctx context.Context, resource string, token Token, rules ..
 
 // Do runs fn if the token is let through, as by [Gate.Enter], and returns its error. No
 // newer token is let through to its work while fn runs: one that comes cancels the context
-// of fn, with a *StaleError as the cause, and waits for its end. So what fn does is done
-// before the newer holder begins. It is not rolled back. If fn returns an error then, that of Do
+// of fn, with a *StaleError as the cause, and waits for its end. So fn returns
+// before the newer holder begins. Its work is not rolled back. If fn returns an error then, that of Do
 // matches ErrStale, too.
 //
 // A canceled write to another system can take effect after fn has returned. So check ctx.Err()
