@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/cmd/holdfast
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20261231172030-6b20fb61b4a6
+	github.com/holdfast-go/holdfast v0.0.0-20261231214406-0f1c9425835e
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/rogpeppe/go-internal v1.16.0
 	golang.org/x/sys v0.50.0

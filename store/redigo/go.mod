@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/gomodule/redigo v1.9.3
-	github.com/holdfast-go/holdfast v0.0.0-20261231172030-6b20fb61b4a6
+	github.com/holdfast-go/holdfast v0.0.0-20261231214406-0f1c9425835e
 	github.com/stretchr/testify v1.12.1
 )
 
