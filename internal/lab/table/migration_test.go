@@ -32,8 +32,6 @@ func TestContentionInAMovingSlotWithReplicas(t *testing.T) {
 
 		set.BeginMove(slot, importing)
 		held := hold(t, other, "{b}k")
-		waited := make(chan error, 1)
-		go func() { waited <- l.Do(t.Context(), "{b}k", noWork) }()
 
 		// A slow dial can fail a call that does not wait, so retry it.
 		eventually(t, "TryAcquire names the holder", func() bool {
@@ -42,6 +40,14 @@ func TestContentionInAMovingSlotWithReplicas(t *testing.T) {
 			require.NotContains(t, err.Error(), "MOVED")
 			_, isHeld := errors.AsType[*holdfast.HeldError](err)
 			return isHeld
+		})
+
+		// Release the lock only when the importing node has refused the waiter's SET.
+		do(t, set.Nodes[importing], "config", "resetstat")
+		waited := make(chan error, 1)
+		go func() { waited <- l.Do(t.Context(), "{b}k", noWork) }()
+		eventually(t, "the waiter has made an attempt", func() bool {
+			return regexp.MustCompile(`cmdstat_set:calls=[1-9]`).MatchString(do(t, set.Nodes[importing], "info", "commandstats"))
 		})
 		require.NoError(t, held.Release())
 		require.NoError(t, <-waited)
