@@ -38,5 +38,5 @@ go_dir=$(go env GOROOT)
 section "$(GOWORK=off go list -m)" .
 section Go "$go_dir"
 printf '%s\n' "$modules" | LC_ALL=C sort -u | while read -r path dir; do
-	section "$path" "$dir"
+	[ -z "$path" ] || section "$path" "$dir"
 done

@@ -24,7 +24,12 @@ func TestLicensesOfAllSystems(t *testing.T) {
 	t.Parallel()
 	c := newCloneWithDependency(t)
 	c.run(`cd '../a dependency'; echo 'their license' >LICENSE.txt; echo 'their notice' >NOTICE`)
-	out := c.run("internal/release/licenses.sh linux/amd64 windows/amd64")
+
+	// Compiling for five systems would take a minute, so this "go build" only creates a file.
+	c.run(`mkdir ../bin; printf '#!/bin/sh\n[ "$1" = build ] || exec "%s" "$@"\n' "$(command -v go)" >../bin/go
+		echo 'mkdir -p dist; touch dist/holdfast-$GOOS' >>../bin/go; chmod +x ../bin/go
+		PATH="$PWD/../bin:$PATH" internal/release/dist.sh`)
+	out := c.run("cat dist/LICENSES.txt")
 	require.Contains(t, out, "== "+module+"\n\nour license")
 	require.Regexp(t, "== Go\n\n.*The Go Authors", out)
 	require.Contains(t, out, "== example.com/console\n\ntheir license\n\ntheir notice")
