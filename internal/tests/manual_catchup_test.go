@@ -301,7 +301,7 @@ func TestManualCatchUpOutlastsAnOutage(t *testing.T) {
 // storeWithoutJobs has only the methods that every store has.
 type storeWithoutJobs struct{ holdfast.Store }
 
-func TestManualCatchUpRetriesOnlyOutages(t *testing.T) {
+func TestManualCatchUpDoesNotRetryErrClosedOrErrInvalid(t *testing.T) {
 	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
 		closed := start()
 		require.NoError(t, closed.Close())
