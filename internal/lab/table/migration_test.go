@@ -42,12 +42,12 @@ func TestContentionInAMovingSlotWithReplicas(t *testing.T) {
 			return isHeld
 		})
 
-		// Release the lock only when the importing node has refused the waiter's SET.
+		// Release the lock only when the importing node has refused the waiter's SET, or its script, which calls PTTL.
 		do(t, set.Nodes[importing], "config", "resetstat")
 		waited := make(chan error, 1)
 		go func() { waited <- l.Do(t.Context(), "{b}k", noWork) }()
 		eventually(t, "the waiter has made an attempt", func() bool {
-			return regexp.MustCompile(`cmdstat_set:calls=[1-9]`).MatchString(do(t, set.Nodes[importing], "info", "commandstats"))
+			return regexp.MustCompile(`cmdstat_(set|pttl):calls=[1-9]`).MatchString(do(t, set.Nodes[importing], "info", "commandstats"))
 		})
 		require.NoError(t, held.Release())
 		require.NoError(t, <-waited)
