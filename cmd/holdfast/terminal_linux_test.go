@@ -51,7 +51,8 @@ func newSession(t *testing.T) *session {
 	tty, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	must(t, err)
 
-	cmd := exec.Command("sh", "-i")
+	// If the tests run in the background, the shell would inherit SIGINT and SIGQUIT as ignored.
+	cmd := exec.Command("env", "--default-signal", "sh", "-i")
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "HOLDFAST_CHILD=holdfast", "REDIS_URL=redis://"+server.Addr(),
 		"PATH="+dir+":"+os.Getenv("PATH"), "ENV=")
