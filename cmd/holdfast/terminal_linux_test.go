@@ -63,7 +63,9 @@ func newSession(t *testing.T) *session {
 	s := &session{TB: t, server: server, terminal: terminal}
 	t.Cleanup(func() {
 		if t.Failed() {
+			s.mu.Lock()
 			t.Logf("on the screen: %q", s.screen)
+			s.mu.Unlock()
 		}
 		_ = syscall.Kill(cmd.Process.Pid, syscall.SIGKILL) // which hangs up on all the rest
 		_ = cmd.Wait()
