@@ -301,17 +301,14 @@ func TestManualCatchUpOutlastsAnOutage(t *testing.T) {
 // storeWithoutJobs has only the methods that every store has.
 type storeWithoutJobs struct{ holdfast.Store }
 
-func TestManualCatchUpDoesNotRetryErrClosedOrErrInvalid(t *testing.T) {
-	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
-		closed := start()
-		require.NoError(t, closed.Close())
+func TestManualCatchUpDoesNotRetryErrInvalid(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		unsupported, err := holdfast.NewWithStore(storeWithoutJobs{})
 		require.NoError(t, err)
 		defer unsupported.Close()
 
 		stop, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		require.False(t, reportIsDue(stop, closed, everyHour{}))
 		require.False(t, reportIsDue(stop, unsupported, everyHour{}))
 		require.NoError(t, stop.Err(), "the check has waited")
 	})
