@@ -367,8 +367,10 @@ func TestQueueMinHoldShort(t *testing.T) {
 
 // In a slot that is moving, and stays so, locks are taken and given back all the
 // same, also one with a description: that needs a second key, which such a slot refuses.
+//
+// This test does not run in parallel: TryAcquire has five seconds for a dozen round trips, and other tests would starve it.
+// TestRedirectLimitInAMigratingSlot covers stalled connections in virtual time.
 func TestQueueReleaseInMovingSlot(t *testing.T) {
-	t.Parallel()
 	set := redistest.StartCluster(t, 2)
 	l := newTestLocker(t, set.Client(), WithTTL(20*time.Second))
 	slot := keyspace.Slot("k")
