@@ -80,8 +80,8 @@ func (s *Server) do(name string, args ...string) any {
 		if s.replication != nil && slices.Equal(args, []string{"replication"}) {
 			return s.replication.info()
 		}
-		return fmt.Sprintf("# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\n",
-			s.id, s.now().Unix()-s.start.Unix())
+		return fmt.Sprintf("# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\nconnected_clients:%d\r\n",
+			s.id, s.now().Unix()-s.start.Unix(), s.clients())
 	case "PING":
 		return "PONG"
 	case "SCRIPT|LOAD":

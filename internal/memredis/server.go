@@ -137,6 +137,14 @@ func (s *Server) accept(conn net.Conn) {
 	s.home.peers.ServeConn(conn)
 }
 
+// clients returns the number of open connections; mu is held.
+func (s *Server) clients() int {
+	if s.home == nil || s.home.peers == nil {
+		return 0
+	}
+	return s.home.peers.ClientsLen()
+}
+
 func (s *Server) replacePeers(peers *server.Server) {
 	s.mu.Lock()
 	old := s.home.peers

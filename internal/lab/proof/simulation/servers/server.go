@@ -242,6 +242,7 @@ func (s *Server) info(sections []string) string {
 	}
 	if all {
 		fmt.Fprintf(&b, "maxmemory:0\r\nmaxmemory_policy:noeviction\r\nloading:%d\r\ncluster_enabled:%d\r\n", bit(s.Loading), bit(s.member != nil))
+		fmt.Fprintf(&b, "connected_clients:%d\r\n", len(s.sessions))
 	}
 	if all || slices.Contains(sections, "replication") {
 		role, replicas := "master", s.Replicas()
