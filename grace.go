@@ -71,6 +71,18 @@ func (l *Locker) primaryChanged() []contract.HeldLock {
 	defer l.mu.Unlock()
 	l.primaryChanges.Add(1)
 	l.primaryChangedAt = clock.Now()
+	return l.listLocks()
+}
+
+// heldLocks returns the live locks.
+func (l *Locker) heldLocks() []contract.HeldLock {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.listLocks()
+}
+
+// listLocks returns the live locks; l.mu is held.
+func (l *Locker) listLocks() []contract.HeldLock {
 	held := make([]contract.HeldLock, l.watch.expiries.Len())
 	for i, k := range l.watch.expiries.All() {
 		held[i] = (*heldLock)(k)

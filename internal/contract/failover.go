@@ -54,19 +54,32 @@ type GraceError struct {
 	Server string
 	Until  clock.Instant
 
-	Unseen  bool // the Locker has not known the former primary, so the failover may be long past
-	Deposed bool // Server is the former primary, and Until only the time to ask again
+	Reason GraceReason
+	Unseen bool // the Locker has not known the former primary, so the failover may be long past
 }
 
+// GraceReason says which server a [GraceError] is about.
+type GraceReason uint8
+
+// The reasons. With all but the first, [GraceError.Until] is only the time to ask again.
+const (
+	NewPrimary     GraceReason = iota
+	PrimaryDeposed             // The server is the former primary.
+	CheckDelayed               // The server may have a successor, and the Locker has to wait before it dials to find out.
+)
+
 func (e *GraceError) Error() string {
-	if e.Deposed {
+	switch e.Reason {
+	case PrimaryDeposed:
 		return fmt.Sprintf("%s has been replaced as the primary, and the client has not switched to the new one yet", e.Server)
+	case CheckDelayed:
+		return fmt.Sprintf("%s may have been replaced as the primary, and so many clients are connecting that the Locker cannot find out yet (see WithGrace)", e.Server)
 	}
 	return fmt.Sprintf("%s is a new primary, and grants no locks during its grace period, in which holders restore theirs (see WithGrace)", e.Server)
 }
 
 // Is makes the error match [ErrLogged].
-func (e *GraceError) Is(target error) bool { return target == ErrLogged && !e.Deposed }
+func (e *GraceError) Is(target error) bool { return target == ErrLogged && e.Reason == NewPrimary }
 
 // GraceEnd returns the end of the grace period, if err is a [GraceError].
 func GraceEnd(err error) (end clock.Instant, ok bool) {

@@ -39,6 +39,9 @@ type client struct {
 	// connections lead to the former primary.
 	awaitsSwitch bool
 
+	// redials says that we dial a healthy server regularly, to see whether its address has moved.
+	redials bool
+
 	// dialsFindSuccessor says that there is one primary, and that we can always dial to see whether it has been replaced.
 	dialsFindSuccessor bool
 }
@@ -58,6 +61,7 @@ func describeClient(traits wire.Traits) client {
 	c.hidesRedirects = c.wrapped && c.cluster
 	c.usesPool = c.wrapped || c.hidesConns
 	staysBehind := c.hidesConns || c.keepsConns || c.awaitsSwitch
+	c.redials = !c.cluster && !staysBehind
 	c.dialsFindSuccessor = c.onePrimary && !staysBehind
 	return c
 }

@@ -45,6 +45,9 @@ type Store interface {
 	// Prolongs reports whether a command renews or extends a lease.
 	Prolongs(cmd wire.Command) bool
 
+	// Locks returns the live locks. It must not wait.
+	Locks() []contract.HeldLock
+
 	// Distrust makes the Locker refuse all grants that it has asked for until now, and all hand-overs that follow a call from
 	// before a moment. It returns the live locks, and must not wait.
 	Distrust(before clock.Instant) []contract.HeldLock
@@ -73,6 +76,7 @@ type Tracker struct {
 	store  Store
 	client client
 	router *route.Router
+	warn   func(text string) // may be nil
 
 	timing
 	prefix string
@@ -83,6 +87,8 @@ type Tracker struct {
 	watching    atomic.Int32  // how many guards check their servers
 	journal     journal
 	gaps        gapCounts
+
+	warnedOfFleet atomic.Bool
 
 	only       atomic.Pointer[guard] // of a client with one primary, once that is known, if new connections show a successor
 	catchingUp chan struct{}         // one element while a caller makes a check that is overdue
@@ -96,6 +102,7 @@ type Tracker struct {
 // New returns a Tracker, and the Router that it guards. Configure must follow before either is used.
 func New(adapter *route.Adapter, owner route.Owner, store Store) (*Tracker, *route.Router) {
 	t := &Tracker{ctx: owner.Context, group: owner.Group, store: store, client: describeClient(adapter.Traits), gaps: gapCounts{servers: make(map[Gap]int)}}
+	t.warn = owner.Warn
 	t.catchingUp = make(chan struct{}, 1)
 	context.AfterFunc(t.ctx, t.journal.stopExpiry)
 	owner.NewGuard = func(l wire.Link) wire.Guard { return &guard{t: t, link: l} }

@@ -39,7 +39,11 @@ type guard struct {
 	gaps         sync.Map                            // the Gaps that the server has
 	trustedAt    atomic.Int64                        // a clock.Instant, see [guard.trust]
 	watch        watch
-	deposed      deposed
+
+	// mayRefuseGrants spares each command the test of [guard.refusesGrants] while all is well.
+	mayRefuseGrants atomic.Bool
+
+	deposed deposed
 }
 
 // unidentified is why a server is not asked who it is, and until when.
@@ -52,7 +56,10 @@ type unidentified struct {
 func (g *guard) Admit(cmd wire.Command) error {
 	g.noteUse(cmd)
 	if g.deposed.open.Load() && g.t.store.MayGrant(cmd) {
-		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Deposed: true}
+		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Reason: contract.PrimaryDeposed}
+	}
+	if g.mayRefuseGrants.Load() && g.t.store.MayGrant(cmd) && g.refusesGrants() {
+		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Reason: contract.CheckDelayed}
 	}
 	graceErr := g.graceErr.Load()
 	switch {
@@ -86,7 +93,7 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 	if errors.Is(err, errSpread) && poolMayBeMoving {
 		g.spreads.Add(1)
 		g.watch.suspect()
-		return errStray
+		return wire.ErrStray
 	}
 	u := unidentifiedBy(err)
 	if err != nil && u == nil {
@@ -178,6 +185,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		}
 		if s.isSettled() && !g.watch.recordIsDue(s.known) {
 			g.confirm(r)
+			g.countIfDue(ctx, conn, s.known)
 			return nil
 		}
 	}
@@ -192,7 +200,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		stray := g.isStray(ctx, conn, s.known, s.found)
 		if stray {
 			g.watch.suspect()
-			return errStray
+			return wire.ErrStray
 		}
 	case s.isSettled():
 		g.refresh(ctx, conn, s.known, s.found)
@@ -214,7 +222,7 @@ func (g *guard) recordAndAdopt(ctx context.Context, conn wire.Conn, s *sighting)
 	// Another connection may have found a later primary meanwhile.
 	latest := g.primary.Load()
 	if !p.sameAs(latest) && latest.supersedes(p, describeConn(conn), clock.Now()) {
-		return errStray
+		return wire.ErrStray
 	}
 	if err := p.readRecord(ctx, conn, request); err != nil {
 		return err
@@ -289,7 +297,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 	case adoptedAlready:
 		return nil
 	case adoptNever:
-		return errStray
+		return wire.ErrStray
 	case adoptSuccessor:
 		conn.DiscardOthers()
 		p.predecessor = &primary{runID: a.known.runID, promotion: a.known.promotion}
@@ -313,6 +321,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.watch.noteReply(p.replication)
 	}
 	g.watch.begin(p.replication, a.suspicion())
+	g.restartCount(p)
 	if a.countsAsCheck(g.watch.isSuspect()) {
 		g.trust(conn.Dialed())
 	}

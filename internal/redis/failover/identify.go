@@ -60,11 +60,12 @@ type primary struct {
 	recordKey   string // "": this Locker cannot keep a record there
 	record
 
-	uptime     time.Duration // in whole seconds
-	evicts     bool          // it may delete locks when it is full
-	slotless   bool          // it is a member of a Cluster that can have no locks of this Locker
-	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
-	caughtUp   bool          // it is not known to lack anything after that
+	uptime     time.Duration     // in whole seconds
+	evicts     bool              // it may delete locks when it is full
+	slotless   bool              // it is a member of a Cluster that can have no locks of this Locker
+	clients    wire.ClientCounts // when it was found
+	savedUntil clock.Instant     // it has all that the former primary had confirmed until then; 0: not known
+	caughtUp   bool              // it is not known to lack anything after that
 
 	formerRecordKey string // another key than its own, with the record of the primary that it has replaced; "": none
 }
@@ -198,6 +199,7 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	}
 	p.uptime = parseUptime(info)
 	p.evicts = mayEvict(info)
+	p.clients = wire.ParseClientCounts(info)
 	if wire.InCluster(info) {
 		if err := p.findRecordKeys(ctx, conn, t.prefix); err != nil {
 			return nil, err

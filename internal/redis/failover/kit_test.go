@@ -89,7 +89,10 @@ type fakeLink struct {
 	doubted atomic.Bool
 }
 
-func (*fakeLink) Reset() {}
+func (*fakeLink) Reset()                     {}
+func (*fakeLink) MayDial(wire.Priority) bool { return true }
+func (*fakeLink) Fleet() wire.Fleet          { return wire.Fleet{Size: 1} }
+func (*fakeLink) SetFleet(wire.Fleet)        {}
 
 func (l *fakeLink) Check(context.Context, bool) error {
 	l.checks.Add(1)

@@ -16,6 +16,8 @@ import (
 //   - for demotionTime after a connection has led elsewhere, see stray.go;
 //   - during the first grace period of a Sentinel client, which may have come just after a promotion;
 //   - every redialChecks checks, because an address can move at any time.
+//
+// In a large fleet, the check then waits for its turn to dial, see fleet.go.
 
 // step is what a guard does when its timer fires.
 type step uint8
@@ -66,6 +68,8 @@ type watchState struct {
 	replicas     int
 	lacksReplica bool // A replica has left, and none has come since.
 	replaced     bool // Another member of the Cluster has taken over, or the client is closed.
+
+	searchState
 }
 
 // applyReply takes in a reply of the known primary.
@@ -113,6 +117,7 @@ type situation struct {
 	unidentified bool // The server does not tell who it is.
 	deposed      bool // The primary has a successor to which the client has not moved.
 	overdue      bool // See [Tracker.Overdue].
+	largeFleet   bool // See [wire.Fleet.IsLarge].
 }
 
 // plan returns the next step, and how soon to plan again. The first case that applies wins.
@@ -128,13 +133,13 @@ func (s *situation) plan() (step, pace) {
 		return stepSkip, paceFast
 	case s.deposed, s.isStraying() && s.keepsUp():
 		return s.searchStep(), paceFast
-	case s.balancerMayHideSuccessor() && s.keepsUp():
+	case s.balancerMayHideSuccessor() && s.keepsUp() && s.mayDialOften():
 		return s.searchStep(), paceRandom
 
 	// There is trouble, but no successor in sight.
 	case s.isSlow() && !s.intervalHasPassed(s.checkedAt):
 		return stepSkip, paceNormal
-	case s.health == failing, s.isSuspect(), s.overdue:
+	case s.isTroubled():
 		return s.searchStep(), paceNormal
 
 	// All is well.
@@ -191,6 +196,12 @@ func (s *situation) balancerMayHideSuccessor() bool {
 	return mayBePromoted && s.client.oneAddress
 }
 
+// mayDialOften reports whether frequent checks may get to dial. In a large fleet only those of holders do.
+func (s *situation) mayDialOften() bool { return s.holding || !s.largeFleet }
+
+// isTroubled reports whether there is a sign of an outage or a failover.
+func (s *situation) isTroubled() bool { return s.health != healthy || s.isSuspect() || s.overdue }
+
 // checkIsDue reports whether it is time for a regular check. A new connection that has confirmed the primary counts as one.
 func (s *situation) checkIsDue() bool {
 	// The commands of such a client confirm the primary all the time, but only a check writes a stamp.
@@ -211,5 +222,5 @@ func (s *situation) redialIsDue() bool {
 	if s.client.keepsConns && !s.lacksReplica {
 		return false
 	}
-	return s.now.Sub(s.redialedAt) >= redialChecks*s.checkEvery()
+	return s.now.Sub(s.redialedAt) >= s.redialEvery()
 }

@@ -211,7 +211,7 @@ func TestPropertyTrustEndsBeforeASuccessorGrants(t *testing.T) {
 
 func TestPropertyGraceMayHaveBegunBeforeTheSuccessorWasFound(t *testing.T) {
 	for r := range randtest.Cases(2000) {
-		g := &guard{t: &Tracker{timing: randomTiming(r)}}
+		g := &guard{t: &Tracker{timing: randomTiming(r)}, link: new(fakeLink)}
 		g.watch.confirmedAt = randomPast(r)
 		g.trust(randomPast(r))
 		// The uptime is believed, so this does not hold for a server whose clock was set back to before its start.

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -12,9 +11,6 @@ import (
 // An address can lead to two primaries by turns: a balancer that asks for the role also sends connections to a former
 // primary that has returned, until Sentinel demotes it. So a guard leaves a primary that replies only for a server that was
 // promoted in its place, or once all new connections have led elsewhere for a time.
-
-// errStray refuses a connection to another primary than the one that the Locker stays with.
-var errStray = errors.New("the connection leads to a former primary, or two servers act as the primary; check where the client's address points")
 
 // supersedes reports whether another primary, which conn leads to, must not take the place of p: conn is older than p, or
 // it is the one that p has just replaced. Sentinels and names can point back for a moment. If they go on doing so, the

@@ -43,6 +43,7 @@ type watch struct {
 
 	mu sync.Mutex
 	watchState
+	estimate     estimate
 	timer        *time.Timer
 	stamps       []stamp       // The latest is last.
 	lostRecordAt clock.Instant // A stamp has found the record missing.
@@ -203,6 +204,7 @@ func (g *guard) onTimer() {
 	}
 	t.trimJournal()
 	g.loseUnreplicated()
+	g.watchDeadline()
 	if next != stepSkip {
 		g.check(next)
 	}
@@ -228,6 +230,10 @@ func (g *guard) nextStep() step {
 		unidentified: g.isUnidentified(now),
 		deposed:      g.deposed.open.Load(),
 		overdue:      t.Overdue(now),
+		largeFleet:   g.link.Fleet().IsLarge(),
+	}
+	if s.isTroubled() {
+		w.troubledAt = now
 	}
 	next, pace := s.plan()
 	w.applyStep(next, now)
@@ -311,8 +317,8 @@ func (g *guard) checkOpenConn(ctx context.Context) error {
 	return err
 }
 
-// checkNewConn dials. In a Cluster, it also looks for the successor of the server.
-func (g *guard) checkNewConn(ctx context.Context) {
+// checkNewConn dials, and reports whether it has: see [guard.takeTurn]. In a Cluster, it also looks for the successor of the server.
+func (g *guard) checkNewConn(ctx context.Context) (dialed bool) {
 	t, w, began := g.t, &g.watch, clock.Now()
 	if p := g.primary.Load(); p != nil && t.client.cluster {
 		w.mu.Lock()
@@ -320,7 +326,7 @@ func (g *guard) checkNewConn(ctx context.Context) {
 		w.mu.Unlock()
 		// An address of a Cluster does not move: if this member were replaced, it would redirect us.
 		if !troubled {
-			return
+			return false
 		}
 		t.router.Reload()
 		// Try two keys, because a resharding may have moved either to another shard.
@@ -329,6 +335,9 @@ func (g *guard) checkNewConn(ctx context.Context) {
 				t.group.Start(func() { g.findSuccessor(*key) }) // ends within callLimit
 			}
 		}
+	}
+	if !g.takeTurn(began) {
+		return false
 	}
 	if t.client.wrapped {
 		g.compareWithNewConn(ctx)
@@ -340,11 +349,25 @@ func (g *guard) checkNewConn(ctx context.Context) {
 		g.trust(began)
 	case errors.Is(t.router.Explain(err), refusal.ErrClosed):
 		w.retire()
-	case refusal.IsReply(err), errors.Is(err, wire.ErrReplica), errors.Is(err, errStray):
-		// Some server has replied, so the next check comes at the usual pace.
+	case errors.Is(err, wire.ErrStray), errors.Is(err, wire.ErrDialDelayed):
+		// Nothing has refused the dial, so the next check comes at the usual pace.
+	case refusal.IsReply(err), errors.Is(err, wire.ErrReplica):
+		// Likewise, and the server that has replied takes no locks.
+		w.noteNoPrimary(began)
 	case clock.Now().Sub(began) < refusedEvery:
+		if ctx.Err() == nil && !refusal.IsTimeout(err) {
+			w.noteNoPrimary(began)
+		}
 		g.noteRefusal()
 	}
+	return true
+}
+
+// noteNoPrimary notes that a dial which began at a moment has found no server that takes locks.
+func (w *watch) noteNoPrimary(began clock.Instant) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.noPrimaryAt = max(w.noPrimaryAt, began)
 }
 
 // noteRefusal follows a dial that has failed at once. A server that restarts without its data has no grace period unless a

@@ -22,6 +22,10 @@ const (
 	sweepEvery = 100 * time.Millisecond
 	maxUnused  = 1000
 
+	// fleetLinger is how long the last channel of a connection stays without users, if the server has a large fleet.
+	// Otherwise each wait and each longer hold would cost it a handshake.
+	fleetLinger = 15 * time.Second
+
 	// After maxMisses messages in a row were missed, at most missesLast apart, their connection is
 	// replaced if nothing comes on it for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
 	// connection is made, and if that ended it there would never be one.
@@ -78,6 +82,18 @@ type channel struct {
 
 func (ch *channel) hasExpired(now clock.Instant) bool {
 	return ch.users == 0 && !ch.locating && now >= ch.unused.Add(linger)
+}
+
+// isLast reports whether the channel is the only one on its connection.
+func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 1 }
+
+// savesDial reports whether a channel without users stays, to keep its connection open for the next one.
+func (ch *channel) savesDial(now clock.Instant) bool {
+	if !ch.isLast() || now >= ch.unused.Add(fleetLinger) {
+		return false
+	}
+	link, ok := ch.conn.server.(wire.Link)
+	return ok && link.Fleet().IsLarge()
 }
 
 // New returns a Listener. It connects when a channel is first used.
@@ -223,7 +239,7 @@ func (l *Listener) sweep() {
 	}
 	unused := 0
 	for _, ch := range l.channels {
-		stays := ch.name == l.config.Passenger || l.config.KeepUnused
+		stays := ch.name == l.config.Passenger || l.config.KeepUnused || ch.savesDial(now)
 		if ch.hasExpired(now) {
 			unused++
 		}
@@ -239,7 +255,7 @@ func (l *Listener) sweep() {
 			c.send(change{ch.name, true})
 		}
 	}
-	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.conn != nil && ch.conn.channels == 1 && !l.config.KeepUnused {
+	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.isLast() && !l.config.KeepUnused && !ch.savesDial(now) {
 		l.unsubscribe(ch)
 	}
 	if l.sweeping = len(l.channels) > 0 && l.ctx.Err() == nil; l.sweeping {

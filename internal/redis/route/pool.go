@@ -40,6 +40,7 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	if raw == nil {
 		return wire.FailAll(len(cmds), &dialError{errNoPool})
 	}
+	sentAt := clock.Early()
 	replies := n.router.sendDetached(ctx, raw, cmds)
 	failed := false
 	for i, reply := range replies {
@@ -48,10 +49,13 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 		}
 		failed = failed || !gotReply(reply.Err) || RefusesConn(reply.Err)
 	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	if failed {
-		n.mu.Lock()
-		defer n.mu.Unlock()
 		p.repliedAt = 0
+	} else {
+		now := clock.Early()
+		n.pacer.noteReply(now.Sub(sentAt), now)
 	}
 	return replies
 }
@@ -87,10 +91,16 @@ func (p *pool) startTest(now clock.Instant) *task {
 
 // test returns nil if an idle connection replies. It may lead to a machine that has vanished.
 func (p *pool) test(ctx context.Context) error {
-	if raw, ok := p.node.server.Pool().(Pool); ok && !raw.HasIdle() {
+	if p.mayHaveToDial() {
 		return errNoPool
 	}
 	return ping(ctx, p)
+}
+
+// mayHaveToDial reports whether the pool is known to have no idle connection.
+func (p *pool) mayHaveToDial() bool {
+	raw, ok := p.node.server.Pool().(Pool)
+	return ok && !raw.HasIdle()
 }
 
 // guarded sends the commands that the Guard admits, through a Sender that uses the pool.
@@ -164,6 +174,9 @@ func (n *node) sendThroughWrapper(ctx context.Context, cmds []wire.Command) []wi
 	r := n.router
 	if r.adapter.Inner == wire.Cluster {
 		defer time.AfterFunc(stallTime, r.Reload).Stop()
+	}
+	if err := n.awaitPool(ctx); err != nil {
+		return wire.FailAll(len(cmds), refusal.Unsent(err))
 	}
 	replies := n.pool.guarded(ctx, r.wrapper, cmds)
 	if slices.ContainsFunc(replies, func(reply wire.Reply) bool { return !gotReply(reply.Err) || isDemoted(reply.Err) }) {

@@ -70,6 +70,10 @@ func (c *conn) noteResult(sentAt, now clock.Instant, err error) {
 		// lowers the estimate only as far as the command itself was fast.
 		n.roundTrip = max(silent, min(n.roundTrip, now.Sub(sentAt)))
 		c.since, c.deadline = now, time.Time{}
+		// On the other connections, large batches and WAIT are slow on an idle server too.
+		if c.slot == &n.locks || c.slot == &n.renewals {
+			n.pacer.noteReply(now.Sub(sentAt), now)
+		}
 		return
 	}
 	if c.users == 0 {
@@ -77,7 +81,7 @@ func (c *conn) noteResult(sentAt, now clock.Instant, err error) {
 	}
 	// Callers with deadlines this short would all fail until their waits add up to stallTime.
 	timedOut := errors.Is(err, context.DeadlineExceeded) && silent >= max(minSilence, 2*n.roundTrip)
-	if timedOut && silent < stallTime && c == c.slot.conn && !n.router.adapter.KeepsConns {
+	if timedOut && silent < stallTime && c == c.slot.conn && !n.router.adapter.KeepsConns && n.mayDial(wire.Optional, now) {
 		c.slot.outdate()
 	}
 }
@@ -139,7 +143,7 @@ func (c *conn) watch() {
 	case silent < stall:
 		c.watchAfter(stall - silent)
 	default:
-		due := clock.Early().Sub(c.probedAt) >= redialEvery
+		due := clock.Early().Sub(c.probedAt) >= redialEvery && n.mayDial(wire.Optional, clock.Now())
 		if due && c.slot.guarded && r.owner.Context.Err() == nil { // for inspection, a large batch looks like silence
 			c.probedAt = clock.Early()
 			r.owner.Group.Start(c.probe) // ends within the timeout of a dial

@@ -19,7 +19,7 @@ import (
 //   - another server, if the Cluster now has the key elsewhere;
 //   - the connection of renewals, if the server has refused the login or is full.
 //
-// The new connection is finished all the same.
+// The new connection is finished all the same. A command takes these ways too while its dial has to wait, see pace.go.
 
 const (
 	// stallTime is how long a reply or a connection may take before other ways are tried.
@@ -80,7 +80,9 @@ func (s *slot) take(ctx context.Context, lane wire.Lane, cmd wire.Command) (*con
 		n.key.Store(new(u.key))
 	}
 	if c := s.sibling(now); c != nil && c.isIdle() {
-		if !n.router.adapter.KeepsConns { // such a client may have few to spare, and would never get this one back
+		// A client that keeps its connections may have few to spare, and would never get this one back. And the holders of a
+		// large fleet may all renew for the first time at once.
+		if !n.router.adapter.KeepsConns && !n.Fleet().IsLarge() {
 			s.dialIfDue(ctx, now)
 		}
 		return c.use(now, u), nil
@@ -149,8 +151,10 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 		}
 		slow := s.dialing != nil && now.Sub(s.begunAt) >= stallTime
 		refused := s.failedAt != 0 && now.Sub(s.failedAt) < poolTrust
+		needsDial := failure == nil && s.dialing == nil
+		delayed := needsDial && s.conn == nil && !n.mayDial(s.priority(now), now)
 		var poolTest *task
-		if slow || refused {
+		if slow || refused || delayed {
 			c, err := s.standIn(now, lane, u)
 			if c != nil || err != nil {
 				s.dialIfDue(ctx, now)
@@ -164,7 +168,7 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 			}
 			return nil, failure
 		}
-		if failure == nil && s.dialing == nil {
+		if needsDial && !delayed {
 			s.dial(ctx, now)
 		} else if failure == nil {
 			s.dialIfDue(ctx, now)
@@ -174,6 +178,18 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 			return nil, failure
 		}
 	}
+}
+
+// priority returns that of a dial for a slot without a connection.
+func (s *slot) priority(now clock.Instant) wire.Priority {
+	if s.sibling(now) != nil {
+		return wire.Urgent
+	}
+	// The dial of a check will give this slot its connection.
+	if s == &s.node.locks && s.node.pacer.unansweredSince != 0 {
+		return wire.Optional
+	}
+	return wire.Needed
 }
 
 // endWait gives up what was begun after the end of the Locker, if nobody wants it any more.
@@ -240,8 +256,10 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 	return nil
 }
 
+// dialIfDue begins a dial that the caller can do without, because it has another connection or an earlier dial is in flight.
 func (s *slot) dialIfDue(caller context.Context, now clock.Instant) {
-	if s.dialedAt == 0 || now.Sub(s.dialedAt) >= redialEvery {
+	due := s.dialedAt == 0 || now.Sub(s.dialedAt) >= redialEvery
+	if due && s.node.mayDial(wire.Optional, now) {
 		s.dial(caller, now)
 	}
 }

@@ -14,6 +14,15 @@ type Link interface {
 	// Check has the Guard identify the server again, on a new connection if fresh is set. It returns the Guard's error.
 	Check(ctx context.Context, fresh bool) error
 
+	// MayDial reports whether it is this Locker's turn to open a connection. Check and WithNewConn do not ask.
+	MayDial(Priority) bool
+
+	// Fleet returns what SetFleet has said of this server, or else of another one of the same client.
+	Fleet() Fleet
+
+	// SetFleet says how many Lockers use the server, which decides how long dials wait.
+	SetFleet(Fleet)
+
 	// Reset makes the Link show each connection to the Guard before it is used again. Mostly it replaces them.
 	Reset()
 
@@ -38,6 +47,9 @@ type Guard interface {
 // ErrReplica says that a connection leads to a replica. A Link may send its commands all the same, because the
 // server's own refusal may name the primary.
 var ErrReplica = errors.New("the server is a replica, but locks need the primary; unless a failover is under way, check the client's address")
+
+// ErrStray refuses a connection to another primary than the one that the Locker stays with.
+var ErrStray = errors.New("the connection leads to a former primary, or two servers act as the primary; check where the client's address points")
 
 // Conn is a connection as a [Guard] sees it. Only errors that the server has replied to the command count as replies.
 type Conn interface {

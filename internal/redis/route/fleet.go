@@ -1,0 +1,159 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"math"
+	"math/rand/v2"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file applies the decisions of pace.go to the dials of a node.
+
+const (
+	// countEvery is how often a node without a Guard asks its server for the number of clients, while it is in use.
+	countEvery      = time.Minute
+	firstCountAfter = 10 * time.Second
+
+	// unguardedMaxGap is the [wire.Fleet.MaxGap] of such a node.
+	unguardedMaxGap = 2 * redialEvery
+)
+
+// SetFleet implements [wire.Link].
+func (n *node) SetFleet(f wire.Fleet) {
+	n.fleet.Store(&f)
+	n.router.latestFleet.Store(&f)
+}
+
+// Fleet implements [wire.Link].
+func (n *node) Fleet() wire.Fleet {
+	if f := n.fleet.Load(); f != nil {
+		return *f
+	}
+	// The members of a Cluster or Ring have about the same clients.
+	if f := n.router.latestFleet.Load(); f != nil {
+		return *f
+	}
+	return wire.Fleet{}
+}
+
+// MayDial implements [wire.Link].
+func (n *node) MayDial(priority wire.Priority) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.mayDial(priority, clock.Now())
+}
+
+// mayDial is MayDial for a caller that holds mu.
+func (n *node) mayDial(priority wire.Priority, now clock.Instant) bool {
+	return n.pacer.allows(n.Fleet(), priority, now)
+}
+
+// countDial calls dial, which opens a connection and sends the first commands on it, and tells the pacer how that has gone.
+func (n *node) countDial(ctx context.Context, dial func() error) error {
+	began, jitter := clock.Now(), 0.0
+	if !n.Fleet().IsSmall() {
+		jitter = rand.Float64() - 0.5
+	}
+	n.mu.Lock()
+	n.pacer.beginDial(began, jitter)
+	n.mu.Unlock()
+
+	err := dial()
+	result := dialUnanswered
+	switch {
+	case gotReply(err), errors.Is(err, wire.ErrReplica), errors.Is(err, wire.ErrStray):
+		result = dialAnswered
+	case ctx.Err() == nil && !refusal.IsTimeout(err) && clock.Now().Sub(began) < stallTime:
+		result = dialRefused
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.pacer.endDial(n.Fleet(), began, clock.Now(), result)
+	return err
+}
+
+// dialsHang reports whether the dials have got no reply for some time.
+func (n *node) dialsHang() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.pacer.unansweredFor(clock.Now()) >= stallTime
+}
+
+// awaitPool keeps the commands of a large fleet out of a Wrapper's pool, while that would dial and dials hang. The pool
+// retries a dial for long after its caller has given up. So we dial by ourselves, in turn, until the server replies.
+func (n *node) awaitPool(ctx context.Context) error {
+	for n.Fleet().IsLarge() && n.dialsHang() && n.pool.mayHaveToDial() {
+		if n.MayDial(wire.Needed) {
+			n.router.owner.Group.Start(n.pingOnNewConn) // ends within the timeout of a dial
+		}
+		if !bound.Sleep(ctx, stallTime) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (n *node) pingOnNewConn() {
+	ctx, cancel := n.router.backgroundContext(n.limits.DialTimeout)
+	defer cancel()
+	_ = n.WithNewConn(ctx, func(conn wire.Sender, _ bool) error { return ping(ctx, conn) }) // The pacer gets the result.
+}
+
+// awaitSubscriptionDial waits until a connection for subscriptions may be opened.
+func (n *node) awaitSubscriptionDial(ctx context.Context) error {
+	spread := n.Fleet().Spread
+	if spread > 0 && !bound.Sleep(ctx, rand.N(spread)) {
+		return ctx.Err()
+	}
+	for !n.beginSubscriptionDial() {
+		if !bound.Sleep(ctx, stallTime) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (n *node) beginSubscriptionDial() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	now := clock.Now()
+	allowed := n.pacer.allowsSubscription(n.Fleet(), now)
+	if allowed {
+		n.pacer.subscribedAt = now
+	}
+	return allowed
+}
+
+// countClientsIfDue estimates the fleet in the background, if the Owner asks for that; mu is held.
+func (n *node) countClientsIfDue(now clock.Instant) {
+	r, c := n.router, n.locks.conn
+	if !r.owner.CountsClients || c == nil || now < n.countAfter || r.owner.Context.Err() != nil {
+		return
+	}
+	// A Locker that is used only briefly need not ask.
+	if now.Sub(c.dialedAt) < firstCountAfter {
+		return
+	}
+	n.countAfter = now.Add(countEvery)
+	r.owner.Group.Start(func() { // ends within the timeout of a dial
+		ctx, cancel := context.WithTimeout(r.owner.Context, n.limits.DialTimeout)
+		defer cancel()
+		// This does not count as a use of the connection, which would then never be idle.
+		reply := c.raw.Send(ctx, wire.New("info"))
+		if size := wire.ParseClientCounts(reply.Text()).MaxFleet(); size > 0 {
+			n.SetFleet(wire.Fleet{Size: size, MaxGap: unguardedMaxGap})
+		}
+		// Each refusal would leave an entry in the server's ACL LOG.
+		if refusal.Has(reply.Err, "NOPERM") {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			n.countAfter = math.MaxInt64
+		}
+	})
+}
