@@ -1,0 +1,140 @@
+package fleet
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/holdfast-go/holdfast"
+)
+
+// tooMany is a fleet that cannot reach a new primary within the default grace period.
+const tooMany = 1200
+
+// each runs a test with each of some fleets.
+func each(t *testing.T, setups map[string]setup, test func(f *fleet)) {
+	for name, s := range setups {
+		t.Run(name, func(t *testing.T) { run(t, s, test) })
+	}
+}
+
+// isWithinCapacity reports whether the fleet must not suffer from an event.
+func (f *fleet) isWithinCapacity() bool { return f.pods <= capacity }
+
+// A stopped replica looks like a promoted one, so all pods search for a new primary.
+func TestReplicaStops(t *testing.T) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "too many": {pods: tooMany}}, func(f *fleet) {
+		old := f.hold("worker", 1)
+		time.Sleep(4 * sec)
+		f.primary.Load().SetReplicas(1)
+		recent := f.hold("job", 10)
+		failures := f.awaitCalm()
+		assert.Zero(f.t, countLost(old), "locks that the replica had")
+		assert.Zero(f.t, countLost(recent), "locks that it lacked")
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, failures)
+			assert.Zero(f.t, f.warnings.Load())
+		}
+	})
+}
+
+// The locks of the calls are held long enough for a subscription, and no replica has them.
+func TestReplicaStopsUnderHolders(t *testing.T) {
+	run(t, setup{pods: capacity, work: 3 * sec}, func(f *fleet) {
+		quiet := f.watch(12 * sec)
+		assert.Less(f.t, quiet.dialsPerPod, 1.5, "dials on a quiet day")
+		f.primary.Load().SetReplicas(1)
+		failures := f.awaitCalm()
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, failures)
+		}
+	})
+}
+
+func TestShortStall(t *testing.T) {
+	each(t, map[string]setup{
+		"plain":    {pods: capacity},
+		"young":    {pods: capacity, young: true},
+		"wrapped":  {pods: capacity, wrapped: true},
+		"majority": {pods: capacity, majority: true},
+	}, func(f *fleet) {
+		f.primary.Load().enqueue(2 * sec)
+		failures := f.awaitCalm()
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, failures)
+		}
+	})
+}
+
+// In a long stall all connections time out, so commands need new ones.
+func TestLongStall(t *testing.T) {
+	each(t, map[string]setup{
+		"plain":    {pods: tooMany},
+		"wrapped":  {pods: capacity, wrapped: true},
+		"majority": {pods: tooMany, majority: true},
+		"no grace": {pods: tooMany, options: []holdfast.Option{holdfast.WithGrace(0)}},
+	}, func(f *fleet) {
+		f.primary.Load().enqueue(12 * sec)
+		f.awaitCalm()
+	})
+}
+
+// failOver promotes a replica, to which the name of the primary leads after lag. It returns how many locks are lost that
+// the replica lacks. After a crash, the old primary's machine vanishes.
+func (f *fleet) failOver(lag time.Duration, crash bool) (lost int) {
+	old, successor := f.primary.Load(), newServer(f.t, f.network, "127.0.0.1:4")
+	successor.Succeed(old.Server)
+	successor.SetReplicas(1)
+	locks := f.hold("job", 10)
+	if crash {
+		old.vanished.Store(true)
+	} else {
+		old.SetReplicas(1)
+	}
+	time.AfterFunc(lag, func() { f.primary.Store(successor) })
+	return f.contest("job", locks, lag)
+}
+
+var failoverFleets = map[string]setup{
+	"plain":    {pods: capacity},
+	"neighbor": {pods: 20, neighbor: 1000},
+	"too many": {pods: tooMany},
+}
+
+func TestPlannedFailover(t *testing.T) {
+	each(t, failoverFleets, func(f *fleet) {
+		lost := f.failOver(3*sec, false)
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, lost)
+		}
+	})
+}
+
+func TestCrash(t *testing.T) {
+	each(t, failoverFleets, func(f *fleet) {
+		lost := f.failOver(8*sec, true)
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, lost)
+			assert.Zero(f.t, f.warnings.Load())
+		} else if lost > 0 {
+			assert.NotZero(f.t, f.warnings.Load(), "the advice to raise the grace period")
+		}
+	})
+}
+
+// The server returns without its data, so even old locks must be restored.
+func TestRestart(t *testing.T) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "too many": {pods: tooMany}}, func(f *fleet) {
+		const downtime = 2 * sec
+		locks, s := f.hold("job", 2), f.primary.Load()
+		time.Sleep(4 * sec)
+		s.Kill()
+		time.AfterFunc(downtime, s.Restart)
+		// A new process that is the first on an empty server is a known failure, so the rival comes a little later.
+		lost := f.contest("job", locks, downtime+sec)
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, lost)
+		}
+	})
+}

@@ -1,0 +1,262 @@
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/logging"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/redlock"
+)
+
+var (
+	podsFlag  = flag.Int("pods", 0, "the size of each fleet, in place of that which its test has chosen")
+	handshake = flag.Duration("handshake", 2*time.Millisecond, "how long a new connection blocks the server")
+	graceFlag = flag.Duration("grace", 0, "WithGrace of all Lockers on one Redis, in place of the default")
+	callEvery = flag.Duration("every", 4*time.Second, "how often each pod takes a lock")
+)
+
+const (
+	ms, sec = time.Millisecond, time.Second
+
+	// capacity is how many pods the manual promises to take through an event unharmed, with the default grace period.
+	capacity = 500
+
+	// deployTime is how long it takes to start all pods.
+	deployTime = 12 * sec
+)
+
+func TestMain(m *testing.M) {
+	logging.Disable()
+	leaktest.Main(m)
+}
+
+// setup describes a fleet.
+type setup struct {
+	pods     int
+	young    bool          // The event follows the deployment at once, and not after a quiet time.
+	wrapped  bool          // The client is a type of the user's.
+	majority bool          // The primary is one of three independent servers.
+	work     time.Duration // Each call holds its lock for this long.
+	neighbor int           // Another application opens this many short connections a second.
+	options  []holdfast.Option
+}
+
+// fleet is the pods of a service, each of which takes a lock of its own now and then.
+type fleet struct {
+	setup
+	t       *testing.T
+	network *faultproxy.Memory
+	primary atomic.Pointer[server] // The name of the primary leads here.
+	others  []*server              // These are the rest of a majority.
+	lockers []*holdfast.Locker     // There is one for each pod, and then those of rivals.
+	running sync.WaitGroup
+
+	dials, calls, failures, warnings atomic.Int64
+}
+
+// run starts a fleet on virtual time, and calls test when it is ready for an event.
+func run(t *testing.T, s setup, test func(f *fleet)) {
+	if testing.Short() {
+		t.Skip("a fleet takes seconds")
+	}
+	s.pods = cmp.Or(*podsFlag, s.pods)
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // The timers of connections end.
+		f := &fleet{setup: s, t: t, network: faultproxy.NewMemory()}
+		f.primary.Store(newServer(t, f.network, "127.0.0.1:1"))
+		if s.majority {
+			f.others = []*server{newServer(t, f.network, "127.0.0.1:2"), newServer(t, f.network, "127.0.0.1:3")}
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer f.close()
+		defer stop()
+		for i := range s.pods {
+			l := f.newLocker()
+			f.running.Go(func() { f.serve(ctx, l, i) })
+		}
+		f.running.Go(func() {
+			for bound.Sleep(ctx, sec) {
+				f.primary.Load().accepted.Add(int64(s.neighbor))
+			}
+		})
+		time.Sleep(deployTime)
+		if !s.young {
+			time.Sleep(14 * sec)
+		}
+		test(f)
+	})
+}
+
+func (f *fleet) close() {
+	for _, l := range f.lockers {
+		f.running.Go(func() { _ = l.Close() }) // Its server may be gone.
+	}
+	f.running.Wait()
+}
+
+// serve is the life of a pod.
+func (f *fleet) serve(ctx context.Context, l *holdfast.Locker, pod int) {
+	key := fmt.Sprint("order:", pod)
+	for pause := deployTime * time.Duration(pod) / time.Duration(f.pods); bound.Sleep(ctx, pause); {
+		began := time.Now()
+		err := l.Do(ctx, key, func(ctx context.Context) error {
+			bound.Sleep(ctx, f.work)
+			return nil
+		})
+		f.calls.Add(1)
+		if err != nil {
+			f.failures.Add(1)
+		}
+		pause = *callEvery - time.Since(began)%*callEvery
+	}
+}
+
+// wrapper is a client of the user's own type.
+type wrapper struct{ *redis.Client }
+
+func (f *fleet) newLocker() *holdfast.Locker {
+	client := f.newClient(func(ctx context.Context) (net.Conn, error) {
+		f.dials.Add(1)
+		return f.primary.Load().dial(ctx)
+	})
+	log := slog.New(slog.NewTextHandler(warningCounter{&f.warnings}, nil))
+	options := append([]holdfast.Option{holdfast.WithPrefix("lock:"), holdfast.WithWait(10 * sec), holdfast.WithLogger(log)}, f.options...)
+	if *graceFlag != 0 && !f.majority {
+		options = append(options, holdfast.WithGrace(*graceFlag))
+	}
+	var l *holdfast.Locker
+	var err error
+	switch {
+	case f.majority:
+		l, err = redlock.New([]redis.UniversalClient{client, f.newClient(f.others[0].dial), f.newClient(f.others[1].dial)}, options...)
+	case f.wrapped:
+		l, err = holdfast.New(wrapper{client}, options...)
+	default:
+		l, err = holdfast.New(client, options...)
+	}
+	require.NoError(f.t, err)
+	f.lockers = append(f.lockers, l)
+	return l
+}
+
+var nextPort atomic.Int32
+
+func (f *fleet) newClient(dial func(context.Context) (net.Conn, error)) *redis.Client {
+	// A majority refuses two clients with the same address.
+	addr := fmt.Sprint("127.0.0.1:", 1000+nextPort.Add(1)%1000)
+	return memredis.Client(f.t, f.network, addr, func(o *redis.Options) {
+		o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }
+	})
+}
+
+// warningCounter is a log that counts the advice to raise the grace period.
+type warningCounter struct{ n *atomic.Int64 }
+
+func (w warningCounter) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "raise WithGrace") {
+		w.n.Add(1)
+	}
+	return len(line), nil
+}
+
+// period is what has happened in some time.
+type period struct {
+	calls, failures int64
+	dialsPerPod     float64
+	queue           time.Duration // Nine of ten commands of another application have waited at most this long.
+}
+
+func (p period) isCalm() bool { return p.failures == 0 && p.calls > 0 && p.queue < 100*ms }
+
+func (f *fleet) watch(d time.Duration) period {
+	f.dials.Store(0)
+	f.calls.Store(0)
+	f.failures.Store(0)
+	var waits []time.Duration
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * ms) {
+		waits = append(waits, f.primary.Load().enqueue(commandCost))
+	}
+	slices.Sort(waits)
+	return period{f.calls.Load(), f.failures.Load(), float64(f.dials.Load()) / float64(f.pods), waits[len(waits)*9/10]}
+}
+
+// awaitCalm returns how many calls fail from now on, until the server is calm. The test fails if that takes over a minute.
+func (f *fleet) awaitCalm() (failures int64) {
+	const first, later = 15 * sec, 5 * sec
+	for step, end := first, first; end <= time.Minute; step, end = later, end+later {
+		p := f.watch(step)
+		f.t.Logf("%d pods, until %v: %.1f dials a pod, %d of %d calls fail, the server's queue is %v (p90)",
+			f.pods, end, p.dialsPerPod, p.failures, p.calls, p.queue.Round(ms))
+		failures += p.failures
+		if end > first && p.isCalm() {
+			return failures
+		}
+	}
+	f.t.Error("the server is not calm after a minute")
+	return failures
+}
+
+// hold makes every nth pod take a lock, and returns these locks.
+func (f *fleet) hold(name string, nth int) []*holdfast.Lock {
+	locks := make([]*holdfast.Lock, (f.pods+nth-1)/nth)
+	errs := make([]error, len(locks))
+	var wg sync.WaitGroup
+	for i := range locks {
+		wg.Go(func() { locks[i], errs[i] = f.lockers[i*nth].Acquire(f.t.Context(), fmt.Sprint(name, ":", i)) })
+	}
+	wg.Wait()
+	require.NoError(f.t, cmp.Or(errs...))
+	return locks
+}
+
+func countLost(locks []*holdfast.Lock) (lost int) {
+	for _, lock := range locks {
+		if lock.Err() != nil {
+			lost++
+		}
+	}
+	return lost
+}
+
+// contest lets a new process ask for the locks of hold after a time, and waits for a calm server. It returns how many
+// locks are lost. The test fails if one gets a second holder.
+func (f *fleet) contest(name string, locks []*holdfast.Lock, after time.Duration) (lost int) {
+	rival := f.newLocker()
+	var twoHolders atomic.Int64
+	var wg sync.WaitGroup
+	for i, lock := range locks {
+		wg.Go(func() {
+			time.Sleep(after + ms)
+			second, err := rival.Acquire(f.t.Context(), fmt.Sprint(name, ":", i), holdfast.WithWait(15*sec))
+			defer second.Release()
+			if err == nil && lock.Err() == nil {
+				twoHolders.Add(1)
+			}
+		})
+	}
+	f.awaitCalm()
+	wg.Wait()
+	lost = countLost(locks)
+	f.t.Logf("of %d locks, %d had two holders and %d were lost", len(locks), twoHolders.Load(), lost)
+	require.Zero(f.t, twoHolders.Load(), "locks with two holders")
+	return lost
+}
