@@ -60,8 +60,10 @@ func (s *etcdStore) Acquire(ctx context.Context, r holdfast.Request) (g holdfast
 
 func (x *attempt) acquire(ctx context.Context) (holdfast.Grant, error) {
 	c, known := x.leases.of(x.Lease)
-	if c.first != 0 && c.mostlyLeft() { // an Await has just seen it, and none ever gets before it
-		return x.granted(ctx, c.place, queue.Entry{Token: c.first})
+	// If an Await has just seen that the owner's key is the first, there is no need to ask: no key ever gets before it.
+	token := x.leases.takeTurn(x.Lease)
+	if token != 0 && c.mostlyLeft() {
+		return x.granted(ctx, c.place, queue.Entry{Token: token})
 	}
 	if err := x.acquiring.enter(ctx); err != nil {
 		return holdfast.Grant{}, err
@@ -171,7 +173,7 @@ func (x *attempt) granted(ctx context.Context, revision int64, e queue.Entry) (g
 		if !x.covers(c.lease) {
 			g.Left = max(1, c.until.Sub(clock.Now()))
 		}
-		c.place, c.first, c.seen = 0, 0, max(c.seen, revision)
+		c.place, c.seen = 0, max(c.seen, revision)
 	})
 	return g, nil
 }

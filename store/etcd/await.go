@@ -32,6 +32,7 @@ func (s *etcdStore) Await(ctx context.Context, r holdfast.Request) error {
 }
 
 func (x *attempt) await(ctx context.Context) error {
+	x.leases.takeTurn(x.Lease) // A turn that no attempt has used is out of date.
 	c, err := x.leaseFor(ctx, x.Request)
 	if err != nil {
 		return err

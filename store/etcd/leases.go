@@ -74,7 +74,7 @@ type ownerState struct {
 	lease
 	unanswered int           // commands that put its key with this lease, and whose answer has not come
 	place      int64         // the create revision of its key, if it waits in the queue
-	first      fencing.Token // its token, if it is exclusive and none is before it; else 0
+	first      fencing.Token // its token, if it is exclusive and an Await has just seen none before it; see takeTurn
 
 	alive clock.Instant // as until, whatever the term: it is worth to be remembered for so long
 
@@ -116,6 +116,13 @@ func (l *leases) change(owner holdfast.Lease, fn func(*ownerState)) {
 	if c := l.owners[ownerKeyOf(owner)]; c != nil {
 		fn(c)
 	}
+}
+
+// takeTurn returns the token with which the latest Await has found the owner first in the queue, or 0, and forgets it. Only the
+// call that directly follows may rely on it: by a later one the key may have been deleted, and somebody else may hold the lock.
+func (l *leases) takeTurn(owner holdfast.Lease) (token fencing.Token) {
+	l.change(owner, func(c *ownerState) { token, c.first = c.first, 0 })
+	return token
 }
 
 // raise notes until when the lease of an owner lives, unless it has another one by now.

@@ -1,0 +1,54 @@
+package etcd
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// A waiter's turn comes, but it does not get the lock. Then its key is deleted, and somebody else takes the lock.
+func TestTurnThatWasLost(t *testing.T) {
+	t.Parallel()
+	x := start(t, 1)
+	s, other := bareStore(t, x.client()), x.locker(x.client())
+	t.Cleanup(func() { s.Drain(time.Second) })
+	request := func(key string) holdfast.Request {
+		return holdfast.Request{Lease: holdfast.Lease{Key: key, Owner: "waiter/" + key, TTL: time.Hour}, Fencing: true}
+	}
+	loseTurn := func(t *testing.T, r holdfast.Request) {
+		require.NoError(t, other.Break(t.Context(), r.Key, r.Owner))
+		take(t, other, r.Key)
+	}
+	requireRefused := func(t *testing.T, r holdfast.Request) {
+		_, err := s.Acquire(t.Context(), r)
+		require.ErrorAs(t, err, new(*holdfast.HeldError))
+	}
+
+	t.Run("its attempt fails", func(t *testing.T) {
+		r := request("failed")
+		require.NoError(t, s.Await(t.Context(), r))
+		c, _ := s.leases.of(r.Lease)
+		s.leases.change(r.Lease, func(c *ownerState) { c.until = clock.Now().Add(r.TTL / 2) }) // as after a long wait
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err := s.Acquire(canceled, r)
+		require.Error(t, err)
+		loseTurn(t, r)
+		s.leases.raise(r.Lease, c.lease) // as by a renewal
+		requireRefused(t, r)
+	})
+	t.Run("it waits again without an attempt", func(t *testing.T) {
+		r := request("skipped")
+		require.NoError(t, s.Await(t.Context(), r))
+		loseTurn(t, r)
+		brief, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		require.Error(t, s.Await(brief, r))
+		requireRefused(t, r)
+	})
+}
