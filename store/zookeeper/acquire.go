@@ -26,7 +26,7 @@ func (s *zkStore) Acquire(ctx context.Context, r holdfast.Request) (g holdfast.G
 	if err != nil {
 		return g, err
 	}
-	at, err := p.standIfFree(c, r)
+	at, err := p.standIfFree(ctx, c, r)
 	if err != nil {
 		return g, err
 	}
@@ -79,7 +79,7 @@ func (s *zkStore) connected(ctx context.Context, ttl time.Duration) (*connection
 
 // standIfFree is stand for a caller that does not wait: without a node it gets one only when there is room.
 // The server may be behind the others, so it looks twice before it believes that there is none.
-func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error) {
+func (p *place) standIfFree(ctx context.Context, c *connection, r holdfast.Request) (position, error) {
 	var first bool
 	p.locked(func() { first = p.first })
 	if first && r.Exclusive() && p.node(c) != "" {
@@ -89,7 +89,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 		return position{}, err
 	}
 	if p.node(c) != "" {
-		return p.enqueue(c, queue.New(r))
+		return p.enqueue(ctx, c, queue.New(r))
 	}
 	tickets, free, err := p.admits(c, r)
 	if err == nil && !free {
@@ -100,7 +100,7 @@ func (p *place) standIfFree(c *connection, r holdfast.Request) (position, error)
 	if err != nil || !free {
 		return position{tickets: tickets}, err
 	}
-	return p.enqueue(c, queue.New(r))
+	return p.enqueue(ctx, c, queue.New(r))
 }
 
 // position is where an owner stands.
@@ -113,7 +113,7 @@ type position struct {
 }
 
 // enqueue joins the queue, and writes the grant of a reader or a place if that is due.
-func (p *place) enqueue(c *connection, e queue.Entry) (position, error) {
+func (p *place) enqueue(ctx context.Context, c *connection, e queue.Entry) (position, error) {
 	for at := (position{}); ; {
 		tickets, i, made, err := p.join(c, e)
 		if err != nil {
@@ -137,8 +137,11 @@ func (p *place) enqueue(c *connection, e queue.Entry) (position, error) {
 		case q[own].Granted:
 			at.holds = true
 		case own < q.Holders():
-			if err := c.apply(q.Grants()); err != nil {
+			if err := c.writeGrants(q, own, own < i); err != nil {
 				return at, err
+			}
+			if err := ctx.Err(); err != nil {
+				return at, uncertain(err) // The node stays until the owner is released.
 			}
 			continue
 		case q.WaitsForAny(own):

@@ -63,7 +63,7 @@ func (s *zkStore) await(ctx context.Context, r holdfast.Request) (<-chan struct{
 		if err != nil {
 			return nil, nil, err
 		}
-		at, err := p.enqueue(c, queue.NewWaiter(ctx, r))
+		at, err := p.enqueue(ctx, c, queue.NewWaiter(ctx, r))
 		if err != nil || at.holds {
 			return nil, nil, err
 		}

@@ -2,6 +2,7 @@ package zookeeper
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 
@@ -69,14 +70,37 @@ func (p *place) entries(c *connection, tickets []ticket, enough func(queue.Queue
 // hasWaiter reports whether q has all holders and the first waiter.
 func hasWaiter(q queue.Queue) bool { return q.Holders() < len(q) }
 
-// apply writes changes of package queue, all or none. It is no error if somebody else was faster.
-func (c *connection) apply(changes []queue.Entry) error {
+// writeGrants writes the grants that are due in q, among them that of the entry at own. someLeft says that nodes before that one
+// were listed, but gone when they were read.
+//
+// q is no snapshot: a writer may have held the lock between the reads of two nodes, and then the token of the readers before it
+// is too old. So readers get the token of the last one that has a grant. If nodes are missing, such a writer may have been
+// among them. It cannot have held the lock while that last reader is there, so the write depends on that.
+func (c *connection) writeGrants(q queue.Queue, own int, someLeft bool) error {
+	for i, e := range slices.Backward(q[:own]) {
+		switch {
+		case !e.Shared || !e.Granted:
+		case someLeft:
+			return c.apply(q[i:].Grants(), e.Name)
+		default:
+			return c.apply(q[i:].Grants())
+		}
+	}
+	return c.apply(q.Grants())
+}
+
+// apply writes changes of package queue, all or none. It writes none if somebody else was faster, or if a node in mustExist
+// has gone. Neither is an error.
+func (c *connection) apply(changes []queue.Entry, mustExist ...string) error {
 	ops := make([]any, len(changes))
 	for i, e := range changes {
 		ops[i] = &zk.SetDataRequest{Path: e.Name, Data: dataOf(e.Owner, e), Version: int32(e.Version)}
 		if e.Opaque {
 			ops[i] = &zk.DeleteRequest{Path: e.Name, Version: int32(e.Version)}
 		}
+	}
+	for _, path := range mustExist {
+		ops = append(ops, &zk.CheckVersionRequest{Path: path, Version: -1})
 	}
 	err := c.send(true, func(client *zk.Conn) error { _, err := client.Multi(ops...); return err })
 	if isConflict(err) {
