@@ -94,7 +94,8 @@ func (l *link) heartbeat(c *connection) {
 			return
 		}
 		_ = c.sendOrHangUp(func(client *zk.Conn) error {
-			_, _, err := client.Exists("/")
+			// From 3.8.4 and 3.9.2 on, asking for a node that exists needs the permission to read it.
+			_, _, err := client.Exists(anchor)
 			return err
 		})
 	}
