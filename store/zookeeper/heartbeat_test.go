@@ -95,3 +95,12 @@ func TestHeartbeatsNeedNoPermission(t *testing.T) {
 		require.GreaterOrEqual(t, c.link.aliveUntil.Sub(clock.Now()), c.link.maxTTL(idleTimeout))
 	})
 }
+
+func TestIdleConnectionDoesNotGrow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := idleFor(t, emptyServer{}, time.Hour)
+		c.link.mu.Lock()
+		defer c.link.mu.Unlock()
+		require.InDelta(t, heartbeats, len(c.touches), 1, "those of one timeout")
+	})
+}
