@@ -54,12 +54,13 @@ type etcdStore struct {
 	abandoned   abandonedLeases
 	acquiring   semaphore     // of Acquires
 	releasing   semaphore     // of Releases
-	revoking    semaphore     // of leases that are revoked
 	latency     atomic.Int64  // nanoseconds that answers take
 	inFlight    atomic.Int64  // requests that are waited for
 	resent      atomic.Int64  // tries of them beyond the first
 	watchStream atomic.Int64  // number of the stream that new watches use
 	term        atomic.Uint64 // the latest of raft that an answer has named; 0: none
+
+	revokingShort, revokingLong semaphore // of leases that are revoked, by their TTL
 
 	notes         noteLeases
 	startingWatch semaphore       // of holders that look for their key before they watch it
@@ -97,7 +98,8 @@ var (
 )
 
 func newStore(client *clientv3.Client) *etcdStore {
-	s := &etcdStore{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent), revoking: make(semaphore, maxRevoking)}
+	s := &etcdStore{client: client, log: slog.Default(), acquiring: make(semaphore, maxConcurrent), releasing: make(semaphore, maxConcurrent)}
+	s.revokingShort, s.revokingLong = make(semaphore, maxRevoking), make(semaphore, maxConcurrent)
 	s.base, s.cancel = context.WithCancel(client.Ctx())
 	s.open, s.beginDrain = context.WithCancel(s.base)
 	s.startingWatch = make(semaphore, maxConcurrent)
@@ -141,7 +143,7 @@ func (s *etcdStore) Drain(limit time.Duration) {
 	s.StopWatching()
 	s.renewers.end()
 	for _, x := range s.leases.drain(true) {
-		s.revoke(x.id)
+		s.revoke(x.id, x.secs)
 	}
 	s.group.Wait(limit - limit/4)
 	s.cancel()

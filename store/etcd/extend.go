@@ -33,7 +33,7 @@ var errMoved = errors.New("this attempt did not extend the lock, because a concu
 // renewed with the others, or it is revoked when the key has gone. So a command that runs late
 // neither shortens what the holder trusts in, nor brings back a key that was given up.
 func (s *etcdStore) replaceLease(ctx context.Context, l holdfast.Lease, x lease, condition clientv3.Cmp) error {
-	s.leases.add(l, x) // if it was forgotten
+	before, _ := s.leases.add(l, x) // if it was forgotten
 	s.leases.change(l, func(c *ownerState) {
 		if c.id != x.id {
 			c.others = append(slices.Clip(c.others), x.id)
@@ -76,7 +76,7 @@ func (s *etcdStore) replaceLease(ctx context.Context, l holdfast.Lease, x lease,
 		}
 	})
 	for _, id := range free {
-		s.revoke(id)
+		s.revoke(id, before.secs)
 	}
 	return err
 }

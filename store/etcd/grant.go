@@ -47,15 +47,21 @@ func (s *etcdStore) grant(ctx context.Context, secs int64) (lease, error) {
 // recycle keeps a lease without keys for later, or revokes it.
 func (s *etcdStore) recycle(x lease) {
 	if s.proxied.Load() || !s.leases.keep(x) {
-		s.revoke(x.id)
+		s.revoke(x.id, x.secs)
 	}
 }
 
 // revoke ends a lease in the background, and with it the key that may have it, or that a
 // command which was given up may yet put with it. If it fails the lease ends by itself.
-func (s *etcdStore) revoke(id clientv3.LeaseID) {
+// secs is its TTL, or 0 if that is not known.
+func (s *etcdStore) revoke(id clientv3.LeaseID, secs int64) {
 	if id == clientv3.NoLease {
 		return
+	}
+	// Short leases yield to the requests that somebody waits for. Long ones must keep up with the releases, or they pile up.
+	slots := s.revokingShort
+	if secs > maxSpareTTL {
+		slots = s.revokingLong
 	}
 	s.group.Start(func() { // ends with revokeLimit
 		base := s.base
@@ -64,10 +70,10 @@ func (s *etcdStore) revoke(id clientv3.LeaseID) {
 		}
 		ctx, cancel := context.WithTimeout(base, revokeLimit)
 		defer cancel()
-		if s.revoking.enter(ctx) != nil {
+		if slots.enter(ctx) != nil {
 			return
 		}
-		defer s.revoking.leave()
+		defer slots.leave()
 		_, _ = retry(ctx, s, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
 			return s.client.Revoke(ctx, id)
 		})
@@ -89,7 +95,7 @@ func (s *etcdStore) freeLeases(l holdfast.Lease, had, stays clientv3.LeaseID) {
 	slices.Sort(all)
 	for _, id := range slices.Compact(all) {
 		if id != stays && !(spare && id == c.id) {
-			s.revoke(id) // also so that no command which was given up puts the key again
+			s.revoke(id, c.secs) // also so that no command which was given up puts the key again
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (s *etcdStore) putNotes(ctx context.Context, notes []store.WaitNote, ttl ti
 		return err
 	})
 	if err != nil {
-		s.revoke(l.id)
+		s.revoke(l.id, l.secs)
 		return err
 	}
 	s.notes.set(notes, l.id)
@@ -80,7 +80,7 @@ func (s *etcdStore) putNotes(ctx context.Context, notes []store.WaitNote, ttl ti
 // ForgetWaits implements [store.WaitRecorder], in the background.
 func (s *etcdStore) ForgetWaits(_ context.Context, notes []store.WaitNote) error {
 	for _, id := range s.notes.take(notes) {
-		s.revoke(id)
+		s.revoke(id, 0)
 	}
 	s.group.Start(func() { s.reportBroken(notes) }) // ends with revokeLimit
 	return nil

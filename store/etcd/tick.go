@@ -39,11 +39,11 @@ func (s *etcdStore) RecordTick(ctx context.Context, key string, tick time.Time, 
 			return s.classify(err)
 		}
 		if resp.Succeeded || firstKey(resp, 0).GetLease() == int64(x.id) { // or an earlier try has done it
-			s.revoke(clientv3.LeaseID(old.GetLease()))
+			s.revoke(clientv3.LeaseID(old.GetLease()), x.secs)
 			return nil
 		}
 		if old = firstKey(resp, 0); !tickOf(old).Before(tick) {
-			s.revoke(x.id)
+			s.revoke(x.id, x.secs)
 			return nil
 		}
 	}
@@ -61,7 +61,7 @@ func (s *etcdStore) ForgetTick(ctx context.Context, key string, from time.Time) 
 			return s.classify(err)
 		}
 		if resp.Succeeded || firstKey(resp, 0) == nil { // or an earlier try has deleted it
-			s.revoke(clientv3.LeaseID(old.GetLease()))
+			s.revoke(clientv3.LeaseID(old.GetLease()), 0)
 			return nil
 		}
 		old = firstKey(resp, 0)
