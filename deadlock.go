@@ -113,7 +113,7 @@ func (a *acquisition) probeForDeadlock(held []*Lock, interrupt context.CancelCau
 	certain := len(heldForCertain(a.ctx, held))
 	for i, h := range held {
 		w.Held = append(w.Held, deadlock.Lock{
-			Key: h.key, Name: h.Key(), Owner: h.owner, Since: h.since, Context: h.ctx,
+			Key: h.key, Name: h.Key(), Owner: h.owner, Since: h.since, InEffect: h.inEffect,
 			Member: !h.kind().Exclusive(), Background: i >= certain,
 		})
 	}

@@ -127,9 +127,12 @@ func (w *Wait) aboutToTimeOut() bool { return w.End != 0 && clock.Now() >= w.giv
 type Lock struct {
 	Key, Name, Owner string // Key as on the server, Name as its holder calls it
 	Since            clock.Instant
-	Member           bool            // it is no exclusive lock
-	Background       bool            // see Record.Background
-	Context          context.Context // of a lock that is held
+	Member           bool // it is no exclusive lock
+	Background       bool // see Record.Background
+
+	// InEffect reports whether the flow still has a lock of Wait.Held. The lock's context does not tell that: Do keeps
+	// its lock until the function returns, also after a cancellation.
+	InEffect func() bool
 }
 
 // Prober looks, while a flow that holds locks waits for another one, whether its wait can
@@ -217,7 +220,7 @@ func (p *Prober) record(k Lock) Record {
 // that it has held.
 func (p *Prober) records(all bool) (records []Record) {
 	for _, k := range p.wait.Held {
-		if all || k.Context.Err() == nil {
+		if all || k.InEffect() {
 			records = append(records, p.record(k))
 		}
 	}

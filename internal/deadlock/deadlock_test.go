@@ -79,7 +79,7 @@ func TestNoFalseAlarm(t *testing.T) {
 			change()
 		}
 		// The flow that looks holds a key that no other can come after.
-		me := Lock{Key: keyName(0), Owner: "f/me", Context: t.Context()}
+		me := Lock{Key: keyName(0), Owner: "f/me", InEffect: stillHeld}
 		g.owners[keyName(0)] = "f/me"
 		p := &Prober{
 			wait: Wait{Lock: Lock{Key: keyName(1 + random.IntN(keys-1))}, Held: []Lock{me}},
@@ -137,3 +137,5 @@ func orderedFlows(g *model, random *rand.Rand, keys, flows int) func() {
 		}
 	}
 }
+
+func stillHeld() bool { return true }

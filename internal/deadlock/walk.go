@@ -61,7 +61,7 @@ type finding struct {
 func (p *Prober) walk(ctx context.Context, s scope) (*finding, error) {
 	own := make(map[string][]string) // this flow's owner values, by key
 	for _, k := range p.wait.Held {
-		if k.Context.Err() == nil && s.includes(k.Background) {
+		if k.InEffect() && s.includes(k.Background) {
 			own[k.Key] = append(own[k.Key], k.Owner)
 		}
 	}
