@@ -15,6 +15,8 @@ import (
 )
 
 var (
+	//go:embed lua/record.lua
+	recordLua string
 	//go:embed lua/begin.lua
 	beginLua string
 	//go:embed lua/end.lua
@@ -24,10 +26,10 @@ var (
 	//go:embed lua/resolve.lua
 	resolveLua string
 
-	beginScript   = clients.NewScript(beginLua)
-	endScript     = clients.NewScript(endLua)
-	abandonScript = clients.NewScript(abandonLua)
-	resolveScript = clients.NewScript(resolveLua)
+	beginScript   = clients.NewScript(recordLua + beginLua)
+	endScript     = clients.NewScript(recordLua + endLua)
+	abandonScript = clients.NewScript(recordLua + abandonLua)
+	resolveScript = clients.NewScript(recordLua + resolveLua)
 )
 
 const (
@@ -69,6 +71,9 @@ func WithKeep(d time.Duration) RedisOption {
 }
 
 // WithPrefix puts prefix before every id, to make its key. The default is "once:".
+//
+// Keep no other data under the prefix. Run and Resolve refuse a key that holds such data, but Forget deletes it. Run
+// and Resolve need the permission for EXISTS to recognize a hash as other data.
 func WithPrefix(prefix string) RedisOption {
 	prefix = strings.Clone(prefix)
 	return redisOption(func(s *RedisStore) error { s.prefix = prefix; return nil })

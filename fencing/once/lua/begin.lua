@@ -1,12 +1,11 @@
--- Claims an operation, or tells how it stands. KEYS[1] its record, a hash. ARGV[1] the run that claims.
+-- Claims an operation, or tells how it stands, after record.lua. KEYS[1] its record. ARGV[1] the run that claims.
 -- Returns {state, run, since, payload}: since is in s of the server's clock. The run is ARGV[1] if it has the claim,
 -- by this call or by an earlier copy of it; '' if it has given that back. A full server refuses a new claim with OOM.
-local r = redis.call('HMGET', KEYS[1], 'state', 'run', 'since', 'payload', 'gone')
-if r[1] then return {r[1], r[2], r[3], r[4]} end
+if state then return {state, run, since, payload} end
 local now = redis.call('TIME')[1]
-if r[5] == ARGV[1] then return {'running', '', now, ''} end
+if gone == ARGV[1] then return {'running', '', now, ''} end
 -- A full server refuses a write that needs memory only if it is the script's first, so this one precedes the DEL.
-local room = redis.pcall('HSET', KEYS[1], 'gone', r[5] or '')
+local room = redis.pcall('HSET', KEYS[1], 'gone', gone or '')
 if type(room) == 'table' then return room end
 redis.call('DEL', KEYS[1]) -- with the time that abandon.lua has given it
 redis.call('HSET', KEYS[1], 'state', 'running', 'run', ARGV[1], 'since', now, 'payload', '')

@@ -1,10 +1,9 @@
--- Puts a result in place of whatever is there but another result. KEYS[1] the record. ARGV[1] the result, ARGV[2] how
--- long it is kept, in ms, '0' for ever.
+-- Puts a result in place of any record but another result, after record.lua. KEYS[1] the record. ARGV[1] the result,
+-- ARGV[2] how long it is kept, in ms, '0' for ever.
 -- Returns 1, also if this result is there already; 0 if another one is.
-local r = redis.call('HMGET', KEYS[1], 'state', 'payload')
-if r[1] == 'done' then return r[2] == ARGV[1] and 1 or 0 end
+if state == 'done' then return payload == ARGV[1] and 1 or 0 end
 local now = redis.call('TIME')[1]
-if not r[1] then redis.call('DEL', KEYS[1]) end -- This removes the TTL of abandon.lua.
+if not state then redis.call('DEL', KEYS[1]) end -- This removes the TTL of abandon.lua.
 local record = {'state', 'done', 'run', '', 'since', now, 'payload', ARGV[1]}
 local stored = redis.pcall('HSET', KEYS[1], unpack(record))
 if type(stored) == 'table' then
