@@ -24,7 +24,31 @@ func StateOf(lock store.LockState) State {
 	for _, h := range lock.Holders {
 		state.Owners, state.Since, state.Limited = append(state.Owners, h.Owner), append(state.Since, h.Since), h.Limit > 0
 	}
+	if HasRoom(lock) {
+		return state.WithRoom()
+	}
 	return state
+}
+
+// WithRoom returns s with vacant places, which count as a holder that waits for nothing.
+func (s State) WithRoom() State {
+	s.Owners, s.Since = append(s.Owners, ""), append(s.Since, time.Time{})
+	return s
+}
+
+// HasRoom reports whether a limit has places for its first waiter, which is then only slow to take them, or dead.
+func HasRoom(lock store.LockState) bool {
+	if len(lock.Holders) == 0 {
+		return false
+	}
+	wanted := store.Kind{Limit: lock.Holders[0].Limit, Places: 1}
+	if len(lock.Waiters) > 0 {
+		wanted = lock.Waiters[0].Kind
+	}
+	for _, h := range lock.Holders {
+		wanted.Limit, wanted.Places = min(wanted.Limit, h.Limit), wanted.Places+h.Places
+	}
+	return wanted.Limit > 0 && wanted.Places <= wanted.Limit
 }
 
 // Edge says that the flow which holds one lock waits for another.

@@ -134,7 +134,7 @@ func (s State) ownersFor(waiter string, records []Record, named []string) (owner
 	owners = named
 	mayUseOtherNames := !identity.IsMarked(waiter)
 	if mayUseOtherNames && (len(named) == 0 || s.Limited) {
-		// Those with its name stay the first choice. An empty owner stands for vacant places, see stateWithRoom.
+		// Those with its name stay the first choice. An empty owner stands for vacant places, see [State.WithRoom].
 		owners = slices.DeleteFunc(slices.Concat(named, s.Owners), func(owner string) bool { return owner == "" })
 	}
 	// A holder that came after the wait began is another flow, such as that of a restarted process with the same name.

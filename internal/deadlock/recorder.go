@@ -52,34 +52,10 @@ func (s recorder) Look(ctx context.Context, key string, _ []string) (State, []Re
 		}
 	}
 	lock := store.LockState{Holders: holders}
-	if err == nil && hasRoom(lock) {
+	if err == nil && HasRoom(lock) {
 		lock, err = s.store.Contention(ctx, key) // its first waiter may need more
 	}
-	return stateWithRoom(lock), records, err
-}
-
-// hasRoom reports whether a limit has places for its first waiter, which is then only slow to take them, or dead.
-func hasRoom(lock store.LockState) bool {
-	if len(lock.Holders) == 0 {
-		return false
-	}
-	wanted := store.Kind{Limit: lock.Holders[0].Limit, Places: 1}
-	if len(lock.Waiters) > 0 {
-		wanted = lock.Waiters[0].Kind
-	}
-	for _, h := range lock.Holders {
-		wanted.Limit, wanted.Places = min(wanted.Limit, h.Limit), wanted.Places+h.Places
-	}
-	return wanted.Limit > 0 && wanted.Places <= wanted.Limit
-}
-
-// stateWithRoom is [StateOf], in which vacant places count as a holder that waits for nothing.
-func stateWithRoom(lock store.LockState) State {
-	state := StateOf(lock)
-	if hasRoom(lock) {
-		state.Owners, state.Since = append(state.Owners, ""), append(state.Since, time.Time{})
-	}
-	return state
+	return StateOf(lock), records, err
 }
 
 func (s recorder) Queued(ctx context.Context, r Record) (bool, error) {
@@ -97,7 +73,7 @@ func (s recorder) Deadlocks(ctx context.Context, prefix string) ([][]Edge, error
 	}
 	return Cycles(ctx, s, keys, prefix, func(key string) (State, error) {
 		lock, err := s.store.Contention(ctx, key)
-		return stateWithRoom(lock), err
+		return StateOf(lock), err
 	})
 }
 

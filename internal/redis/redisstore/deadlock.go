@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -96,7 +98,63 @@ func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.St
 	if identity.IsGroup(value) && len(waiting) > 0 {
 		state, err = s.membersAmong(ctx, key, waiting)
 	}
+	if err != nil || !state.Limited || !containsAll(waiting, state.Owners) {
+		return state, records, err
+	}
+	// All holders wait, so only a vacant place can end a wait for this lock.
+	room, err := s.hasRoom(ctx, key)
+	if room {
+		state = state.WithRoom()
+	}
 	return state, records, err
+}
+
+func containsAll(all, some []string) bool {
+	all = slices.Sorted(slices.Values(all))
+	return !slices.ContainsFunc(some, func(s string) bool {
+		_, found := slices.BinarySearch(all, s)
+		return !found
+	})
+}
+
+// hasRoom reports whether a limit may have places for its first waiter. Only the next call to enter hands those out, and
+// drops the holders and waiters that have expired. Unlike Inspect, hasRoom costs the same however long the queue is.
+func (s *Store) hasRoom(ctx context.Context, key string) (bool, error) {
+	c, _ := s.companions(key)
+	replies := s.reading.SendAll(ctx, []wire.Command{
+		wire.New("zrange", c.Named("holders"), 0, 0, "withscores"),
+		wire.New("hget", c.Named("places"), ""),
+		wire.New("zrange", c.Queue, 0, 0, "withscores"),
+		readTime(key),
+	})
+	if err := wire.FirstError(replies); err != nil {
+		return false, s.grade(err)
+	}
+	endsFirst, summary, head, now := replies[0].Scored(), replies[1].Text(), replies[2].Scored(), time.UnixMicro(replies[3].Int())
+	if len(endsFirst) > 0 && int64(endsFirst[0].Score) <= now.UnixMilli() {
+		return true, nil
+	}
+	if len(head) == 0 { // Nobody knows how many places a waiter that polls needs.
+		return false, nil
+	}
+	entry := s.fromPrimary(ctx, wire.New("hget", c.Waiters, head[0].Member))
+	if entry.Err != nil {
+		return false, s.grade(entry.Err)
+	}
+	// If the first waiter has expired, the next one is assumed to need a single place.
+	waiters := liveWaiters(head, map[string]string{head[0].Member: entry.Text()}, now)
+	return deadlock.HasRoom(store.LockState{Holders: takenPlaces(summary), Waiters: waiters}), nil
+}
+
+// takenPlaces reads the state of a group, see group.lua. All holders with the same limit count as one.
+func takenPlaces(summary string) (holders []store.Holder) {
+	for field := range strings.FieldsSeq(summary) {
+		var h store.Holder
+		if _, err := fmt.Sscanf(field, "%d:%d", &h.Limit, &h.Places); err == nil {
+			holders = append(holders, h)
+		}
+	}
+	return holders
 }
 
 // membersAmong returns those of owners that are holders in the group of key, and at least one other holder if there is any.
