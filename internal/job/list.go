@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/glob"
 	"github.com/holdfast-go/holdfast/internal/identity"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
 
@@ -136,7 +137,9 @@ func (r Records) jobInfo(ctx context.Context, key string) (info Info, recorded b
 	}
 	if supports[store.LeaderReader](r.Store) {
 		holder, err := r.Locker.Leader(ctx, key)
-		if err != nil && !errors.Is(err, store.ErrNotHeld) {
+		// A job that locks only its ticks may have the name of the user's data, which has no holder.
+		isData := refusal.Has(err, "WRONGTYPE")
+		if err != nil && !errors.Is(err, store.ErrNotHeld) && !isData {
 			return Info{}, false, err
 		}
 		info.Holder = holder.Holder
