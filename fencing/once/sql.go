@@ -258,7 +258,7 @@ const purgeBatch = 500
 // how many. After that their ids run again, so age must be longer than any repetition can
 // take to come. What is in progress or unknown stays. It reads the whole table, unless you make
 // an index on since, but locks only the rows that it deletes, 500 in a transaction. Its errors are
-// the driver's, wrapped; n then counts what was deleted before.
+// the driver's, wrapped; n then counts what was deleted before. On MySQL and MariaDB it needs autocommit.
 func (s *SQLStore) Purge(ctx context.Context, age time.Duration) (n int64, err error) {
 	if age < 0 {
 		return 0, fmt.Errorf("once: purge: age %v: must not be below 0", age)

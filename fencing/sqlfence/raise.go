@@ -47,7 +47,7 @@ func (f *Fence) Enter(ctx context.Context, db *sql.DB, resource string, token fe
 
 // Marks returns the marks as a store for [fencing.Gate] and others, which share them with Raise
 // and Enter. It is safe for concurrent use, also by several processes, and is no longer of
-// use when db is closed. Its errors are those of Enter.
+// use when db is closed. Its errors are those of Enter. On MySQL and MariaDB, its Load needs autocommit.
 func (f *Fence) Marks(db *sql.DB) fencing.Marks { return marks{f, db} }
 
 type marks struct {
