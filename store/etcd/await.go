@@ -32,7 +32,8 @@ func (s *etcdStore) Await(ctx context.Context, r holdfast.Request) error {
 }
 
 func (x *attempt) await(ctx context.Context) error {
-	x.leases.takeTurn(x.Lease) // A turn that no attempt has used is out of date.
+	// The owner waits again, so a turn or a grant that it has not used is out of date.
+	x.leases.change(x.Lease, func(c *ownerState) { c.first, c.holds = 0, 0 })
 	c, err := x.leaseFor(ctx, x.Request)
 	if err != nil {
 		return err

@@ -117,6 +117,9 @@ func (s *etcdStore) findSome(ctx context.Context, leases []holdfast.Lease, kvs [
 func (x *renewal) result(ctx context.Context, l holdfast.Lease, i int) error {
 	kv := x.kvs[i]
 	c, _ := x.leases.of(l)
+	if c.cameBack(kv) {
+		kv = nil
+	}
 	if kv == nil && x.answers[c.id].ttl > 0 { // The lease lives, so somebody has deleted the key.
 		x.reportBreak(ctx, l)
 	}

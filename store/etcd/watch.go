@@ -87,14 +87,15 @@ func (b backend) AwaitChange(ctx context.Context, l holdfast.Lease) error {
 	if err != nil {
 		return b.classify(err)
 	}
-	if firstKey(resp, 0) != nil {
+	c, _ := b.leases.of(l)
+	if kv := firstKey(resp, 0); kv != nil && !c.cameBack(kv) {
 		b.keepStreamOpen(own)
 		deletedAt := b.awaitEvent(ctx, ofHolders, own, clientv3.WithRev(resp.Header.Revision+1), clientv3.WithFilterPut())
 		if deletedAt == 0 {
 			return errWatchEnded
 		}
 	}
-	c, _ := b.leases.of(l)
+	c, _ = b.leases.of(l)
 	if clock.Now() < c.until {
 		return &holdfast.LostError{Key: l.Key, Reason: holdfast.LostBroken}
 	}
