@@ -29,7 +29,7 @@ func (s emptyServer) DialContext(context.Context, string, string) (net.Conn, err
 
 func (s emptyServer) serve(conn net.Conn) {
 	const exists, noNode, noAuth, statSize = 3, -101, -102, 68
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	if readFrame(conn) == nil {
 		return
 	}
