@@ -107,7 +107,9 @@ func (i *invocation) parse(args []string) error {
 		case i.command == nil && (arg == "--version" || arg == "-version"):
 			i.command = commandOf("version")
 			return nil
-		case len(arg) > 1 && arg[0] == '-':
+		case i.namesHost(args, afterDashes, flags):
+			return i.refuseHost(dashes >= 0)
+		case isFlag(arg):
 			var err error
 			previous, args, err = i.parseFlag(flags, args)
 			if err != nil {
@@ -139,10 +141,18 @@ func (i *invocation) parse(args []string) error {
 	return i.check(dashes >= 0)
 }
 
+// isFlag reports whether arg has the form of a flag.
+func isFlag(arg string) bool { return len(arg) > 1 && arg[0] == '-' }
+
+// cutFlag splits a flag, which has one dash or two, into its name and the value that is attached with "=".
+func cutFlag(arg string) (name, value string, attached bool) {
+	return strings.Cut(strings.TrimPrefix(arg[1:], "-"), "=")
+}
+
 // parseFlag sets the flag that args begins with, and returns the remaining arguments. It returns the flag too,
 // unless its value was attached with "=".
 func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []string, error) {
-	name, value, attached := strings.Cut(strings.TrimPrefix(args[0][1:], "-"), "=")
+	name, value, attached := cutFlag(args[0])
 	f, rest := findFlag(flags, name), args[1:]
 	switch {
 	case name == "h" || name == "help":

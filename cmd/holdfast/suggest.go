@@ -83,3 +83,50 @@ func checkPasted(arg string, accepted []flagSpec) error {
 	}
 	return nil
 }
+
+// namesHost reports whether args begins with "-h HOST", as redis-cli takes it. The help would exit with 0, which a script
+// takes for a success. The word after -h is no host if the call needs it as its command or operand, as in "run -h job".
+func (i *invocation) namesHost(args, afterDashes []string, accepted []flagSpec) bool {
+	if strings.HasPrefix(args[0], "-h=") {
+		return true
+	}
+	if args[0] != "-h" || len(args) == 1 || isFlag(args[1]) {
+		return false
+	}
+	word := args[1]
+	if i.command == nil {
+		return commandOf(word) == nil
+	}
+	if isPattern := strings.Contains(word, "*"); isPattern || i.command.local {
+		return false
+	}
+	otherOperands := len(i.operands) + countOperands(args[2:], accepted)
+	if !i.command.runs {
+		otherOperands += len(afterDashes)
+	}
+	return otherOperands >= i.command.minOperands
+}
+
+// countOperands counts the arguments that are neither flags nor values of accepted flags.
+func countOperands(args []string, accepted []flagSpec) (count int) {
+	for n := 0; n < len(args); n++ {
+		if !isFlag(args[n]) {
+			count++
+			continue
+		}
+		name, _, attached := cutFlag(args[n])
+		if f := findFlag(accepted, name); f != nil && f.value != "" && !attached {
+			n++
+		}
+	}
+	return count
+}
+
+// refuseHost returns the usage error for "-h HOST". Without "--", the flag may belong to the command that is to run.
+func (i *invocation) refuseHost(dashes bool) error {
+	const advice = "-h takes no value: to name the Redis server, write --url HOST:PORT"
+	if i.command != nil && i.command.runs && !dashes {
+		return usage(advice+"; %s takes KEY, then -- and the command with its flags", i.command.name)
+	}
+	return usage(advice)
+}

@@ -141,3 +141,28 @@ func TestPrefixOfAnEnvFileIsRefused(t *testing.T) {
 		expect(t, words("deadlocks --prefix lock:"), exitUnavailable)
 	}
 }
+
+// redis-cli takes its host after -h. The help would exit with 0, which a monitor takes for a success.
+func TestHostAfterHIsRefused(t *testing.T) {
+	withoutServer(t)
+	for _, line := range []string{
+		"jobs backup --max-age 26h -h redis1", "jobs --max-age 26h -h redis1", "jobs -h redis1 backup --max-age 26h",
+		"run job -h redis1 -- true", "run -h redis1 job -- true", "run -h redis1 --wait 5s job -- true", "run a b -h redis1 -- true",
+		"run -h redis1 -p 6379 job -- true", "lead -h redis1 --ttl=5s job -- true", "run -h redis1 --quiet job -- true",
+		"doctor -h redis1", "doctor -h=redis1", "doctor -h ", "-h redis1 doctor", "leader -h redis1 k", "inspect -h redis1 -- -k",
+		"doctor -h redis://:sesame@redis1",
+	} {
+		expect(t, words(line), exitUsage, "--url", "!sesame")
+	}
+	expect(t, words("run job pg_dump -h db1"), exitUsage, "then -- and the command")
+
+	for _, line := range []string{
+		"-h", "-h run", "-h run job", "run -h", "run -h job", "run -h job --wait 5s -- echo a", "run -h job --bogus", "run job -h",
+		"run job -h --wait 5s", "run job -h -- true", "run a b -h", "run --help a b", "inspect -h k", "ls -h order:*",
+		"help -h run", "completion -h bash", "version -h x",
+	} {
+		if code, got := call(t, words(line)...); code != exitOK || !strings.HasPrefix(got.stdout, "holdfast ") {
+			t.Errorf("%q: exit code %d: %s", line, code, got.stderr)
+		}
+	}
+}
