@@ -167,7 +167,7 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 	case attached:
 	case f.value == "":
 		value = "true"
-	case len(rest) == 0, strings.HasPrefix(rest[0], "--") && findFlag(flags, rest[0][2:]) != nil: // as after an unset variable
+	case len(rest) == 0 || isNextFlag(rest[0], f, flags):
 		return nil, nil, usage("--%s needs a value: --%[1]s %s", f.name, f.value)
 	default:
 		value, rest = rest[0], rest[1:]
@@ -180,6 +180,16 @@ func (i *invocation) parseFlag(flags []flagSpec, args []string) (*flagSpec, []st
 		return nil, rest, nil
 	}
 	return f, rest, nil
+}
+
+// isNextFlag reports whether the argument after f is another flag and not its value, as after an unset variable.
+// A wrong prefix names another lock, so --prefix refuses each spelling of a flag. Other flags refuse only "--NAME".
+func isNextFlag(arg string, f *flagSpec, flags []flagSpec) bool {
+	if !isFlag(arg) {
+		return false
+	}
+	name, _, _ := cutFlag(arg)
+	return findFlag(flags, name) != nil && (f.name == "prefix" || arg == "--"+name)
 }
 
 // strayValue returns an error if an operand looks like a part of the flag before it. Numbers never do:

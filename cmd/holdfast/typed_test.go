@@ -166,3 +166,18 @@ func TestHostAfterHIsRefused(t *testing.T) {
 		}
 	}
 }
+
+// After "--prefix $UNSET", the next flag must not become the prefix.
+func TestFlagIsNoPrefix(t *testing.T) {
+	withoutServer(t)
+	for flags, want := range map[string]int{
+		"--prefix --wait=5s": exitUsage, "--prefix -wait=5s": exitUsage, "--prefix -wait 5s": exitUsage, "--prefix -quiet": exitUsage,
+		"--prefix=--wait=5s": exitOK, "--prefix wait=5s": exitOK, "--prefix -app-": exitOK, "--prefix -": exitOK,
+		"--holder --wait=5s": exitOK, "--label --wait=5s": exitOK,
+	} {
+		err := newInvocation(nil, nil, io.Discard).parse(words("run k " + flags + " -- true"))
+		if exitCode(err) != want || (err != nil && !strings.Contains(err.Error(), "--prefix needs a value")) {
+			t.Errorf("%q: %v; want exit code %d", flags, err, want)
+		}
+	}
+}
