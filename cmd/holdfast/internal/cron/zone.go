@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"strings"
 	"time"
 	_ "time/tzdata" // containers often have none
@@ -46,14 +47,51 @@ func ParseZone(typed string) (*time.Location, error) {
 	return nil, fmt.Errorf("unknown time zone %q: write it as in the IANA database, such as America/Port-au-Prince", name)
 }
 
-// localZone is [time.Local], except that it reads $TZ with the quotes or the CR of an env file. Package time would use UTC.
+// localZone is [time.Local], except that it reads $TZ with the quotes or the CR of an env file, and with a rule such as
+// JST-9. Package time would use UTC.
 func localZone() (*time.Location, error) {
 	env := os.Getenv("TZ")
 	name, err := input.Unquote(env)
+	if rule := strings.TrimPrefix(name, ":"); err == nil && isRule(rule) {
+		return zoneOfRule(rule)
+	}
 	if err == nil && (name == env || name == "") {
 		return time.Local, nil
 	}
 	return ParseZone(env)
+}
+
+// ruleStart matches the start of a POSIX rule: an abbreviation and its offset.
+var ruleStart = regexp.MustCompile(`^([A-Za-z]{3,}|<[^>]+>)[+-]?[0-9]`)
+
+// isRule reports whether the system's clock reads a value of $TZ as a POSIX rule. A zone of that name, such as EST5EDT,
+// takes precedence. Windows ignores $TZ.
+func isRule(value string) bool {
+	if runtime.GOOS == "windows" || !ruleStart.MatchString(value) {
+		return false
+	}
+	_, err := time.LoadLocation(value)
+	return err != nil
+}
+
+// zoneOfRule returns the zone of a POSIX rule. Package time reads rules only in the footer of a zone file (RFC 8536), so
+// this builds a file without transitions. Its only type of time has no name, and applies only if the rule is malformed.
+func zoneOfRule(rule string) (*time.Location, error) {
+	const (
+		one         = "\x00\x00\x00\x01"
+		unnamedType = "\x00\x00\x00\x00\x00\x00" + "\x00" // the offset and the flags, and an empty name
+	)
+	// The header ends with the number of types, and the length of their names. Its other counts are zero.
+	header := "TZif2" + strings.Repeat("\x00", 31) + one + one
+	block := header + unnamedType // A file has it twice, for 32-bit and for 64-bit times.
+	zone, err := time.LoadLocationFromTZData(rule, []byte(block+block+"\n"+rule+"\n"))
+	if err != nil {
+		return nil, err
+	}
+	if abbreviation, _ := time.Now().In(zone).Zone(); abbreviation == "" {
+		return nil, fmt.Errorf("%q is not a valid POSIX rule: correct it, or pass a name such as Europe/Berlin to --tz", rule)
+	}
+	return zone, nil
 }
 
 // wallClockSchedule plans times of day as cron starts them when the clocks change: a time that is skipped at the
