@@ -167,7 +167,8 @@ leader's term, a number that grows with each election.
 `
 
 const helpLeader = `Shows the leader, its term, and what it has announced. The exit code is 1 if nobody leads. It needs
-only the ACL permissions that a service has, not those of an operator.
+only the ACL permissions that a service has, not those of an operator. For a majority it shows each
+server's view, and somebody leads if most of the servers name the same leader.
 `
 
 const helpCompletion = `Prints a script that completes commands and flags. Add one line to your shell's startup file:

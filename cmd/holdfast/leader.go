@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"strconv"
+	"sync"
 
 	"github.com/redis/go-redis/v9"
 
@@ -21,9 +22,11 @@ type leaderJSON struct {
 	Announcement string `json:"announcement,omitempty"`
 }
 
-// leader is the command of that name.
+// leader is the command of that name. It shows the view of each server. A server that lacks the leader's key, as after a
+// restart, is no error if the majority has a leader.
 func leader(ctx context.Context, i *invocation) error {
 	key := i.operands[0]
+	majorityHasLeader := sync.OnceValue(func() bool { return i.majorityHasLeader(ctx, key) })
 	return i.eachServer(ctx, func(ctx context.Context, s *server) error {
 		limited, cancel := context.WithTimeout(ctx, i.timeout)
 		defer cancel()
@@ -31,14 +34,18 @@ func leader(ctx context.Context, i *invocation) error {
 		if err == nil && l.Announcement == "" && len(i.targets) > 1 {
 			l.Announcement = s.announcementOnMajority(limited, i.prefix+key, l.Owner)
 		}
-		if errors.Is(err, holdfast.ErrNotHeld) {
+		vacant := errors.Is(err, holdfast.ErrNotHeld)
+		if vacant && majorityHasLeader() {
+			i.warnf("%s does not have the leader's key, perhaps because it has restarted. Only the majority's answer counts", s.Name)
+			err = nil
+		} else if vacant {
 			i.warnAll(i.searchLock(ctx, s, key).notes())
 		}
-		if i.json && (err == nil || errors.Is(err, holdfast.ErrNotHeld)) {
+		if i.json && (err == nil || vacant) {
 			lock := newLockJSON(s.Name, holdfast.LockInfo{Key: key, Holder: l.Holder, Owner: l.Owner, TTL: -1})
 			return errors.Join(err, i.printJSON(leaderJSON{lock, int64(l.Term), l.Announcement}))
 		}
-		if err != nil {
+		if err != nil || vacant {
 			return err
 		}
 		rows := [][]string{{"KEY", display.QuoteCell(key)}, {"HOLDER", display.QuoteCell(l.Holder)}, {"OWNER", display.QuoteCell(l.Owner)}}
@@ -50,6 +57,17 @@ func leader(ctx context.Context, i *invocation) error {
 		}
 		return terminal.Table(i.stdout, rows)
 	})
+}
+
+// majorityHasLeader reports whether there are several servers, and most of them name the same leader.
+func (i *invocation) majorityHasLeader(ctx context.Context, key string) bool {
+	ctx, cancel := context.WithTimeout(ctx, i.timeout)
+	defer cancel()
+	err := i.asMajority(func(all *server) error {
+		_, err := all.locker.Leader(ctx, key)
+		return err
+	})
+	return err == nil
 }
 
 // announcementOnMajority returns what owner has announced if the server is one of a majority, and else "".
