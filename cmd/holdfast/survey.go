@@ -87,6 +87,8 @@ type poller struct {
 	readDue time.Time
 	scanDue time.Time // for the next step of the survey's scan
 
+	previousScan time.Duration // how long the latest read by scan took; 0: there was none
+
 	scanErr, readErr error // of the survey
 }
 
@@ -121,9 +123,13 @@ func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cos
 	if err != nil {
 		return nil, 0, err
 	}
-	cost = time.Since(started)
+	took, previous := time.Since(started), p.previousScan
+	p.previousScan = took
+
+	// A read that was slower than the previous one may have waited for a stall, which is not its cost.
+	cost = min(took, previous)
 	if keys := p.server.keyCount(ctx); keys > 0 {
-		cost = min(cost, time.Duration(keys)*costPerKey)
+		cost = min(cmp.Or(cost, took), time.Duration(keys)*costPerKey) // The number of keys can bound the first read too.
 	}
 	return locks, cost, nil
 }

@@ -130,6 +130,32 @@ func TestWatchRestsAfterAScan(t *testing.T) {
 	}
 }
 
+// A slow read that follows a quick one has waited for a stall. Only slow reads in a row show that reading is expensive.
+func TestWatchDoesNotRestAfterAStall(t *testing.T) {
+	t.Parallel()
+	const stall = 300 * time.Millisecond
+	for _, keys := range []int{0, 30_000} {
+		server := redistest.Start(t)
+		client := server.Client(func(o *redis.Options) { o.ReadTimeout = patience })
+		must(t, client.Eval(t.Context(), `for i = 1, tonumber(ARGV[1]) do redis.call('SET', i, 'x') end return 1`, nil, keys).Err())
+		p := newPoller(t.Context(), openTestServer(t, server, ""), "order:*")
+		read := func(pause time.Duration) (cost, took time.Duration) {
+			started := time.Now()
+			must(t, client.Do(t.Context(), "client", "pause", pause.Milliseconds()).Err())
+			_, cost, err := p.readByScan(t.Context())
+			must(t, err)
+			return cost, time.Since(started)
+		}
+		_, usual := read(0)
+		if cost, _ := read(stall); cost > usual {
+			t.Errorf("%d keys: a read in a stall costs %v, and the one before it took %v", keys, cost, usual)
+		}
+		if cost, _ := read(stall); cost == 0 {
+			t.Errorf("%d keys: the second slow read costs nothing", keys)
+		}
+	}
+}
+
 // cancelingWriter cancels a context with its first write.
 type cancelingWriter struct {
 	bytes.Buffer
