@@ -112,6 +112,9 @@ func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string,
 			err := gate.Do(&i.ctx, name, claim.Token, func(ctx context.Context) error {
 				r := r.WithContext(fencing.WithClaim(ctx, claim))
 				r.Body = body
+				if r.MultipartForm == nil { // A form that was parsed earlier belongs to whoever parsed it.
+					defer removeUploads(r)
+				}
 				i.serve(next, r)
 				return nil
 			}, all...)
@@ -119,6 +122,14 @@ func Middleware(gate *fencing.Gate, resource func(r *http.Request) (name string,
 				refusalOf(name, err).write(w)
 			}
 		})
+	}
+}
+
+// removeUploads deletes the temporary files of a multipart form. net/http does that only for the request that it has
+// created, and the handler gets a copy.
+func removeUploads(r *http.Request) {
+	if r.MultipartForm != nil {
+		_ = r.MultipartForm.RemoveAll() // net/http ignores this error too.
 	}
 }
 
