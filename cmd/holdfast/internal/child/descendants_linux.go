@@ -33,7 +33,11 @@ func readProcStat(pid int) (r procStat, ok bool) {
 	}
 	number := func(n int) int { v, _ := strconv.Atoi(string(fields[n])); return v }
 	state := fields[0][0]
-	return procStat{pid, number(1), number(2), number(3), state == 'Z' || state == 'X', state == 'R', uint64(number(19))}, true
+
+	// The state is that of the first thread, which the other threads may outlive.
+	threads := number(17)
+	ended := (state == 'Z' || state == 'X') && threads <= 1
+	return procStat{pid, number(1), number(2), number(3), ended, state == 'R', uint64(number(19))}, true
 }
 
 // isRunning reports whether a process is on a processor, or waits for one.

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// threadEndsVariable makes this test program end its first thread and keep running, as pthread_exit does in the main
+// function of a C program.
+const threadEndsVariable = "HOLDFAST_TEST_THREAD_ENDS"
+
+// Only init is sure to run on the first thread.
+func init() {
+	if os.Getenv(threadEndsVariable) == "" {
+		return
+	}
+	runtime.LockOSThread()
+	go func() { // It ends the process, unless a signal has done so.
+		<-time.After(10 * time.Minute)
+		os.Exit(0)
+	}()
+	_, _, _ = syscall.Syscall(syscall.SYS_EXIT, 0, 0, 0)
+}
+
+// startUnder starts a subcommand with a script, which gets program as $0. If mount is not empty, holdfast runs in a
+// mount namespace of its own, after that shell command.
+func startUnder(t *testing.T, mount, subcommand, script, program string) *scriptRun {
+	r := &scriptRun{t: t, server: redistest.Start(t), dir: t.TempDir()}
+	log, err := os.Create(filepath.Join(r.dir, "log"))
+	must(t, err)
+	if mount != "" {
+		r.wrapper = []string{"unshare", "-rm", "sh", "-c", mount + ` && exec "$@"`, "sh"}
+		if out, err := exec.Command(r.wrapper[0], slices.Concat(r.wrapper[1:], []string{"true"})...).CombinedOutput(); err != nil {
+			t.Skipf("there are no mount namespaces: %v: %s", err, out)
+		}
+	}
+	r.start(log, subcommand, t.Name(), "--grace", "1h", "--", "sh", "-c", script, program)
+	return r
+}
+
+// breakLock takes the lock away from the script.
+func (r *scriptRun) breakLock() {
+	owner := r.server.Admin().Get(r.t.Context(), r.t.Name()).Val()
+	must(r.t, r.holdfast("break", r.t.Name(), "--owner", owner).Run())
+}
+
+func TestLossStopsACommandWhoseFirstThreadHasEnded(t *testing.T) {
+	t.Parallel()
+	self, err := os.Executable()
+	must(t, err)
+	r := startUnder(t, "", "run", `echo $$ >left; exec env `+threadEndsVariable+`=1 "$0"`, self)
+	pid := r.pid("left")
+	t.Cleanup(func() {
+		if t.Failed() { // Without its first thread, the process has no directory by which start could find it.
+			_ = syscall.Kill(pid, syscall.SIGKILL)
+		}
+	})
+	redistest.Eventually(t, patience, "the first thread ends", func() bool { return !lives(strconv.Itoa(pid)) })
+	r.breakLock()
+	if code := r.wait(); code != exitLost || syscall.Kill(pid, 0) == nil {
+		t.Errorf("exit code %d: %s", code, r.read("log"))
+	}
+}
