@@ -70,3 +70,43 @@ func TestLossStopsACommandWhoseFirstThreadHasEnded(t *testing.T) {
 		t.Errorf("exit code %d: %s", code, r.read("log"))
 	}
 }
+
+// gracefulServer finishes its work after SIGTERM, when the test lets it. A second SIGTERM aborts it.
+const gracefulServer = `
+	finish() {
+		trap - TERM; echo $$ >finishing
+		until test -e finish; do sleep 0.02; done
+		echo $$ >finished; exit
+	}
+	trap finish TERM; echo $$ >left; while :; do sleep 0.02; done`
+
+// The script calls its server without exec, and so ends before it.
+func TestStoppedScriptLetsItsServerFinish(t *testing.T) {
+	t.Parallel()
+	const await = `await() { until test -s $1; do sleep 0.02; done; }; echo $$ >script; `
+	const wrapper = await + `trap 'await finishing; exit 143' TERM; sh -c "$0" & wait`
+	for name, c := range map[string]struct{ mount, subcommand, script string }{
+		"lead":                   {"", "lead", wrapper},
+		"lead, in another group": {"", "lead", await + `setsid sh -c "$0" & wait`},
+		"lead, after the signal": {"", "lead", await + `trap 'rm left; sh -c "$0" & await left; exit 143' TERM; echo $$ >left; while :; do sleep 0.02; done`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startUnder(t, c.mount, c.subcommand, c.script, gracefulServer)
+			r.pid("left")
+			must(t, r.cmd.Process.Signal(syscall.SIGTERM))
+			server, script := strconv.Itoa(r.pid("finishing")), strconv.Itoa(r.pid("script"))
+			redistest.Eventually(t, patience, "the script ends", func() bool { return !lives(script) })
+
+			// A second signal, or a release, would come at once.
+			<-time.After(500 * time.Millisecond)
+			if !lives(server) || r.lockIsFree() {
+				t.Fatalf("the server cannot finish under the lock: %s", r.read("log"))
+			}
+			must(t, os.WriteFile(filepath.Join(r.dir, "finish"), nil, 0o600))
+			if code := r.wait(); code != 143 || r.read("finished") != server || !r.lockIsFree() {
+				t.Errorf("exit code %d: %s", code, r.read("log"))
+			}
+		})
+	}
+}

@@ -47,6 +47,8 @@ func (g *group) pass(os.Signal) {}
 
 func (g *group) terminate() { g.kill() }
 
+func (g *group) terminateRemaining() { g.kill() }
+
 func (g *group) kill() (refused []int) {
 	_ = g.cmd.Process.Kill() // it may have ended
 	return nil

@@ -269,6 +269,17 @@ func (g *group) inForeground() bool {
 // terminate asks all to end, also who is suspended.
 func (g *group) terminate() { send(g.halt(false), syscall.SIGTERM, syscall.SIGCONT) }
 
+// terminateRemaining is terminate for those that have not been sent SIGTERM yet.
+func (g *group) terminateRemaining() {
+	for _, pid := range g.halt(false) {
+		if g.terminated[pid] {
+			send([]int{pid}, syscall.SIGCONT)
+		} else {
+			g.deliver([]int{pid}, syscall.SIGTERM)
+		}
+	}
+}
+
 // kill ends all by force. It returns those that we may not end: they are of another user.
 func (g *group) kill() (refused []int) { return send(g.descendants(false), syscall.SIGKILL) }
 

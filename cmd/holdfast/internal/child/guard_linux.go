@@ -111,9 +111,9 @@ func RunGuard(stdin io.Reader, warnf func(format string, args ...any)) {
 	}
 	command, _ := os.FindProcess(w.PID) // never fails here
 	warnf("holdfast run was killed, so its lock will expire; sending SIGTERM to its command, SIGKILL after %v", w.Grace)
-	s := &Supervisor{Warnf: warnf, Grace: w.Grace, group: &group{cmd: &exec.Cmd{Process: command}, guarded: &w}}
-	s.terminate()
-	s.awaitDescendants()
+	g := &group{cmd: &exec.Cmd{Process: command}, guarded: &w, terminated: make(map[int]bool)}
+	s := &Supervisor{Warnf: warnf, Grace: w.Grace, group: g}
+	s.stopRemaining()
 }
 
 // isRoot reports whether a process belongs to the command, whatever its parent is by now.

@@ -93,8 +93,7 @@ func (s *Supervisor) Run(path string) (Status, error) {
 				return ended, nil
 			}
 			if s.Leads { // what it has left would work beside the next leader
-				s.terminate()
-				s.awaitDescendants()
+				s.stopRemaining()
 			}
 			return ended, nil
 		}
@@ -118,10 +117,12 @@ func (s *Supervisor) lose() {
 	s.group.terminate()
 }
 
-// terminate asks the command and all that it has started to end, and begins the grace.
-func (s *Supervisor) terminate() {
-	s.group.terminate()
+// stopRemaining asks the command and all that it has started to end, and kills them after the grace. It repeats no
+// SIGTERM that was forwarded.
+func (s *Supervisor) stopRemaining() {
+	s.group.terminateRemaining()
 	s.kill = time.After(s.Grace)
+	s.awaitDescendants()
 }
 
 // start starts the command.
