@@ -124,11 +124,11 @@ except for daemons. They get SIGTERM after --grace, but not after SIGHUP. Once h
 it waits for them, Ctrl-C sends that SIGTERM at once. If it was already sent, Ctrl-C kills those that
 holdfast has permission to kill, and releases the lock.
 
-On macOS and the BSDs, holdfast signals and waits for only the command's process group, and on a terminal
-only the command itself. On Windows it kills only the command, without a grace. Other programs of a
-script can then keep running after the lock is lost or released.
+On macOS, the BSDs and Linux without /proc, holdfast signals and waits for only the command's process
+group, and on a terminal only the command itself. On Windows it kills only the command, without a grace.
+Other programs of a script can then keep running after the lock is lost or released.
 
-On Linux a helper process, hold-guard, stops the command if holdfast itself is killed, for example by
+On Linux with /proc, a helper process, hold-guard, stops the command if holdfast itself is killed, as by
 the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or gosu, run
 holdfast as root: sudo holdfast run KEY -- sudo -u app job. Under systemd set KillMode=mixed, or the
 command gets each signal twice.

@@ -53,6 +53,8 @@ func (r *scriptRun) breakLock() {
 	must(r.t, r.holdfast("break", r.t.Name(), "--owner", owner).Run())
 }
 
+const emptyProc = "mount -t tmpfs none /proc"
+
 func TestLossStopsACommandWhoseFirstThreadHasEnded(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()
@@ -71,6 +73,24 @@ func TestLossStopsACommandWhoseFirstThreadHasEnded(t *testing.T) {
 	}
 }
 
+func TestLossStopsWhatProcDoesNotList(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ mount, first string }{
+		"it is empty":          {emptyProc, ""},
+		"it hides the command": {"true", "mount -t tmpfs none /proc/$$ || exit;"}, // as the option hidepid does
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startUnder(t, c.mount, "run", c.first+`sh -c "$0"; sleep 600`, leavesHelper)
+			left := strconv.Itoa(r.pid("left"))
+			r.breakLock()
+			if code := r.wait(); code != exitLost || lives(left) {
+				t.Errorf("exit code %d: %s", code, r.read("log"))
+			}
+		})
+	}
+}
+
 // gracefulServer finishes its work after SIGTERM, when the test lets it. A second SIGTERM aborts it.
 const gracefulServer = `
 	finish() {
@@ -86,9 +106,11 @@ func TestStoppedScriptLetsItsServerFinish(t *testing.T) {
 	const await = `await() { until test -s $1; do sleep 0.02; done; }; echo $$ >script; `
 	const wrapper = await + `trap 'await finishing; exit 143' TERM; sh -c "$0" & wait`
 	for name, c := range map[string]struct{ mount, subcommand, script string }{
-		"lead":                   {"", "lead", wrapper},
-		"lead, in another group": {"", "lead", await + `setsid sh -c "$0" & wait`},
-		"lead, after the signal": {"", "lead", await + `trap 'rm left; sh -c "$0" & await left; exit 143' TERM; echo $$ >left; while :; do sleep 0.02; done`},
+		"lead":                     {"", "lead", wrapper},
+		"lead, in another group":   {"", "lead", await + `setsid sh -c "$0" & wait`},
+		"lead, after the signal":   {"", "lead", await + `trap 'rm left; sh -c "$0" & await left; exit 143' TERM; echo $$ >left; while :; do sleep 0.02; done`},
+		"lead, with an empty proc": {emptyProc, "lead", wrapper},
+		"run, with an empty proc":  {emptyProc, "run", wrapper},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -40,6 +40,18 @@ func readProcStat(pid int) (r procStat, ok bool) {
 	return procStat{pid, number(1), number(2), number(3), ended, state == 'R', uint64(number(19))}, true
 }
 
+// procIsUsable reports whether /proc lists processes by the IDs that we know them by. In a chroot it is often empty,
+// and in a new PID namespace it may still be that of the outer one.
+func procIsUsable() bool {
+	self, err := os.Readlink("/proc/self")
+	return err == nil && self == strconv.Itoa(os.Getpid())
+}
+
+// isUnreaped reports whether a process is a child of ours whose exit status has not been collected.
+func isUnreaped(pid int) bool {
+	return unix.Waitid(unix.P_PID, pid, new(unix.Siginfo), unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) == nil
+}
+
 // isRunning reports whether a process is on a processor, or waits for one.
 func isRunning(pid int) bool {
 	r, _ := readProcStat(pid)
@@ -62,8 +74,8 @@ func (g *group) isChild(r procStat) bool {
 // ended, parents first. sameGroup: only the command and who is in the process group that it began in.
 func (g *group) descendants(sameGroup bool) (pids []int) {
 	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return []int{g.cmd.Process.Pid}
+	if err != nil || !procIsUsable() {
+		return g.unlistedDescendants()
 	}
 	isRoot := g.isChild
 	if g.guarded != nil {
@@ -80,6 +92,13 @@ func (g *group) descendants(sameGroup bool) (pids []int) {
 			}
 		}
 	}
+
+	// The mount option hidepid hides even a child of ours, if that has gained privileges.
+	command := g.cmd.Process.Pid
+	if _, listed := first[command]; !listed && isUnreaped(command) {
+		first[command] = procStat{pid: command}
+	}
+
 	var all []procStat
 	for _, r := range first {
 		if _, ok := first[r.parent]; !ok { // else it comes with its parent
@@ -110,6 +129,9 @@ func (g *group) recordSessions() {
 
 // workers returns the descendants without the daemons, which have left both their parent and its session.
 func (g *group) workers() []int {
+	if !procIsUsable() {
+		return g.unlistedWorkers()
+	}
 	self, _ := readProcStat(os.Getpid())
 	return slices.DeleteFunc(g.descendants(false), func(pid int) bool {
 		r, ok := readProcStat(pid)
@@ -120,6 +142,9 @@ func (g *group) workers() []int {
 // terminateOrphans sends SIGTERM, once, to each worker that has lost its parent, and to its descendants in the same process
 // group. Any other worker is left to its parent, which may need it to finish. It reports whether it has sent any signal.
 func (g *group) terminateOrphans() bool {
+	if !procIsUsable() {
+		return g.terminateUnlistedOrphans()
+	}
 	groups, chosen := map[int]int{}, map[int]bool{} // by process
 	var pids []int
 	for _, pid := range g.workers() {

@@ -2,10 +2,7 @@
 
 package child
 
-import (
-	"errors"
-	"syscall"
-)
+import "syscall"
 
 // dieWithParent does nothing: this system cannot do it.
 func dieWithParent(*syscall.SysProcAttr) {}
@@ -14,35 +11,13 @@ func becomeSubreaper() {}
 
 func (g *group) recordStart() {}
 
-// descendants returns what kill takes for the process group of the command. If that is ours, which others
-// share, it returns the command alone.
-func (g *group) descendants(bool) []int {
-	if pid := g.cmd.Process.Pid; g.id != pid {
-		return []int{pid}
-	}
-	return []int{-g.id}
-}
+func (g *group) descendants(bool) []int { return g.unlistedDescendants() }
 
 // isRunning returns false: there is no table of processes that would tell.
 func isRunning(int) bool { return false }
 
 func (g *group) recordSessions() {}
 
-// workers returns the process group of the command, as descendants does, while it has members of any user.
-func (g *group) workers() []int {
-	pids := g.descendants(true)
-	err := syscall.Kill(pids[0], 0)
-	if errors.Is(err, syscall.ESRCH) {
-		return nil
-	}
-	return pids
-}
+func (g *group) workers() []int { return g.unlistedWorkers() }
 
-// terminateOrphans sends SIGTERM to the process group of the command, once. It reports whether this call has sent it.
-func (g *group) terminateOrphans() bool {
-	if g.terminated[-g.id] {
-		return false
-	}
-	g.deliver(g.workers(), syscall.SIGTERM)
-	return true
-}
+func (g *group) terminateOrphans() bool { return g.terminateUnlistedOrphans() }

@@ -111,7 +111,7 @@ func RunGuard(stdin io.Reader, warnf func(format string, args ...any)) {
 	}
 	command, _ := os.FindProcess(w.PID) // never fails here
 	warnf("holdfast run was killed, so its lock will expire; sending SIGTERM to its command, SIGKILL after %v", w.Grace)
-	g := &group{cmd: &exec.Cmd{Process: command}, guarded: &w, terminated: make(map[int]bool)}
+	g := &group{cmd: &exec.Cmd{Process: command}, guarded: &w, id: w.Group, terminated: make(map[int]bool)}
 	s := &Supervisor{Warnf: warnf, Grace: w.Grace, group: g}
 	s.stopRemaining()
 }

@@ -1,0 +1,38 @@
+//go:build unix
+
+package child
+
+import (
+	"errors"
+	"slices"
+	"syscall"
+)
+
+// This file finds the command's processes where no table lists them: on systems other than Linux, and on Linux without
+// a usable /proc. It can reach only the command's process group, which it treats as one process with a negative ID.
+
+// unlistedDescendants returns what kill takes for the process group of the command. If that is ours, which others
+// share, it returns the command alone.
+func (g *group) unlistedDescendants() []int {
+	switch pid := g.cmd.Process.Pid; {
+	case pid <= 0: // A guard was not told the command's ID, and kill would take this one for the guard's own group.
+		return nil
+	case pid != g.id:
+		return []int{pid}
+	}
+	return []int{-g.id}
+}
+
+// unlistedWorkers returns the same as unlistedDescendants, while that has members of any user.
+func (g *group) unlistedWorkers() []int {
+	return slices.DeleteFunc(g.unlistedDescendants(), func(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
+}
+
+// terminateUnlistedOrphans sends SIGTERM to the process group of the command, once. It reports whether this call has sent it.
+func (g *group) terminateUnlistedOrphans() bool {
+	if g.terminated[-g.id] {
+		return false
+	}
+	g.deliver(g.unlistedWorkers(), syscall.SIGTERM)
+	return true
+}
