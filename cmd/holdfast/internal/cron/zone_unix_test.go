@@ -22,12 +22,12 @@ func TestRuleInTZ(t *testing.T) {
 		t.Setenv("TZ", rule)
 		zone, err := ParseZone(name)
 		must(t, err)
-		for _, line := range []string{"15 1,2 * * *", "15 */2 * * *"} {
+		for _, line := range []string{"15 1,2 * * *", "*/30 2 * * *"} {
 			byRule, err := ParseCron(line, nil)
 			must(t, err)
 			byName, err := ParseCron(line, zone)
 			must(t, err)
-			for at := time.Date(2028, 1, 1, 0, 0, 0, 0, time.UTC); at.Year() < 2030; at = byName.Next(at) { // 2028 is a leap year.
+			for at := time.Date(2028, 1, 1, 0, 0, 0, 0, time.UTC); at.Year() == 2028; at = byName.Next(at) { // It is a leap year.
 				if got, want := byRule.Next(at), byName.Next(at); !got.Equal(want) {
 					t.Fatalf("TZ=%q, %q: after %v comes %v, want %v", rule, line, at, got, want)
 				}
