@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -152,5 +153,49 @@ func TestManualTimeZone(t *testing.T) {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("%s: %s, %v", cmp.Or(flag, "no flag"), out, err)
 		}
+	}
+}
+
+// A dump that fails halfway keeps the earlier backup, and is no success of the job.
+func TestManualBackupScript(t *testing.T) {
+	t.Parallel()
+	server, backups, bin := redistest.Start(t), t.TempDir(), t.TempDir()
+	script := strings.ReplaceAll(manualLines(t, "(?s)(#!/bin/bash\n.*pg_dump.*)```")[0], "/var/backups", backups)
+	must(t, os.WriteFile(filepath.Join(bin, "backup"), []byte(script), 0o600))
+	must(t, os.Symlink("/bin/sh", filepath.Join(bin, "pg_dump"))) // "pg_dump app" runs the file app
+	for n, c := range []struct {
+		dump, backup string
+		succeeds     bool
+	}{{"echo monday", "monday\n", true}, {"echo tues; exit 1", "monday\n", false}, {"echo wednesday", "wednesday\n", true}} {
+		must(t, os.WriteFile(filepath.Join(backups, "app"), []byte(c.dump), 0o600))
+		job := "backup" + strconv.Itoa(n)
+		cmd := commandOn(t, server, "holdfast", "run", job, "--cron", "@daily", "--", "bash", filepath.Join(bin, "backup"))
+		cmd.Env = append(cmd.Env, "PATH="+bin+":"+os.Getenv("PATH"))
+		out, err := cmd.CombinedOutput()
+		monitor := commandOn(t, server, "holdfast", "jobs", job, "--max-age", "26h").Run()
+		if (err == nil) != c.succeeds || (monitor == nil) != c.succeeds {
+			t.Errorf("%s: %v, %s; the monitor says %v", c.dump, err, out, monitor)
+		}
+
+		files, err := filepath.Glob(filepath.Join(backups, "app.*"))
+		must(t, err)
+		backup, err := exec.CommandContext(t.Context(), "gzip", "-dc", filepath.Join(backups, "app.sql.gz")).Output()
+		if err != nil || string(backup) != c.backup || len(files) != 1 {
+			t.Errorf("%s: the backup is %q, %v; the files are %v", c.dump, backup, err, files)
+		}
+	}
+}
+
+// systemd leaves a stopped unit as failed unless its exit status is 0, or is listed.
+func TestManualUnitStopsCleanly(t *testing.T) {
+	t.Parallel()
+	call := manualLines(t, `ExecStart=/usr/local/bin/(holdfast .* --) `)[0]
+	cmd := commandOn(t, redistest.Start(t), append(strings.Fields(call), "sh", "-c", "echo started; exec sleep 600")...)
+	startAndRead(t, cmd)
+	must(t, cmd.Process.Signal(syscall.SIGTERM))
+	_ = cmd.Wait()
+	listed := strings.Fields(manualLines(t, `(?m)^SuccessExitStatus=(.*)$`)[0])
+	if code := strconv.Itoa(cmd.ProcessState.ExitCode()); !slices.Contains(listed, code) {
+		t.Errorf("exit status %s is not among %v", code, listed)
 	}
 }
