@@ -41,6 +41,10 @@ import (
 	"github.com/holdfast-go/holdfast/contrib/otelholdfast"
 )
 
+// serviceName begins the keys of the job and the leader. Give your copy a name of its own: services with the same name
+// on one Redis would share one leader, and miss runs of their jobs.
+const serviceName = "billing"
+
 // service has the work that needs locks. Each function must return when its context is canceled.
 type service struct {
 	ship        func(ctx context.Context, order string) error // for each order, one request at a time
@@ -124,7 +128,7 @@ func (s *service) serve(stop context.Context) error {
 	defer fail(nil)
 	go func() { fail(server.ListenAndServe()) }()
 	go func() { fail(admin.ListenAndServe()) }()
-	go func() { fail(s.locker.Lead(running, "outbox", recoverPanics(s.relayOutbox))) }()
+	go func() { fail(s.locker.Lead(running, serviceName+"-outbox", recoverPanics(s.relayOutbox))) }()
 
 	<-running.Done() // 1. The leader's function is canceled. When it returns, another replica leads.
 	timer.Stop()     // 2. No new job starts. Do not wait here: a job may be waiting for its lock.
@@ -182,7 +186,7 @@ func (s *service) shipOrder(w http.ResponseWriter, r *http.Request) {
 
 // report is called on every replica at each planned time. One runs the job; the others wait, and take over if it fails.
 func (s *service) report() {
-	err := s.locker.Do(context.Background(), "report", recoverPanics(s.writeReport),
+	err := s.locker.Do(context.Background(), serviceName+"-report", recoverPanics(s.writeReport),
 		holdfast.OnSchedule(s.schedule), holdfast.WithWait(5*time.Minute))
 	switch {
 	case errors.Is(err, holdfast.ErrTickSkipped): // Another replica has run the job, or is still running it.
@@ -196,7 +200,7 @@ func (s *service) report() {
 // step runs under a second key with WithoutCancel: it finishes before another replica leads, but stops if the lead is lost.
 func (s *service) relayOutbox(ctx context.Context) error {
 	for {
-		err := s.locker.Do(ctx, "outbox:step", s.relayBatch, holdfast.WithoutCancel())
+		err := s.locker.Do(ctx, serviceName+"-outbox:step", s.relayBatch, holdfast.WithoutCancel())
 		if err != nil {
 			return err
 		}

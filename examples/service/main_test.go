@@ -88,19 +88,19 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 		go func() { slow <- f.status(http.MethodPost, r.url+"/orders/slow/ship") }()
 	}
 	waiters := func(key string) int64 { return server.Admin().ZCard(t.Context(), "{lock:"+key+"}:queue").Val() }
-	f.await("a request and the next run wait", func() bool { return waiters("order:slow") == 1 && waiters("report") > 0 })
+	f.await("a request and the next run wait", func() bool { return waiters("order:slow") == 1 && waiters("billing-report") > 0 })
 	f.running("order-slow")
 	f.running("outbox")
 	report := f.running("report")
 
 	f.terminate(r)
-	require.Contains(t, server.Keys(), "lock:outbox", "the leader finishes its step")
+	require.Contains(t, server.Keys(), "lock:billing-outbox", "the leader finishes its step")
 	finishBatch()
-	f.await("the leader hands over first", func() bool { return server.Admin().Exists(t.Context(), "lock:outbox").Val() == 0 })
+	f.await("the leader hands over first", func() bool { return server.Admin().Exists(t.Context(), "lock:billing-outbox").Val() == 0 })
 	finishOrder()
 	require.Equal(t, http.StatusNoContent, <-slow)
 	require.Equal(t, http.StatusNoContent, <-slow, "the request that was waiting")
-	f.await("the Locker is shutting down", func() bool { return waiters("report") == 0 })
+	f.await("the Locker is shutting down", func() bool { return waiters("billing-report") == 0 })
 	finishReport()
 	require.Zero(t, r.Wait())
 
@@ -109,8 +109,8 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	require.Zero(t, statuses[http.StatusServiceUnavailable])
 	require.Len(t, f.events("done", "order"), statuses[http.StatusNoContent]+2, "each shipment got its reply")
 	require.Equal(t, report.tick, f.events("done", "report")[0].tick)
-	require.NotEmpty(t, server.Admin().Get(t.Context(), "lock:report:tick:done").Val(), "the success is recorded")
-	for _, key := range []string{"outbox", "outbox:step", "report", "order:0", "order:1", "order:slow"} {
+	require.NotEmpty(t, server.Admin().Get(t.Context(), "lock:billing-report:tick:done").Val(), "the success is recorded")
+	for _, key := range []string{"billing-outbox", "billing-outbox:step", "billing-report", "order:0", "order:1", "order:slow"} {
 		require.NotContains(t, server.Keys(), "lock:"+key)
 	}
 }

@@ -163,12 +163,12 @@ func TestStepStopsWithoutTheLead(t *testing.T) {
 			terminate()
 			time.Sleep(time.Minute)
 			require.NoError(t, ctx.Err())
-			server.Lose("outbox")
+			server.Lose(serviceName + "-outbox")
 			time.Sleep(time.Minute)
 			require.ErrorIs(t, context.Cause(ctx), holdfast.ErrLost)
 			return ctx.Err()
 		}
-		require.ErrorIs(t, s.locker.Lead(running, "outbox", s.relayOutbox), holdfast.ErrLost)
+		require.ErrorIs(t, s.locker.Lead(running, serviceName+"-outbox", s.relayOutbox), holdfast.ErrLost)
 	})
 }
 
@@ -238,5 +238,29 @@ func TestJobForADay(t *testing.T) {
 		defer mu.Unlock()
 		require.True(t, failed)
 		require.Equal(t, want, hours)
+	})
+}
+
+// Another service on the same Redis has a job and a leader too, and has not put its name into their keys.
+func TestKeysHaveTheNameOfTheService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		s, other := inMemory(t, &server), inMemory(t, &server)
+		for _, key := range []string{"report", "outbox", "outbox:step"} {
+			lock, err := other.locker.Acquire(t.Context(), key)
+			require.NoError(t, err)
+			defer lock.Release()
+		}
+		var keys []string
+		note := func(ctx context.Context) error {
+			keys = append(keys, holdfast.LockFrom(ctx).Key())
+			return nil
+		}
+		s.schedule, s.writeReport, s.relayBatch = everyHour{}, note, note
+		s.report()
+		briefly, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		require.ErrorIs(t, s.relayOutbox(briefly), context.DeadlineExceeded)
+		require.Equal(t, []string{"billing-report", "billing-outbox:step"}, keys)
 	})
 }

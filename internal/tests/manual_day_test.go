@@ -203,9 +203,6 @@ func TestManualFinishesWrites(t *testing.T) {
 		"runCatalogJob": func(ctx context.Context, write recipeWork) error {
 			return runCatalogJob(ctx, locker, "import", everyHour{}, write)
 		},
-		"catchUp": func(ctx context.Context, write recipeWork) error {
-			return catchUp(ctx, locker, everyHour{}, func(ctx context.Context, _ time.Time) error { return write(ctx) })
-		},
 		"runUnique": func(ctx context.Context, write recipeWork) error {
 			return enqueueUnique(ctx, locker, "sync", func(owner string) error { return runUnique(ctx, locker, "sync", owner, write) })
 		},

@@ -1,12 +1,11 @@
-package tests_test
+package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"log"
 	"log/slog"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/robfig/cron/v3"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -33,7 +33,7 @@ func reportIsDue(stop context.Context, locker *holdfast.Locker, schedule holdfas
 		time.Sleep(10 * time.Second)
 		jobs, err = locker.Jobs(stop)
 	}
-	i := slices.IndexFunc(jobs, func(job holdfast.JobInfo) bool { return job.Key == "report" })
+	i := slices.IndexFunc(jobs, func(job holdfast.JobInfo) bool { return job.Key == serviceName+"-report" })
 	if i < 0 {
 		return false // The job is new, or its record is lost.
 	}
@@ -47,10 +47,10 @@ func reportIsDue(stop context.Context, locker *holdfast.Locker, schedule holdfas
 }
 
 func catchUp(stop context.Context, locker *holdfast.Locker, schedule holdfast.Schedule, run func(context.Context, time.Time) error) error {
-	return locker.Do(stop, "report", recoverPanics(func(ctx context.Context) error {
+	return locker.Do(stop, serviceName+"-report", recoverPanics(func(ctx context.Context) error {
 		latest := holdfast.TickFrom(ctx)
 		next := latest
-		jobs, err := locker.Jobs(ctx, "report")
+		jobs, err := locker.Jobs(ctx, serviceName+"-report")
 		if len(jobs) > 0 && !jobs[0].LastTick.IsZero() {
 			next = schedule.Next(jobs[0].LastTick)
 		}
@@ -64,23 +64,10 @@ func catchUp(stop context.Context, locker *holdfast.Locker, schedule holdfast.Sc
 	}), holdfast.OnSchedule(schedule), holdfast.WithWait(5*time.Minute), holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithoutCancel())
 }
 
-func recoverPanics(fn func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) (err error) {
-		defer func() {
-			if p := recover(); p != nil {
-				err = fmt.Errorf("panic: %v", p)
-				log.Printf("%v\n%s", err, debug.Stack())
-			}
-		}()
-		return fn(ctx)
-	}
-}
-
-// reporter is the part of examples/service that the recipes need.
+// reporter is a service whose method report can be replaced.
 type reporter struct {
-	locker   *holdfast.Locker
-	schedule holdfast.Schedule
-	report   func()
+	*service
+	report func()
 }
 
 func (s reporter) start(stop context.Context) {
@@ -91,12 +78,82 @@ func (s reporter) start(stop context.Context) {
 	}()
 }
 
+// startTimer stands for the lines of serve that start the timer, as the second recipe has them.
+func (s *service) startTimer(stop context.Context) *cron.Cron {
+	report := func() {
+		err := catchUp(stop, s.locker, s.schedule, func(ctx context.Context, planned time.Time) error {
+			return work(ctx, "writing the report for "+planned.UTC().Format(time.DateTime)) // your job
+		})
+		switch {
+		case err == nil, errors.Is(err, holdfast.ErrTickSkipped):
+		case errors.Is(err, holdfast.ErrClosed), errors.Is(err, context.Cause(stop)): // This replica is shutting down.
+		default:
+			log.Print("report: ", err)
+		}
+	}
+	timer := cron.New()
+	timer.Schedule(s.schedule, cron.FuncJob(report))
+	timer.Start()
+	go func() {
+		if reportIsDue(stop, s.locker, s.schedule) {
+			report()
+		}
+	}()
+	return timer
+}
+
+// The start makes up for three runs, and the timer goes on from there. A shutdown in the middle logs no error.
+func TestManualWritesEachMissedReport(t *testing.T) {
+	var logs bytes.Buffer
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logs)
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		runReplica := func(d time.Duration) {
+			s := inMemory(t, &server)
+			s.schedule = everyHour{}
+			stop, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			timer := s.startTimer(stop)
+			<-stop.Done()
+			timer.Stop()
+			require.NoError(t, s.locker.Shutdown(t.Context()))
+			synctest.Wait()
+		}
+		runReplica(90 * time.Minute)
+		time.Sleep(3 * time.Hour)
+		runReplica(time.Second / 2)
+		runReplica(time.Hour)
+	})
+	var reports []string
+	for line := range strings.Lines(logs.String()) {
+		_, planned, isReport := strings.Cut(line, "writing the report for 2000-01-01 ")
+		require.True(t, isReport, line)
+		reports = append(reports, strings.TrimSpace(planned))
+	}
+
+	// As the manual says, the replica after the interrupted one starts over.
+	require.Equal(t, []string{"01:00:00", "02:00:00", "02:00:00", "03:00:00", "04:00:00", "05:00:00"}, reports)
+}
+
+// sleepUnder is work that takes d, and stops when ctx is canceled.
+func sleepUnder(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
 type everyHour struct{}
 
 func (everyHour) Next(t time.Time) time.Time { return t.Truncate(time.Hour).Add(time.Hour) }
 
 func TestManualCatchesUp(t *testing.T) {
-	withProcesses(t, func(t *testing.T, start func() *holdfast.Locker) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		start := func() *holdfast.Locker { return inMemory(t, &server).locker }
 		var hours []int
 		run := func(ctx context.Context, tick time.Time) error {
 			hours = append(hours, tick.UTC().Hour())
@@ -109,6 +166,17 @@ func TestManualCatchesUp(t *testing.T) {
 		require.NoError(t, catchUp(t.Context(), start(), everyHour{}, run))
 		require.ErrorIs(t, catchUp(t.Context(), start(), everyHour{}, run), holdfast.ErrTickSkipped)
 		require.Equal(t, []int{0, 1, 2, 3}, hours)
+	})
+}
+
+// SIGTERM comes during a run that takes longer than a TTL.
+func TestManualCatchUpFinishesItsRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stop, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		run := func(ctx context.Context, _ time.Time) error { return sleepUnder(ctx, 45*time.Second) }
+		require.NoError(t, catchUp(stop, inMemory(t, new(holdfasttest.Server)).locker, everyHour{}, run))
+		require.Error(t, stop.Err(), "the run has outlasted its caller")
 	})
 }
 
@@ -142,7 +210,7 @@ type reporters struct {
 	finished []string // These are the planned times of the successful runs.
 }
 
-// withBothRecipes runs f in a bubble, once with the Do call of examples/service and once with catchUp.
+// withBothRecipes runs f in a bubble, once with the method report and once with catchUp.
 func withBothRecipes(t *testing.T, f func(*testing.T, *reporters)) {
 	for name, usesCatchUp := range map[string]bool{"Do": false, "catchUp": true} {
 		t.Run(name, func(t *testing.T) {
@@ -172,14 +240,12 @@ func (r *reporters) run(ctx context.Context, tick time.Time) error {
 func (r *reporters) replica(schedule holdfast.Schedule) reporter {
 	l := r.server.Locker(holdfast.WithLogger(r.logger))
 	r.t.Cleanup(func() { _ = l.Close() })
-	return reporter{locker: l, schedule: schedule, report: func() {
-		if r.usesCatchUp {
-			_ = catchUp(r.t.Context(), l, schedule, r.run)
-			return
-		}
-		writeReport := func(ctx context.Context) error { return r.run(ctx, holdfast.TickFrom(ctx)) }
-		_ = l.Do(context.Background(), "report", recoverPanics(writeReport), holdfast.OnSchedule(schedule), holdfast.WithWait(5*time.Minute))
-	}}
+	s := &service{locker: l, schedule: schedule}
+	if r.usesCatchUp {
+		return reporter{s, func() { _ = catchUp(r.t.Context(), l, schedule, r.run) }}
+	}
+	s.writeReport = func(ctx context.Context) error { return r.run(ctx, holdfast.TickFrom(ctx)) }
+	return reporter{s, s.report}
 }
 
 // deploy starts three replicas, and returns the runs that finish in the next ten minutes.
@@ -225,7 +291,7 @@ func TestManualCatchUpWithoutARecord(t *testing.T) {
 		require.Empty(t, r.deploy(everyHour{}), "the job is new")
 		first := r.replica(everyHour{})
 		first.report()
-		require.NoError(t, first.locker.ForgetTick(t.Context(), "report"))
+		require.NoError(t, first.locker.ForgetTick(t.Context(), serviceName+"-report"))
 		require.Empty(t, r.deploy(everyHour{}), "the record is lost")
 	})
 }
