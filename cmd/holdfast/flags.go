@@ -87,7 +87,7 @@ $REDISCLI_AUTH, in $VALKEYCLI_AUTH. Other users can see --url in the process lis
 		},
 	}, {
 		name: "timeout", value: durationValue, summary: "how long to wait for a reply (default 5s)",
-		details: "If a command finds nothing, it searches for similar keys for at most half of this time.",
+		details: "It does not limit the wait for a lock: for that, run has --wait.\nIf a command finds nothing, it searches for similar keys for at most half of this time.",
 		set:     func(i *invocation, text string) (err error) { i.timeout, err = input.ParseDuration(text); return err },
 	}, {
 		name: "json", summary: "print one JSON object per line",
@@ -248,9 +248,8 @@ unavailable server, not to a held lock.`,
 		name: "fence", summary: "get a fencing token with the lock, and pass it to the command in $HOLDFAST_TOKEN",
 		details: `A database that rejects older tokens can then stop a holder that has lost its lock.
 On a single Redis, tokens follow the server's clock, so they keep growing after a loss
-of data. The key's token counter expires a week after the lock was last acquired. If a
-service takes the same lock with an older holdfast, give it fencing.ClockFloor, or its
-tokens restart at 1 after that expiry. On a majority, the counter does not expire.`,
+of data. The key's token counter expires a week after the lock was last acquired. On a
+majority, the counter does not expire.`,
 		set: func(i *invocation, text string) (err error) { i.fence, err = input.ParseBool(text); return err },
 	}}, holderFlags()...)
 }
