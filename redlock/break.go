@@ -82,8 +82,8 @@ func (b *breakListener) Unsubscribe(string)                      { b.stop() }
 
 // WasBroken implements [contract.Keeper]. The mark is on a quorum, so any quorum has a copy.
 func (b *breakListener) WasBroken(ctx context.Context, l store.Lease) (bool, error) {
-	read := query{script: peekScript, keys: []any{keyspace.BreakMark(l.Key, l.Owner)}, args: []any{0}}
-	replies, err := b.s.poll(ctx, "release", read, byQuorum)
+	mark := query{script: peekScript, keys: []any{keyspace.BreakMark(l.Key, l.Owner)}, args: []any{0}}
+	replies, err := b.s.read(ctx, "release", mark, byQuorum)
 	if forbidden(err) {
 		b.s.report(slog.LevelWarn, "the break marker cannot be read, so a retried release cannot tell whether its lock was broken; give the Redis user permission to read the marker's key",
 			slog.String("key", l.Key), slog.String("error", err.Error()))

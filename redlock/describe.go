@@ -48,6 +48,9 @@ func (h *hold) describe(description string, since time.Time) {
 // sendDescription sets the description on instance i, or removes it if text is empty. Nobody waits for the reply.
 func (h *hold) sendDescription(i int, text string) {
 	q := &query{script: aboutScript, keys: []any{h.keyArg, aboutKey(h.key, h.value)}, args: []any{h.value, text}}
+	if text != "" {
+		q.cutoff = &h.cutoff
+	}
 	h.s.nodes[i].enqueue(&request{op: opQuery, query: q, to: nobody{}})
 }
 

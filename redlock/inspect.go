@@ -248,7 +248,7 @@ func (s *quorumStore) peek(ctx context.Context, keys []string, lastByte int) (va
 	for _, key := range keys {
 		q.keys = append(q.keys, key)
 	}
-	b, err := s.poll(ctx, "inspect", q, byAllOfAQuorum)
+	b, err := s.read(ctx, "inspect", q, byAllOfAQuorum)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -24,7 +24,7 @@ func announcementKeys(key string) []any {
 // Leader returns who has key on a quorum. It returns an error if that depends on instances which do not answer.
 func (s *quorumStore) Leader(ctx context.Context, key string) (holdfast.Leader, error) {
 	q := query{script: leaderScript, keys: append([]any{key}, announcementKeys(key)...)}
-	b, err := s.poll(ctx, "leader", q, func(b *ballot) bool {
+	b, err := s.read(ctx, "leader", q, func(b *ballot) bool {
 		_, votes := b.mostVoted()
 		return b.count.Complete() || b.count.Won() && (votes.Won() || votes.Refused())
 	})

@@ -171,7 +171,7 @@ func (q *lines) PollingOwner(owner string) string { return owner + identity.With
 
 // BusyQueue implements [contract.Queue].
 func (q *lines) BusyQueue(ctx context.Context, key string) bool {
-	b, err := q.s.poll(ctx, "acquire", query{script: peekScript, keys: []any{key}, args: []any{identity.MaxOwner}}, byQuorum)
+	b, err := q.s.read(ctx, "acquire", query{script: peekScript, keys: []any{key}, args: []any{identity.MaxOwner}}, byQuorum)
 	if err != nil {
 		return false
 	}

@@ -13,6 +13,7 @@ type query struct {
 	script     *script.Script // nil: it only asks for a sign of life, by a PTTL of its key
 	keys, args []any
 	ballot     *ballot
+	cutoff     *cutoff // nil: it is sent however late
 }
 
 // ask sends q to all instances, and returns the ballot in which each reply is a yes.
@@ -31,6 +32,13 @@ func (s *quorumStore) poll(ctx context.Context, op string, q query, decides func
 	}
 	b := s.ask(q, decides)
 	return b, b.result(ctx, op)
+}
+
+// read is poll for a query that writes nothing, and so is of no use once the call has returned.
+func (s *quorumStore) read(ctx context.Context, op string, q query, decides func(*ballot) bool) (*ballot, error) {
+	q.cutoff = new(cutoff)
+	defer q.cutoff.passNow()
+	return s.poll(ctx, op, q, decides)
 }
 
 func (q *query) answered(i int, r *request) {

@@ -29,14 +29,22 @@ const (
 func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 	h := s.find(l)
 	err := h.release(l.Keep, byQuorum).result(ctx, "release")
-	if err == nil && l.Keep == 0 {
-		h.obsolete.Store(true)
+
+	// Until the release is decided it may need the vote of a slow instance, which must get the lock first.
+	if err == nil || errors.Is(err, holdfast.ErrLost) {
+		h.cutoff.passAfter(l.Keep)
 	}
 	if err == nil && h.endsByBreak() {
 		// The votes are for the requests of the Break, which shares the hold. Those are retried even if it has failed.
 		return &holdfast.LostError{Reason: holdfast.LostBroken}
 	}
 	return err
+}
+
+// abandon releases a try or a round that has not become a lock. Its requests that are still queued are dropped.
+func (h *hold) abandon(decides func(*ballot) bool) *ballot {
+	h.cutoff.passNow()
+	return h.release(0, decides)
 }
 
 // release begins to release the lock, and returns the ballot that gets the answers.

@@ -2,7 +2,6 @@ package redlock
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/quorum"
@@ -65,8 +64,10 @@ type holdKey struct{ key, value string }
 // lockArgs is what all requests for one hold share.
 type lockArgs struct {
 	holdKey
-	token    int64       // 0: without fencing
-	obsolete atomic.Bool // a quorum has released it, so a slow instance need not be asked for it any more
+	token int64 // 0: without fencing
+
+	// cutoff passes when nobody holds the lock or can still get it, so a slow instance need not be asked for it any more.
+	cutoff cutoff
 
 	// Arguments of commands, made once for all instances.
 	keyArg, fenceArg, channelArg any
@@ -153,6 +154,14 @@ func (r *request) servesQueue() bool {
 	frees := r.op == opRelease && !r.blocks
 	hasQueue := frees && r.wrapping == nil && r.queueArgs != nil
 	return hasQueue && (r.fallback == noFallback || r.queued())
+}
+
+// isObsolete reports whether the request need not be sent any more; see [cutoff].
+func (r *request) isObsolete() bool {
+	if r.op == opQuery {
+		return r.query.cutoff != nil && r.query.cutoff.hasPassed()
+	}
+	return r.op.grants() && r.cutoff.hasPassed()
 }
 
 func (r *request) asksForSignOfLife() bool { return r.op == opQuery && r.query.script == nil }

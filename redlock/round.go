@@ -165,7 +165,7 @@ func (w *waiter) leavesFree() []bool {
 // inherit makes the release of this round clean up after the earlier ones too. last is nil for the first round.
 func (r *round) inherit(last *round) {
 	if last != nil {
-		last.h.obsolete.Store(true)
+		last.h.cutoff.passNow()
 		last.h.mu.Lock()
 		defer last.h.mu.Unlock()
 	}
@@ -443,7 +443,7 @@ func (r *round) giveUp() *ballot {
 	r.h.mu.Lock()
 	r.h.lasts(r.w.TTL)
 	r.h.mu.Unlock()
-	return r.h.release(0, func(b *ballot) bool {
+	return r.h.abandon(func(b *ballot) bool {
 		return b.count.Complete() || b.count.Yes+b.count.No >= quorum.Needed(b.count.Of)
 	})
 }

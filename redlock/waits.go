@@ -189,7 +189,7 @@ func (s *quorumStore) readHashes(ctx context.Context, keys []string, name string
 			c, _ := keyspace.CompanionsOf(key)
 			q.keys = append(q.keys, c.Named(name))
 		}
-		b, err := s.poll(ctx, "inspect", q, byAllOfAQuorum)
+		b, err := s.read(ctx, "inspect", q, byAllOfAQuorum)
 		if forbidden(err) {
 			return nil, errUnreadable
 		}
