@@ -144,8 +144,10 @@ func TestPropertyTriesAreFewAndBeginBeforeTheDeadline(t *testing.T) {
 				require.LessOrEqual(t, count, tokenTries+splitTries, "%+v", tried)
 				cause := randtest.OneOf[error](r, route.ErrSilent, &tokenError{low: r.Bool(), seen: 1 + r.Int64N(1<<53)})
 				q := &QuorumError{Nodes: []NodeError{{Err: cause}}, rival: randtest.OneOf(r, "x", "y"), pause: s.roundTrips(1, 1)}
+				b := s.newBallot(byQuorum)
+				b.add(0, answer{vote: quorum.Fault, err: cause})
 				var pause time.Duration
-				pause, again = tried.next(ctx, s, q, waiter)
+				pause, again = tried.next(ctx, b, q, waiter)
 				if again && pause != 0 {
 					require.True(t, !waiter && 0 < pause && pause < left, "%v of %v", pause, left)
 				}

@@ -145,8 +145,8 @@ func (t *redisTransport) command(r *request) wire.Command {
 		return wire.Command{Args: []any{"pttl", r.query.keys[0]}, Once: true}
 	}
 	digest, value, ttl := t.digest(t.scripts.Load().of(r)), wire.OwnerArg{}, clock.Millis(r.ttl)
-	maxLead := (t.s.maturity / 2).Microseconds() // of a token over the server's clock
-	channel := any("")                           // where nobody listens
+	maxLead := t.s.maxLead()
+	channel := any("") // where nobody listens
 	if r.blocks {
 		channel = "break"
 	} else if r.publish {

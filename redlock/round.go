@@ -142,7 +142,12 @@ func (w *waiter) nextToken() int64 {
 
 	// A token that has merely aged in the queue says nothing about our clock, and must not move the tokens of other calls.
 	clockIsBehind, clockIsAhead := lead > s.tokenOffset.Load(), token < last.h.token
-	if clockIsBehind || clockIsAhead {
+	clockIsOff := clockIsBehind || clockIsAhead
+	switch {
+	case w.leapt || (clockIsOff && s.isLeap(lead)):
+		// A leap may be due to the clock of a single instance, so other calls follow only if the waiter gets the lock.
+		w.leapt, w.offset = true, lead
+	case clockIsOff:
 		s.tokenOffset.Store(lead)
 	}
 	return token

@@ -5,9 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
-
-	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
 // floorKey is the key of the number below which an instance accepts no token.
@@ -52,19 +49,5 @@ var errToken = errors.New("this server refuses the fencing token as too low, or 
 
 func (e *tokenError) Is(target error) bool { return target == errToken }
 
-// adjustLead moves the next tokens to where instances accept them, and reports whether any has refused one.
-func (s *quorumStore) adjustLead(q *QuorumError) bool {
-	var refusals quorum.Refusals
-	for _, n := range q.Nodes {
-		if e, ok := errors.AsType[*tokenError](n.Err); ok && e.low {
-			refusals.Low(e.seen)
-		} else if ok {
-			refusals.Ahead(e.seen)
-		}
-	}
-	lead, refused := refusals.Lead(time.Now().UnixMicro())
-	if refused {
-		s.tokenOffset.Store(lead)
-	}
-	return refused
-}
+// maxLead returns by how many us a token may be ahead of an instance's clock.
+func (s *quorumStore) maxLead() int64 { return (s.maturity / 2).Microseconds() }

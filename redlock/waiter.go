@@ -140,6 +140,11 @@ type waiter struct {
 	// longer the waiter waits for missing votes.
 	splits int
 
+	// leapt says that a refusal has moved the waiter's token far from those of other calls; see [quorumStore.isLeap]. offset is
+	// then what the latest refusal has asked for.
+	leapt  bool
+	offset int64
+
 	// progress times the rounds while the process gets no notices.
 	progress quorum.Progress
 
@@ -307,6 +312,9 @@ func (w *waiter) take(r *round) holdfast.Grant {
 	h.mu.Unlock()
 	h.s.remember(h)
 	h.granted(r.sent, w.TTL)
+	if w.leapt {
+		h.s.followGrant(w.offset)
+	}
 	return holdfast.Grant{Owner: h.value, Token: fencing.Token(h.token)}
 }
 

@@ -1,0 +1,53 @@
+package redlock
+
+// This file keeps the offset of tokens over our clock. All calls of a Locker begin with the same offset, so a single instance with
+// a wrong clock must not move it to where the others refuse the tokens.
+
+import (
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/quorum"
+)
+
+// learnOffset returns the offset that the instances in b ask for, or false if none has refused the token. Other calls follow,
+// unless it is a leap without which a quorum could still be had.
+func (s *quorumStore) learnOffset(b *ballot) (offset int64, refused bool) {
+	now := time.Now().UnixMicro()
+	var refusals quorum.Refusals
+
+	// This counts the instances that cannot vote for a token near the present offset.
+	present := quorum.Count{Of: b.count.Of, Faults: b.count.Faults - b.passingFaults()}
+	for _, a := range b.answers {
+		e, ok := errors.AsType[*tokenError](a.err)
+		if !ok {
+			continue
+		}
+		if e.low {
+			refusals.Low(e.seen)
+		} else {
+			refusals.Ahead(e.seen)
+		}
+		if s.isLeap(e.seen - now) {
+			present.No++
+		}
+	}
+	offset, refused = refusals.Lead(now)
+	if refused && (!s.isLeap(offset) || present.Impossible()) {
+		s.tokenOffset.Store(offset)
+	}
+	return offset, refused
+}
+
+// isLeap reports whether offset is so far from the present one that an instance may refuse the tokens of one of the two.
+func (s *quorumStore) isLeap(offset int64) bool {
+	step := offset - s.tokenOffset.Load()
+	return max(step, -step) > s.maxLead()
+}
+
+// followGrant lets other calls leap to the offset of a token that a quorum has accepted.
+func (s *quorumStore) followGrant(offset int64) {
+	if s.isLeap(offset) {
+		s.tokenOffset.Store(offset)
+	}
+}
