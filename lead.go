@@ -24,6 +24,9 @@ const (
 	maxLeadPause   = 30 * time.Second
 
 	stepDownPause = 500 * time.Millisecond // in which another can win
+
+	// termKeptFor is the least time that a leader leaves on a counter of tokens that expires.
+	termKeptFor = 24 * time.Hour
 )
 
 // ErrStepDown, returned by the function of Lead, gives up the lead and campaigns again.
@@ -139,6 +142,9 @@ func (c *candidate) term(fn func(context.Context) error) (pause time.Duration, a
 	heartbeats, stop := context.WithCancel(l.open)
 	defer stop()
 	l.group.Start(func() { l.publishHeartbeats(heartbeats, k) }) // ends with this term
+	if s, ok := l.store.(contract.TokenKeeper); ok && c.cfg.counterExpires {
+		l.group.Start(func() { l.keepTerm(heartbeats, s, k) }) // ends with this term
+	}
 	switch err := fn(k.Context()); {
 	case k.Err() != nil:
 		return schedule.FirstPause, true, nil
@@ -199,6 +205,19 @@ func (l *Locker) publishHeartbeats(ctx context.Context, k *Lock) {
 	if err != nil {
 		l.loseIfTold(k, lease, err) // first, so that the function is canceled before a follower starts
 		k.publishEnd(attemptLimit)
+	}
+}
+
+// keepTerm keeps the counter from which Leader reads the term, until ctx is canceled or the lock is lost. With
+// fencing.ClockFloor the counter would expire after a week in office.
+func (l *Locker) keepTerm(ctx context.Context, s contract.TokenKeeper, k *Lock) {
+	keep := func(ctx context.Context) error {
+		return s.KeepToken(ctx, Lease{Key: k.key, Owner: k.owner, TTL: termKeptFor}, k.token)
+	}
+	every := min(k.config.renewalOf(k.config.ttl), termKeptFor/4)
+	for bound.Sleep(ctx, every) && k.ownLoss() == nil {
+		// The next call makes up for one that fails.
+		_, _ = l.run(&call{op: opOther, other: keep, caller: context.Background(), limit: attemptLimit, closes: true})
 	}
 }
 

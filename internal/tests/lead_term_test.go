@@ -1,0 +1,53 @@
+package tests
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
+)
+
+// The test takes all but a minute off the counter's time, in place of waiting for a week.
+func TestTermOutlastsTheWeekOfItsCounter(t *testing.T) {
+	const counter = "{k}:fence"
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		l, admin := e.process(WithFencing(fencing.ClockFloor)), e.server().Admin()
+		require.NoError(t, l.Lead(t.Context(), "k", func(ctx context.Context) error {
+			term, _ := fencing.FromContext(ctx)
+			assert.True(t, admin.PExpire(ctx, counter, time.Minute).Val())
+			time.Sleep(2 * time.Minute)
+			leader, err := l.Leader(ctx, "k")
+			assert.NoError(t, err)
+			assert.Equal(t, term, leader.Term)
+			return nil
+		}))
+
+		left := admin.PTTL(t.Context(), counter).Val()
+		require.Positive(t, left, "the counter must expire")
+		time.Sleep(time.Minute)
+		require.Equal(t, left-time.Minute, admin.PTTL(t.Context(), counter).Val(), "nobody keeps it after the term")
+	})
+}
+
+// The function goes on after the loss, and the counter is gone too.
+func TestDeposedLeaderLeavesTheCounterAlone(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		l, admin := e.process(WithFencing(fencing.ClockFloor)), e.server().Admin()
+		ctx, cancel := context.WithCancel(t.Context())
+		err := l.Lead(ctx, "k", func(ctx context.Context) error {
+			defer cancel()
+			assert.NoError(t, admin.Set(ctx, "k", "other/1", 0).Err())
+			<-ctx.Done()
+			assert.NoError(t, admin.Del(t.Context(), "{k}:fence").Err())
+			time.Sleep(time.Minute)
+			assert.Zero(t, admin.Exists(t.Context(), "{k}:fence").Val())
+			return nil
+		})
+		require.ErrorIs(t, err, ErrLost)
+	})
+}
