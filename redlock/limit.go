@@ -43,7 +43,11 @@ func slotOf(value string) string {
 }
 
 // isSlot reports whether key, which has this value, is that of one place of another key.
-func isSlot(key, value string) bool { return strings.Contains(key, ":slot:"+slotOf(value)) }
+func isSlot(key, value string) bool {
+	_, afterHolder, _ := strings.Cut(value, "/") // A holder's name may have dots too.
+	hasTag := keyspace.Tag(key) != key
+	return hasTag && strings.HasSuffix(strings.TrimSuffix(key, "{}"), ":slot:"+slotOf(afterHolder))
+}
 
 // slotVerbs tell lua/majority/slot.lua what a request does.
 var slotVerbs = map[operation]string{opAcquire: "take", opRestore: "restore"}
