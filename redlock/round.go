@@ -32,7 +32,7 @@ const (
 
 var (
 	errNoQueue  = errors.New("the Redis user has no permission for the keys of the lock's queue, {KEY}:*")
-	errLeftFree = errors.New("the key is free on this server, but was not taken because somebody else seems to hold the lock")
+	errLeftFree = errors.New("the key is free on this server, but was not taken because too few other servers could grant it")
 )
 
 // roundState says how far a round has come. waiter.go has the transitions.
