@@ -72,14 +72,14 @@ func TestPropertyEarlyDecisionAgreesWithAllVotes(t *testing.T) {
 			require.True(t, b.closed, "%+v", all.answers)
 			return b
 		}
-		for i, rule := range []func(*ballot) bool{byQuorum, byAllOfAQuorum, byKnownReason, decisionFor(atTheFront, 1), new(round).isDecided} {
+		for i, rule := range []func(*ballot) bool{byQuorum, byAllOfAQuorum, byKnownReason, byKnownRivalry, decisionFor(atTheFront, 1, false), new(round).isDecided} {
 			early := closedBy(rule).count
 			agrees := early.Won() == all.count.Won() && early.Refused() == all.count.Refused()
 			require.True(t, agrees, "rule %d: %+v of %+v", i, early, all.count)
 		}
 
 		// A caller that can queue may leave out distant instances, but must not make up an outage by that.
-		b := closedBy(decisionFor(aboutToJoin, 1))
+		b := closedBy(decisionFor(aboutToJoin, 1, false))
 		require.True(t, b.count.Impossible() || 2*b.replies() > len(s.nodes), "%+v of %+v", b.count, all.count)
 	}
 }
