@@ -68,6 +68,19 @@ func TestDistantServerKeepsUp(t *testing.T) {
 	}
 }
 
+// Nobody releases these locks. To send them all would take 16 round trips.
+func TestExpiredLocksAreNotSentToADistantServer(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.besideADistantServer()
+		for i := range 16 * maxSenders * maxBatch {
+			tryAcquire(t, l, fmt.Sprint("order:", i), holdfast.WithoutRenewal(), holdfast.WithTTL(farTrip))
+		}
+		held := tryAcquire(t, l, "held")
+		time.Sleep(11 * farTrip)
+		require.Len(t, x.having("held", held.Owner()), 3)
+	})
+}
+
 // The last requests wait for longer than any node timeout.
 func TestLocksInUseReachADistantServerHoweverLate(t *testing.T) {
 	const locks = 5 * maxSenders * maxBatch

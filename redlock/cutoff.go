@@ -19,7 +19,9 @@ type cutoff struct {
 
 func (c *cutoff) passNow() { c.passAfter(0) }
 
-func (c *cutoff) passAfter(d time.Duration) { c.at.Store(int64(clock.Early().Add(d))) }
+func (c *cutoff) passAfter(d time.Duration) { c.passAt(clock.Early().Add(d)) }
+
+func (c *cutoff) passAt(at clock.Instant) { c.at.Store(int64(at)) }
 
 func (c *cutoff) hasPassed() bool {
 	at := clock.Instant(c.at.Load())

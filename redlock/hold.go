@@ -70,6 +70,10 @@ func (s *quorumStore) newHold(key, value string, token int64) *hold {
 // lasts notes that a lease of length ttl is being asked for; h.mu is held, or h is new.
 func (h *hold) lasts(ttl time.Duration) {
 	h.end, h.longest = max(h.end, clock.Now().Add(ttl+2*h.s.longestTimeout())), max(h.longest, ttl)
+	if !h.over {
+		// The lock may be left to expire, without a release.
+		h.cutoff.passAt(h.end)
+	}
 }
 
 func (h *hold) request(op operation, ttl time.Duration, to receiver) *request {

@@ -31,7 +31,7 @@ func (s *quorumStore) Release(ctx context.Context, l holdfast.Lease) error {
 	err := h.release(l.Keep, byQuorum).result(ctx, "release")
 
 	// Until the release is decided it may need the vote of a slow instance, which must get the lock first.
-	if err == nil || errors.Is(err, holdfast.ErrLost) {
+	if err == nil {
 		h.cutoff.passAfter(l.Keep)
 	}
 	if err == nil && h.endsByBreak() {
