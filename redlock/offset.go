@@ -45,7 +45,7 @@ func (s *quorumStore) isLeap(offset int64) bool {
 	return max(step, -step) > s.maxLead()
 }
 
-// followGrant lets other calls leap to the offset of a token that a quorum has accepted.
+// followGrant lets other calls leap to the offset with which a waiter has got the lock.
 func (s *quorumStore) followGrant(offset int64) {
 	if s.isLeap(offset) {
 		s.tokenOffset.Store(offset)
