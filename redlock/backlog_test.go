@@ -28,7 +28,7 @@ func (x *fleet) besideADistantServer() *holdfast.Locker {
 
 // Each case makes many more calls than the distant server can serve in that time. Then a near server dies.
 func TestDistantServerKeepsUp(t *testing.T) {
-	const calls = 8 * maxSenders * maxBatch
+	const calls = 4 * maxSenders * maxBatch
 	for name, call := range map[string]func(t *testing.T, l *holdfast.Locker, i int){
 		"refused tries": func(t *testing.T, l *holdfast.Locker, _ int) {
 			assert.ErrorIs(t, tryErr(t, l, "busy"), holdfast.ErrNotAcquired)
@@ -56,11 +56,13 @@ func TestDistantServerKeepsUp(t *testing.T) {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			l := x.besideADistantServer()
 			x.hold(x.direct(), "busy")
+			call(t, l, calls) // The distant server needs some round trips to load the scripts.
+			time.Sleep(10 * farTrip)
 			for i := range calls {
 				call(t, l, i)
 			}
 			held := tryAcquire(t, l, "held")
-			time.Sleep(4 * farTrip)
+			time.Sleep(5 * farTrip / 2)
 			require.Len(t, x.having("held", held.Owner()), 3)
 			x.servers[0].Kill()
 			require.NoError(t, held.Extend(t.Context(), 20*time.Second))

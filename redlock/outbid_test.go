@@ -82,15 +82,14 @@ func TestTokensThatFitNowhereAreAnOutage(t *testing.T) {
 	}
 }
 
-// Each try meets another counter that is a little ahead, but none of them moves.
+// The caller's clock is a little behind, and it has no time for a second token.
 func TestCountersThatStandStillAreNoRival(t *testing.T) {
-	virtual(t, 5, func(t *testing.T, x *fleet) {
-		l := x.warm(x.locker(WithDurableInstances(), holdfast.WithFencing()))
-		x.proxies.delayTries()
-		x.proxies[3:].down()
-		for i := range 3 {
-			x.servers[i:i+1].do(t, "set", "{k}:fence", time.Now().Add(time.Duration(1+i)*time.Second).UnixMicro())
-		}
-		require.NotErrorIs(t, tryErr(t, l, "k"), holdfast.ErrNotAcquired)
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker(holdfast.WithFencing()))
+		x.servers.setClocks(t, time.Second, "k")
+		x.proxies.slow(nearTrip)
+		ctx, cancel := context.WithTimeout(t.Context(), nearTrip*3/2)
+		defer cancel()
+		requireUnavailable(t, errOf(l.TryAcquire(ctx, "k")))
 	})
 }
