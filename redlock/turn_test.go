@@ -11,6 +11,8 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
+// The tests in this file run on virtual time.
+
 // A waiter's turn comes, and the request that it then has to make fails. Meanwhile its votes are removed, and somebody else
 // takes the lock.
 func TestWaiterBelievesNoEarlierTurn(t *testing.T) {
