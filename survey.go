@@ -23,7 +23,7 @@ import (
 // are kept by [WithMinHold] or are detached, and locks whose holders have died, run an older version or have no
 // permission to subscribe. Scan also finds the jobs that only older versions, or Lockers with another prefix, have run.
 //
-// A Survey is safe for concurrent use and needs no closing. Its methods return [ErrUnavailable] if the server fails, or [ErrClosed].
+// A Survey is safe for concurrent use and needs no closing. Its methods return [ErrUnavailable] if the server fails.
 type Survey struct {
 	l     *Locker
 	store *redisstore.Survey
