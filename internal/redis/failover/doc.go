@@ -29,6 +29,7 @@
 //   - A primary is deposed if it is known to have a successor, but the client has not moved there. The Locker takes no
 //     locks on it, and gives up those that the successor may lack.
 //   - The checks are overdue if none has succeeded for nearly a grace period, so that a successor may grant locks by now.
+//   - The fleet is all the Lockers that use a server.
 //   - A gap is a reason why all this does not protect the locks, such as a missing permission.
 //
 // # A failover through the code
@@ -41,10 +42,11 @@
 //     doubt until the grace ends (doubt.go).
 //
 // trust.go and deposed.go deal with a former primary that goes on replying. client.go has the differences between clients.
+// fleet.go and late.go deal with so many Lockers on one server that their dials have to wait.
 //
 // # Changing it
 //
-// The decisions of plan.go, sighting.go and adoption.go are functions of plain values, each with a table of tests. Begin
-// with a row there. "make simulate" then plays random failovers, and prints a fingerprint of all their commands: a
+// The decisions of plan.go, sighting.go, adoption.go and fleet.go are functions of plain values, each with a table of
+// tests. Begin with a row there. "make simulate" then plays random failovers, and prints a fingerprint of all their commands: a
 // change that only restructures the code must leave that as it is.
 package failover

@@ -21,6 +21,7 @@ func TestPlan(t *testing.T) {
 		fails        fact = func(s *situation) { s.health = failing }
 		refuses      fact = func(s *situation) { s.health = refusing }
 		suspect      fact = func(s *situation) { s.suspectUntil = present.Add(sec) }
+		largeFleet   fact = func(s *situation) { s.largeFleet = true }
 		strays       fact = func(s *situation) { s.strayingSince = ago(sec) }
 	)
 	with := func(c client) fact { return func(s *situation) { s.client = c } }
@@ -73,6 +74,8 @@ func TestPlan(t *testing.T) {
 		{"connections stray on a busy server", given{suspect, strays, inFlight}, stepCheckAndRedial, paceNormal},
 		{"a replica has left behind an address", given{suspect, replicaLeft(sec)}, stepCheckAndRedial, paceRandom},
 		{"it has left a busy server", given{suspect, replicaLeft(sec), inFlight}, stepCheckAndRedial, paceNormal},
+		{"a large fleet leaves the hurry to its holders", given{suspect, replicaLeft(sec), largeFleet, noLocks}, stepCheckAndRedial, paceNormal},
+		{"who keep it up", given{suspect, replicaLeft(sec), largeFleet}, stepCheckAndRedial, paceRandom},
 		{"its grace would be over", given{suspect, replicaLeft(6 * sec)}, stepCheckAndRedial, paceNormal},
 		{"Sentinels would name it", given{suspect, replicaLeft(sec), with(sentinelClient)}, stepCheckAndRedial, paceNormal},
 	} {

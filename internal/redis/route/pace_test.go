@@ -1,0 +1,142 @@
+package route
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+const (
+	ms, sec = time.Millisecond, time.Second
+
+	// present is the moment at which the tables of this file decide.
+	present = clock.Instant(24 * time.Hour)
+
+	unknownSize = 0
+)
+
+func ago(d time.Duration) clock.Instant { return present.Add(-d) }
+
+func fleetOf(size int) wire.Fleet { return wire.Fleet{Size: size, MaxGap: 1500 * ms} }
+
+// event is something that a pacer is told.
+type event func(*pacer, wire.Fleet)
+
+// dialHangs is a dial that began some time ago, and has not ended.
+func dialHangs(d time.Duration) event {
+	return func(p *pacer, _ wire.Fleet) { p.beginDial(ago(d), 0) }
+}
+
+// dialEnds is a dial that began some time ago, and has ended with result after took.
+func dialEnds(d, took time.Duration, result dialResult) event {
+	return func(p *pacer, f wire.Fleet) {
+		p.beginDial(ago(d), 0)
+		p.endDial(f, ago(d), ago(d-took), result)
+	}
+}
+
+// reply is one that came some time ago, after took.
+func reply(d, took time.Duration) event {
+	return func(p *pacer, _ wire.Fleet) { p.noteReply(took, ago(d)) }
+}
+
+// pacerAfter returns the pacer of a Locker that has met a healthy server an hour ago, and was in use until lately.
+func pacerAfter(f wire.Fleet, events []event) *pacer {
+	p := new(pacer)
+	for _, e := range append([]event{dialEnds(time.Hour, 3*ms, dialAnswered), reply(time.Hour, ms), reply(5*sec, ms)}, events...) {
+		e(p, f)
+	}
+	return p
+}
+
+func TestGap(t *testing.T) {
+	type after []event
+	busy := reply(0, 100*ms)
+	for _, c := range []struct {
+		name                     string
+		size                     int
+		after                    after
+		needed, urgent, optional time.Duration
+	}{
+		{"a small fleet never waits", 49, after{dialHangs(30 * sec), busy}, 0, 0, 0},
+		{"optional dials keep a distance", 100, nil, 0, 0, 500 * ms},
+		{"which follows the grace period", 2000, nil, 0, 0, 1500 * ms},
+		{"an unknown fleet keeps none", unknownSize, after{busy}, 0, 0, 0},
+
+		{"the server is busy", 500, after{busy}, 0, 5 * sec, 5 * sec},
+		{"no estimate makes the wait endless", math.MaxInt, after{busy}, 0, 30 * sec, 30 * sec},
+		{"a little delay is no queue", 500, after{reply(0, 15*ms)}, 0, 0, 1500 * ms},
+		{"a prompt reply ends the wait", 500, after{reply(ms, 5*sec), reply(0, ms)}, 0, 0, 1500 * ms},
+		{"a slow reply counts until the next is due", 500, after{reply(3*sec, 3*sec)}, 0, 5 * sec, 5 * sec},
+		{"but not for good", 500, after{reply(2*sec, 100*ms)}, 0, 0, 1500 * ms},
+
+		{"a dial has just begun", 500, after{dialHangs(100 * ms)}, 0, 0, 1500 * ms},
+		{"it hangs", 500, after{dialHangs(200 * ms)}, 1500 * ms, 1500 * ms, 1500 * ms},
+		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
+		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
+		{"an unknown fleet backs off too", unknownSize, after{dialHangs(6 * sec)}, 2 * sec, 2 * sec, 2 * sec},
+		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
+		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
+		{"one succeeds late", 500, after{dialHangs(9 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 3 * sec, 3 * sec, 3 * sec},
+		{"an old timeout is forgotten", 500, after{dialEnds(30*time.Minute, 5*sec, dialUnanswered), dialHangs(ms)}, 0, 0, 1500 * ms},
+	} {
+		f := fleetOf(c.size)
+		p := pacerAfter(f, c.after)
+		got := []time.Duration{p.gap(f, wire.Needed, present), p.gap(f, wire.Urgent, present), p.gap(f, wire.Optional, present)}
+		assert.Equal(t, []time.Duration{c.needed, c.urgent, c.optional}, got, c.name)
+	}
+}
+
+func TestAllows(t *testing.T) {
+	type after []event
+	subscribed := func(p *pacer, _ wire.Fleet) { p.subscribedAt = present }
+	for _, c := range []struct {
+		name                   string
+		size                   int
+		after                  after
+		optional, subscription bool
+	}{
+		{"all is well", 500, nil, true, true},
+		{"a dial has just succeeded", 500, after{dialEnds(sec, 3*ms, dialAnswered)}, false, true},
+		{"subscriptions use up no turn", 500, after{subscribed}, true, true},
+		{"the server is busy", 500, after{dialEnds(4*sec, 3*ms, dialAnswered), reply(0, sec)}, false, false},
+		{"it stays busy", 500, after{dialEnds(5*sec, 3*ms, dialAnswered), reply(0, sec)}, true, true},
+
+		{"a refused dial is free, but subscriptions come last", 500, after{dialEnds(ms, 0, dialRefused)}, true, false},
+		{"in a small fleet they need not", 49, after{dialEnds(ms, 0, dialRefused)}, true, true},
+		{"the server is back", 500, after{dialEnds(sec, 0, dialRefused), dialHangs(500 * ms)}, false, false},
+		{"and has caught up", 500, after{dialEnds(sec, 0, dialRefused), dialEnds(500*ms, 3*ms, dialAnswered), reply(0, ms)}, false, true},
+	} {
+		f := fleetOf(c.size)
+		p := pacerAfter(f, c.after)
+		assert.Equal(t, c.optional, p.allows(f, wire.Optional, present), c.name)
+		assert.Equal(t, c.subscription, p.allowsSubscription(f, present), c.name)
+	}
+}
+
+func TestLastingDelayBecomesUsual(t *testing.T) {
+	f := fleetOf(500)
+	p := pacerAfter(f, nil)
+	now := present
+	for range 60 {
+		p.beginDial(now, 0)
+		p.endDial(f, now, now.Add(sec), dialAnswered)
+		now = now.Add(sec)
+		p.noteReply(70*ms, now)
+	}
+	assert.Zero(t, p.gap(f, wire.Urgent, now))
+}
+
+func TestLongGapsAreScattered(t *testing.T) {
+	f := fleetOf(500)
+	for jitter, gap := range map[float64]time.Duration{-0.5: 2500 * ms, 0.5: 7500 * ms} {
+		p := pacerAfter(f, nil)
+		p.beginDial(ago(45*sec), jitter)
+		assert.Equal(t, gap, p.gap(f, wire.Needed, present))
+	}
+}
