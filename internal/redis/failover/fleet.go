@@ -58,7 +58,8 @@ const (
 
 // fleet returns the estimate as a Router needs it.
 func (e *estimate) fleet(t timing, c client) wire.Fleet {
-	f := wire.Fleet{Size: e.size, MaxGap: t.maxGap()}
+	// A check dials a moment after its timer has fired, which must not make the next one miss its turn.
+	f := wire.Fleet{Size: e.size, MaxGap: t.maxGap() - t.timerEvery()/5}
 	// If such a fleet opens its subscriptions at once, the checks get no reply for so long that locks are given up.
 	if c.redials && e.basis != oneCount && t.isTooLarge(f) {
 		f.Spread = time.Duration(min(e.size, int(maxSpread/gracePerLocker))) * gracePerLocker

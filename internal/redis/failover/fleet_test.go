@@ -56,7 +56,7 @@ func TestEstimateOverTime(t *testing.T) {
 	countAfter(sec, 3000, 9050, 0)
 	assert.Equal(t, 600, e.size, "the second is extrapolated")
 	countAfter(12*sec, 3000, 10050, 0)
-	assert.Equal(t, wire.Fleet{Size: 1000, MaxGap: 1500 * ms, Spread: 5 * sec}, e.fleet(defaultTiming, plainClient))
+	assert.Equal(t, wire.Fleet{Size: 1000, MaxGap: 1400 * ms, Spread: 5 * sec}, e.fleet(defaultTiming, plainClient))
 	countAfter(12*sec, 3000, 18000, now.Add(sec))
 	assert.Equal(t, 1000, e.size, "the dials in trouble do not count")
 

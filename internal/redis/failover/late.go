@@ -175,6 +175,6 @@ func (g *guard) warnOfFleet(s *search) {
 	// Leave room for an error of the estimate.
 	enough := (time.Duration(s.fleet.Size) * gracePerLocker * 3 / 2).Truncate(time.Second) + time.Second
 	t.warn(fmt.Sprintf("about %d processes use this Redis, too many to reach a new primary within the grace period of %v, so "+
-		"calls wait and recent locks may be lost: raise WithGrace to %v in all of them, see docs/hosting.md#connections",
+		"calls wait and recent locks may be lost: raise WithGrace to %v in all of them, see docs/hosting.md#many-processes-on-one-redis",
 		s.fleet.Size, t.grace, enough))
 }
