@@ -74,8 +74,8 @@ func (l *Locker) primaryChanged() []contract.HeldLock {
 	return l.listLocks()
 }
 
-// heldLocks returns the live locks.
-func (l *Locker) heldLocks() []contract.HeldLock {
+// liveLocks returns the live locks.
+func (l *Locker) liveLocks() []contract.HeldLock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.listLocks()

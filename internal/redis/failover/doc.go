@@ -42,11 +42,11 @@
 //     doubt until the grace ends (doubt.go).
 //
 // trust.go and deposed.go deal with a former primary that goes on replying. client.go has the differences between clients.
-// fleet.go and late.go deal with so many Lockers on one server that their dials have to wait.
+// estimate.go and count.go find out the size of the fleet. search.go and turn.go deal with one so large that dials have to wait.
 //
 // # Changing it
 //
-// The decisions of plan.go, sighting.go, adoption.go and fleet.go are functions of plain values, each with a table of
-// tests. Begin with a row there. "make simulate" then plays random failovers, and prints a fingerprint of all their commands: a
+// The decisions of plan.go, sighting.go, adoption.go, estimate.go and search.go are functions of plain values, each with a
+// table of tests. Begin with a row there. "make simulate" then plays random failovers, and prints a fingerprint of all their commands: a
 // change that only restructures the code must leave that as it is.
 package failover

@@ -34,6 +34,9 @@ func (t timing) checkEvery() time.Duration { return max(t.grace/3, retryPause) }
 // timerEvery is how often a guard tests whether a check is due.
 func (t timing) timerEvery() time.Duration { return min(t.checkEvery()/2, troubleEvery) }
 
+// redialPeriod is how often a Locker dials a healthy server.
+func (t timing) redialPeriod() time.Duration { return redialChecks * t.checkEvery() }
+
 // journalTime is how long a write is remembered: until a check has shown that no former primary has taken it.
 func (t timing) journalTime() time.Duration { return demotionTime + max(t.grace, 3*time.Second) }
 
@@ -45,8 +48,8 @@ type Store interface {
 	// Prolongs reports whether a command renews or extends a lease.
 	Prolongs(cmd wire.Command) bool
 
-	// Locks returns the live locks. It must not wait.
-	Locks() []contract.HeldLock
+	// LiveLocks returns the locks that are held. It must not wait.
+	LiveLocks() []contract.HeldLock
 
 	// Distrust makes the Locker refuse all grants that it has asked for until now, and all hand-overs that follow a call from
 	// before a moment. It returns the live locks, and must not wait.

@@ -40,7 +40,7 @@ type guard struct {
 	trustedAt    atomic.Int64                        // a clock.Instant, see [guard.trust]
 	watch        watch
 
-	// mayRefuseGrants spares each command the test of [guard.refusesGrants] while all is well.
+	// mayRefuseGrants spares each command the test of [search.isTooLateForGrants] while all is well.
 	mayRefuseGrants atomic.Bool
 
 	deposed deposed
@@ -58,7 +58,7 @@ func (g *guard) Admit(cmd wire.Command) error {
 	if g.deposed.open.Load() && g.t.store.MayGrant(cmd) {
 		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Reason: contract.PrimaryDeposed}
 	}
-	if g.mayRefuseGrants.Load() && g.t.store.MayGrant(cmd) && g.refusesGrants() {
+	if g.mayRefuseGrants.Load() && g.t.store.MayGrant(cmd) && g.search().isTooLateForGrants() {
 		return &contract.GraceError{Server: g.primary.Load().addr, Until: clock.Now().Add(2 * retryPause), Reason: contract.CheckDelayed}
 	}
 	graceErr := g.graceErr.Load()
@@ -321,7 +321,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.watch.noteReply(p.replication)
 	}
 	g.watch.begin(p.replication, a.suspicion())
-	g.restartCount(p)
+	g.resetEstimate(p)
 	if a.countsAsCheck(g.watch.isSuspect()) {
 		g.trust(conn.Dialed())
 	}

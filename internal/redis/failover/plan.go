@@ -17,7 +17,7 @@ import (
 //   - during the first grace period of a Sentinel client, which may have come just after a promotion;
 //   - every redialChecks checks, because an address can move at any time.
 //
-// In a large fleet, the check then waits for its turn to dial, see fleet.go.
+// In a large fleet, the check then waits for its turn to dial, see search.go.
 
 // step is what a guard does when its timer fires.
 type step uint8
@@ -222,5 +222,5 @@ func (s *situation) redialIsDue() bool {
 	if s.client.keepsConns && !s.lacksReplica {
 		return false
 	}
-	return s.now.Sub(s.redialedAt) >= s.redialEvery()
+	return s.now.Sub(s.redialedAt) >= s.redialPeriod()
 }

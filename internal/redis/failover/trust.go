@@ -94,24 +94,13 @@ func (g *guard) checkIfOverdue(caller context.Context) {
 	defer cancel()
 	// The open connection shows a change behind a proxy. A new one follows whatever the result.
 	_ = g.checkOpenConnBriefly()
-	dialed := g.checkNewConn(ctx) || g.awaitOtherCheck(ctx, began)
-	_, hasDeadline := g.timeLeft(g.search())
-	if dialed && !hasDeadline && caller.Err() == nil && !g.watch.replicaHasLeft() {
+	// A wait for the turn to dial shows nothing, so it is no reason for trust.
+	dialed := g.checkNewConn(ctx) || g.awaitOtherCheck(ctx)
+	mayHaveSuccessor := g.watch.replicaHasLeft() || g.hasDeadline()
+	if dialed && !mayHaveSuccessor && caller.Err() == nil {
 		// The process may have been paused again, so the check counts from its deadline at the latest.
 		g.trust(min(clock.Now(), began.Add(limit)))
 	}
-}
-
-// awaitOtherCheck is for a check that began at began, and was not allowed to dial. It waits until another has succeeded, or
-// ctx is done. It reports whether one has dialed in vain for all that time.
-func (g *guard) awaitOtherCheck(ctx context.Context, began clock.Instant) bool {
-	s := g.search()
-	for g.t.Overdue(clock.Now()) {
-		if !bound.Sleep(ctx, retryPause) {
-			return s.dialedAt > s.trustedAt && began.Sub(s.dialedAt) < s.grace
-		}
-	}
-	return false
 }
 
 // Vouch returns nil if a grant of l that has just arrived can be believed.

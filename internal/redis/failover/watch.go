@@ -204,7 +204,7 @@ func (g *guard) onTimer() {
 	}
 	t.trimJournal()
 	g.loseUnreplicated()
-	g.watchDeadline()
+	g.enforceDeadline()
 	if next != stepSkip {
 		g.check(next)
 	}
@@ -352,7 +352,7 @@ func (g *guard) checkNewConn(ctx context.Context) (dialed bool) {
 	case errors.Is(err, wire.ErrStray), errors.Is(err, wire.ErrDialDelayed):
 		// Nothing has refused the dial, so the next check comes at the usual pace.
 	case refusal.IsReply(err), errors.Is(err, wire.ErrReplica):
-		// Likewise, and the server that has replied takes no locks.
+		// A server has replied that takes no locks. The next check comes at the usual pace too.
 		w.noteNoPrimary(began)
 	case clock.Now().Sub(began) < refusedEvery:
 		if ctx.Err() == nil && !refusal.IsTimeout(err) {

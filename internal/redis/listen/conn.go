@@ -119,6 +119,12 @@ func (c *conn) awaitReply(limit time.Duration) time.Duration {
 
 // write sends the changes, one by one because their channels may be in different slots.
 func (l *Listener) write(c *conn) error {
+	if link, ok := c.server.(wire.Link); ok && !l.config.Urgent {
+		err := link.AwaitSubscription(c.ctx)
+		if err != nil {
+			return err
+		}
+	}
 	ps, err := c.server.PubSub(c.ctx)
 	if err != nil {
 		return err

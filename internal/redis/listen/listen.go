@@ -49,6 +49,8 @@ type Config struct {
 	Passenger string
 	// KeepUnused makes all channels stay without users, and so their connections. One with maxUnused of them is replaced.
 	KeepUnused bool
+	// Urgent makes the Listener connect at once, even if the server has a large fleet.
+	Urgent bool
 	// Disabled makes the Listener behave as if subscriptions were always refused.
 	Disabled bool
 	// Group counts the goroutines.

@@ -61,7 +61,7 @@ func (restorer) Prolongs(cmd wire.Command) bool {
 	return renewScript.RunBy(cmd.Args) || prolongScript.RunBy(cmd.Args) || extendScript.RunBy(cmd.Args)
 }
 
-func (r restorer) Locks() []contract.HeldLock { return r.s.events.Locks() }
+func (r restorer) LiveLocks() []contract.HeldLock { return r.s.events.LiveLocks() }
 
 func (r restorer) Distrust(before clock.Instant) []contract.HeldLock {
 	r.s.Queue.DistrustBefore(before)

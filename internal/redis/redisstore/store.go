@@ -37,8 +37,8 @@ type Events struct {
 	// Held returns the keys that have been held for a while: by leaders, and by others.
 	Held func() (leads, holds []string)
 
-	// Locks returns the live locks.
-	Locks func() []contract.HeldLock
+	// LiveLocks returns all locks that are held now.
+	LiveLocks func() []contract.HeldLock
 
 	// GapChanged says that a protection is off for a cause, or on again.
 	GapChanged func(cause, text string, open bool)

@@ -3,7 +3,6 @@ package route
 import (
 	"context"
 	"errors"
-	"math"
 	"math/rand/v2"
 	"time"
 
@@ -17,8 +16,12 @@ import (
 
 const (
 	// countEvery is how often a node without a Guard asks its server for the number of clients, while it is in use.
-	countEvery      = time.Minute
-	firstCountAfter = 10 * time.Second
+	countEvery        = time.Minute
+	firstCountAfter   = 10 * time.Second
+	countAfterRefusal = 24 * time.Hour
+
+	// holdingTime is how long after a renewal a Locker counts as a holder, even if it has not said so. A majority does not.
+	holdingTime = idleLimit
 
 	// unguardedMaxGap is the [wire.Fleet.MaxGap] of such a node.
 	unguardedMaxGap = 2 * redialEvery
@@ -51,11 +54,12 @@ func (n *node) MayDial(priority wire.Priority) bool {
 
 // mayDial is MayDial for a caller that holds mu.
 func (n *node) mayDial(priority wire.Priority, now clock.Instant) bool {
-	return n.pacer.allows(n.Fleet(), priority, now)
+	holding := n.router.Holding.Load() || (n.renewedAt != 0 && now.Sub(n.renewedAt) < holdingTime)
+	return n.pacer.allows(dialRequest{fleet: n.Fleet(), priority: priority, holding: holding, now: now})
 }
 
-// countDial calls dial, which opens a connection and sends the first commands on it, and tells the pacer how that has gone.
-func (n *node) countDial(ctx context.Context, dial func() error) error {
+// trackDial calls dial, which opens a connection and sends the first commands on it, and tells the pacer how that has gone.
+func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	began, jitter := clock.Now(), 0.0
 	if !n.Fleet().IsSmall() {
 		jitter = rand.Float64() - 0.5
@@ -87,9 +91,9 @@ func (n *node) dialsHang() bool {
 
 // awaitPool keeps the commands of a large fleet out of a Wrapper's pool, while that would dial and dials hang. The pool
 // retries a dial for long after its caller has given up. So we dial by ourselves, in turn, until the server replies.
-func (n *node) awaitPool(ctx context.Context) error {
-	for n.Fleet().IsLarge() && n.dialsHang() && n.pool.mayHaveToDial() {
-		if n.MayDial(wire.Needed) {
+func (n *node) awaitPool(ctx context.Context, cmd wire.Command) error {
+	for n.Fleet().IsLarge() && n.dialsHang() && n.pool.mayHaveToDial() && !n.keyHasMoved(cmd.FirstKey()) {
+		if n.MayDial(wire.Required) && !n.pinging.Swap(true) {
 			n.router.owner.Group.Start(n.pingOnNewConn) // ends within the timeout of a dial
 		}
 		if !bound.Sleep(ctx, stallTime) {
@@ -100,13 +104,14 @@ func (n *node) awaitPool(ctx context.Context) error {
 }
 
 func (n *node) pingOnNewConn() {
+	defer n.pinging.Store(false)
 	ctx, cancel := n.router.backgroundContext(n.limits.DialTimeout)
 	defer cancel()
 	_ = n.WithNewConn(ctx, func(conn wire.Sender, _ bool) error { return ping(ctx, conn) }) // The pacer gets the result.
 }
 
-// awaitSubscriptionDial waits until a connection for subscriptions may be opened.
-func (n *node) awaitSubscriptionDial(ctx context.Context) error {
+// AwaitSubscription implements [wire.Link].
+func (n *node) AwaitSubscription(ctx context.Context) error {
 	spread := n.Fleet().Spread
 	if spread > 0 && !bound.Sleep(ctx, rand.N(spread)) {
 		return ctx.Err()
@@ -149,11 +154,11 @@ func (n *node) countClientsIfDue(now clock.Instant) {
 		if size := wire.ParseClientCounts(reply.Text()).MaxFleet(); size > 0 {
 			n.SetFleet(wire.Fleet{Size: size, MaxGap: unguardedMaxGap})
 		}
-		// Each refusal would leave an entry in the server's ACL LOG.
-		if refusal.Has(reply.Err, "NOPERM") {
+		// Each refusal may leave an entry in the server's ACL LOG, and some proxies even close the connection.
+		if reply.Err != nil && ctx.Err() == nil && !refusal.Passing(reply.Err) {
 			n.mu.Lock()
 			defer n.mu.Unlock()
-			n.countAfter = math.MaxInt64
+			n.countAfter = now.Add(countAfterRefusal)
 		}
 	})
 }

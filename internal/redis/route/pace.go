@@ -15,15 +15,23 @@ import (
 //   - If the server replies slowly, a handshake would only add to its queue.
 //   - If dials get no reply, the server may be too busy to finish any. The longer that lasts, the longer the wait.
 //
-// Only the first rests on the estimate of the fleet alone. So a wrong estimate costs little while the server is well.
+// Only the first rests on the estimate of the fleet alone. So one that is too high costs little while the server is well.
+// After a long silence, it makes a Locker reconnect some seconds later.
 
 const (
 	// With this wait for each Locker, all of them together open 200 connections a second.
-	usualGapPerLocker = 5 * time.Millisecond
+	usualGapPerLocker = 2 * wire.HandshakeCost
 
-	// With this wait they open 100, which lets an overloaded server recover.
-	longGapPerLocker = 10 * time.Millisecond
+	// With this wait they open 100, which lets an overloaded server recover. If the size is only an upper bound, the
+	// limit is lower: a few Lockers on a server with large pools would reconnect much later than they need to.
+	longGapPerLocker = 4 * wire.HandshakeCost
 	maxLongGap       = 30 * time.Second
+	maxUnmeasuredGap = 10 * time.Second
+
+	// While dials hang, the wait is the time for which they have, divided by backoff. See also [wire.HolderBackoff]. A holder
+	// who knows nothing of the fleet keeps its pace for about as long as a lock with the default TTL can survive.
+	backoff              = 3
+	unknownHolderBackoff = 30
 
 	// unknownFleetGap is the longest wait if the server has told nothing of its clients. The pool of go-redis dials about as
 	// often while its dials hang.
@@ -48,7 +56,7 @@ const (
 type pacer struct {
 	dialedAt     clock.Instant // The latest dial of a connection for commands has begun.
 	subscribedAt clock.Instant // The latest dial of a connection for subscriptions has begun.
-	troubledAt   clock.Instant // The latest dial that got no reply has begun.
+	failedAt     clock.Instant // The latest dial that got no reply has begun.
 	refused      bool          // The latest dial has ended, and was refused.
 
 	// unansweredSince is when the first dial began that has neither succeeded nor been refused. It is 0 if the latest has.
@@ -63,35 +71,47 @@ type pacer struct {
 	busyUntil  clock.Instant
 }
 
+// dialRequest is a wish to dial.
+type dialRequest struct {
+	fleet    wire.Fleet
+	priority wire.Priority
+	holding  bool // The Locker holds locks.
+	now      clock.Instant
+}
+
 // allows reports whether the dial of a connection for commands may begin now.
-func (p *pacer) allows(fleet wire.Fleet, priority wire.Priority, now clock.Instant) bool {
+func (p *pacer) allows(r dialRequest) bool {
 	// A refused dial has cost the server nothing, and holders must be the first to reach it after a restart.
-	return p.dialedAt == 0 || p.refused || now.Sub(p.dialedAt) >= p.gap(fleet, priority, now)
+	return p.dialedAt == 0 || p.refused || r.now.Sub(p.dialedAt) >= p.gap(r)
 }
 
 // allowsSubscription reports whether the dial of a connection for subscriptions may begin now. Such a dial does not use up the
 // turn of the others, which matter more.
 func (p *pacer) allowsSubscription(fleet wire.Fleet, now clock.Instant) bool {
-	previous, gap := max(p.dialedAt, p.subscribedAt), p.gap(fleet, wire.Urgent, now)
+	previous, gap := max(p.dialedAt, p.subscribedAt), p.gap(dialRequest{fleet: fleet, priority: wire.Preferred, now: now})
 	// After an outage the whole fleet reconnects. Only a prompt reply shows that the server has got through that.
-	if fleet.IsLarge() && p.repliedAt < p.troubledAt {
-		previous, gap = max(p.troubledAt, p.subscribedAt), p.scatter(longGap(fleet))
+	if fleet.IsLarge() && p.repliedAt < p.failedAt {
+		previous, gap = max(p.failedAt, p.subscribedAt), p.scatter(longGap(fleet))
 	}
 	return previous == 0 || now.Sub(previous) >= gap
 }
 
 // gap returns the minimum time between two dials.
-func (p *pacer) gap(fleet wire.Fleet, priority wire.Priority, now clock.Instant) time.Duration {
-	if fleet.IsSmall() {
+func (p *pacer) gap(r dialRequest) time.Duration {
+	if r.fleet.IsSmall() {
 		return 0
 	}
-	usual, unansweredFor := gapFor(fleet, usualGapPerLocker, fleet.MaxGap), p.unansweredFor(now)
+	usual, unansweredFor := gapFor(r.fleet, usualGapPerLocker, r.fleet.MaxGap), p.unansweredFor(r.now)
+	busy, dialsHang := r.fleet.IsLarge() && r.now < p.busyUntil, unansweredFor >= stallTime
+	silent := !busy && r.now.Sub(p.repliedAt) >= minBusyTime
 	switch {
-	case priority != wire.Needed && fleet.IsLarge() && now < p.busyUntil:
-		return max(usual, p.scatter(longGap(fleet)))
-	case unansweredFor >= stallTime:
-		return max(usual, p.scatter(min(unansweredFor/3, longGap(fleet))))
-	case priority == wire.Optional:
+	case busy && r.priority != wire.Required:
+		return max(usual, p.scatter(longGap(r.fleet)))
+	case dialsHang && silent && r.holding:
+		return max(usual, holderGap(r.fleet, unansweredFor))
+	case dialsHang:
+		return max(usual, p.scatter(min(unansweredFor/backoff, longGap(r.fleet))))
+	case r.priority == wire.Optional:
 		return usual
 	}
 	return 0
@@ -99,10 +119,22 @@ func (p *pacer) gap(fleet wire.Fleet, priority wire.Priority, now clock.Instant)
 
 // longGap returns the average time between two dials to an overloaded server.
 func longGap(fleet wire.Fleet) time.Duration {
-	if !fleet.IsLarge() {
+	switch {
+	case !fleet.IsLarge():
 		return unknownFleetGap
+	case !fleet.Measured:
+		return gapFor(fleet, longGapPerLocker, maxUnmeasuredGap)
 	}
 	return gapFor(fleet, longGapPerLocker, maxLongGap)
+}
+
+// holderGap returns the time between two dials of a holder whose server is silent. Its locks depend on the dial, so it
+// slows down later than the others, and only as far as the server can just bear.
+func holderGap(fleet wire.Fleet, unansweredFor time.Duration) time.Duration {
+	if !fleet.IsLarge() {
+		return min(unansweredFor/unknownHolderBackoff, unknownFleetGap)
+	}
+	return min(unansweredFor/wire.HolderBackoff, gapFor(fleet, wire.HandshakeCost, longGap(fleet)))
 }
 
 // gapFor returns perLocker for each Locker of the fleet, but at most limit.
@@ -148,9 +180,9 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 	p.refused = result == dialRefused && began == p.dialedAt
 	switch result {
 	case dialUnanswered:
-		p.troubledAt = max(p.troubledAt, began)
+		p.failedAt = max(p.failedAt, began)
 	case dialRefused:
-		p.troubledAt, p.unansweredSince = max(p.troubledAt, began), 0
+		p.failedAt, p.unansweredSince = max(p.failedAt, began), 0
 	case dialAnswered:
 		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
 		took := now.Sub(began)

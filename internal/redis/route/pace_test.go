@@ -22,7 +22,9 @@ const (
 
 func ago(d time.Duration) clock.Instant { return present.Add(-d) }
 
-func fleetOf(size int) wire.Fleet { return wire.Fleet{Size: size, MaxGap: 1500 * ms} }
+func fleetOf(size int) wire.Fleet {
+	return wire.Fleet{Size: size, Measured: size > 0, MaxGap: 1500 * ms}
+}
 
 // event is something that a pacer is told.
 type event func(*pacer, wire.Fleet)
@@ -58,10 +60,10 @@ func TestGap(t *testing.T) {
 	type after []event
 	busy := reply(0, 100*ms)
 	for _, c := range []struct {
-		name                     string
-		size                     int
-		after                    after
-		needed, urgent, optional time.Duration
+		name                          string
+		size                          int
+		after                         after
+		required, preferred, optional time.Duration
 	}{
 		{"a small fleet never waits", 49, after{dialHangs(30 * sec), busy}, 0, 0, 0},
 		{"optional dials keep a distance", 100, nil, 0, 0, 500 * ms},
@@ -87,8 +89,30 @@ func TestGap(t *testing.T) {
 	} {
 		f := fleetOf(c.size)
 		p := pacerAfter(f, c.after)
-		got := []time.Duration{p.gap(f, wire.Needed, present), p.gap(f, wire.Urgent, present), p.gap(f, wire.Optional, present)}
-		assert.Equal(t, []time.Duration{c.needed, c.urgent, c.optional}, got, c.name)
+		for priority, want := range map[wire.Priority]time.Duration{wire.Required: c.required, wire.Preferred: c.preferred, wire.Optional: c.optional} {
+			assert.Equal(t, want, p.gap(dialRequest{fleet: f, priority: priority, now: present}), "%s, with the priority %d", c.name, priority)
+		}
+	}
+}
+
+func TestGapWhileDialsHang(t *testing.T) {
+	type after []event
+	for _, c := range []struct {
+		name          string
+		fleet         wire.Fleet
+		after         after
+		holder, other time.Duration
+	}{
+		{"holders keep their pace if the server can bear it", fleetOf(600), after{dialHangs(45 * sec)}, 1500 * ms, 6 * sec},
+		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
+		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
+		{"the size is an upper bound", wire.Fleet{Size: 3000, MaxGap: sec}, after{dialHangs(45 * sec)}, 4500 * ms, 10 * sec},
+		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec)}, 700 * ms, 5 * sec},
+		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
+	} {
+		p := pacerAfter(c.fleet, c.after)
+		assert.Equal(t, c.holder, p.gap(dialRequest{fleet: c.fleet, holding: true, now: present}), c.name)
+		assert.Equal(t, c.other, p.gap(dialRequest{fleet: c.fleet, now: present}), c.name)
 	}
 }
 
@@ -114,7 +138,7 @@ func TestAllows(t *testing.T) {
 	} {
 		f := fleetOf(c.size)
 		p := pacerAfter(f, c.after)
-		assert.Equal(t, c.optional, p.allows(f, wire.Optional, present), c.name)
+		assert.Equal(t, c.optional, p.allows(dialRequest{fleet: f, priority: wire.Optional, now: present}), c.name)
 		assert.Equal(t, c.subscription, p.allowsSubscription(f, present), c.name)
 	}
 }
@@ -129,7 +153,7 @@ func TestLastingDelayBecomesUsual(t *testing.T) {
 		now = now.Add(sec)
 		p.noteReply(70*ms, now)
 	}
-	assert.Zero(t, p.gap(f, wire.Urgent, now))
+	assert.Zero(t, p.gap(dialRequest{fleet: f, priority: wire.Preferred, now: now}))
 }
 
 func TestLongGapsAreScattered(t *testing.T) {
@@ -137,6 +161,6 @@ func TestLongGapsAreScattered(t *testing.T) {
 	for jitter, gap := range map[float64]time.Duration{-0.5: 2500 * ms, 0.5: 7500 * ms} {
 		p := pacerAfter(f, nil)
 		p.beginDial(ago(45*sec), jitter)
-		assert.Equal(t, gap, p.gap(f, wire.Needed, present))
+		assert.Equal(t, gap, p.gap(dialRequest{fleet: f, now: present}))
 	}
 }

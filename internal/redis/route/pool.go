@@ -175,7 +175,7 @@ func (n *node) sendThroughWrapper(ctx context.Context, cmds []wire.Command) []wi
 	if r.adapter.Inner == wire.Cluster {
 		defer time.AfterFunc(stallTime, r.Reload).Stop()
 	}
-	if err := n.awaitPool(ctx); err != nil {
+	if err := n.awaitPool(ctx, cmds[0]); err != nil {
 		return wire.FailAll(len(cmds), refusal.Unsent(err))
 	}
 	replies := n.pool.guarded(ctx, r.wrapper, cmds)

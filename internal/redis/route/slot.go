@@ -73,6 +73,9 @@ func (s *slot) take(ctx context.Context, lane wire.Lane, cmd wire.Command) (*con
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := clock.Early()
+	if s == &n.renewals {
+		n.renewedAt = now
+	}
 	if c := s.current(now); c != nil {
 		return c.use(now, u), nil
 	}
@@ -183,13 +186,13 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 // priority returns that of a dial for a slot without a connection.
 func (s *slot) priority(now clock.Instant) wire.Priority {
 	if s.sibling(now) != nil {
-		return wire.Urgent
+		return wire.Preferred
 	}
 	// The dial of a check will give this slot its connection.
 	if s == &s.node.locks && s.node.pacer.unansweredSince != 0 {
 		return wire.Optional
 	}
-	return wire.Needed
+	return wire.Required
 }
 
 // endWait gives up what was begun after the end of the Locker, if nobody wants it any more.

@@ -2,17 +2,28 @@ package wire
 
 import (
 	"errors"
+	"math"
 	"strconv"
 	"time"
 )
 
-// smallFleet is how many Lockers a server can serve even if all of them dial as often as they like.
-const smallFleet = 50
+const (
+	// HandshakeCost is how long a new connection is assumed to block a server.
+	HandshakeCost = 2500 * time.Microsecond
+
+	// HolderBackoff says how fast the holders of a large fleet slow down while their server is silent: the time between
+	// their dials is the time of the silence, divided by this.
+	HolderBackoff = 10
+
+	// A server can serve fewer than smallFleet Lockers even if all of them dial as often as they like.
+	smallFleet = 50
+)
 
 // Fleet is what a Locker knows of all the Lockers that use a server. They dial for the same reasons at the same time, so
 // in a large fleet each has to wait between its dials.
 type Fleet struct {
-	Size int // It is an estimate, or 0 if there is none.
+	Size     int  // It is an estimate, or 0 if there is none.
+	Measured bool // If not, Size counts the connections of other applications too, and may be far too high.
 
 	// MaxGap limits the wait between two dials while the server keeps up with the fleet.
 	MaxGap time.Duration
@@ -33,26 +44,29 @@ var ErrDialDelayed = errors.New("many clients are connecting to Redis, so the ch
 // Priority says what a dial waits for, unless the fleet is small.
 type Priority uint8
 
-// The priorities. Each waits for all that the previous one waits for.
+// The priorities, from the highest to the lowest.
 const (
-	Needed   Priority = iota // A command has no connection. It waits only while earlier dials get no reply.
-	Urgent                   // It also waits while the server is busy.
-	Optional                 // It also keeps a distance from the previous dial.
+	// Required is for a command that has no connection. Its dial waits only while earlier dials get no reply.
+	Required Priority = iota
+
+	// Preferred is for a connection that would help at once. Its dial also waits while the server is busy.
+	Preferred
+
+	// Optional is for a dial that only looks for a fault or a failover. It also keeps a distance from the previous one.
+	Optional
 )
 
 // ClientCounts are the figures of a reply to INFO from which the size of a fleet is estimated. Each is 0 if it is missing.
 type ClientCounts struct {
-	Open     int // The server has this many connections now.
-	Accepted int // It has accepted this many since its start.
+	Open     int   // The server has this many connections now.
+	Accepted int64 // It has accepted this many since its start.
 }
 
 // ParseClientCounts reads a reply to INFO.
 func ParseClientCounts(info string) ClientCounts {
-	field := func(name string) int {
-		n, _ := strconv.Atoi(InfoField(info, name))
-		return max(n, 0)
-	}
-	return ClientCounts{Open: field("connected_clients"), Accepted: field("total_connections_received")}
+	open, _ := strconv.Atoi(InfoField(info, "connected_clients"))
+	accepted, _ := strconv.ParseInt(InfoField(info, "total_connections_received"), 10, 64)
+	return ClientCounts{Open: max(open, 0), Accepted: max(accepted, 0)}
 }
 
 // MaxFleet returns how many Lockers the server can have at most, or 0 if it does not tell.
@@ -60,5 +74,5 @@ func (c ClientCounts) MaxFleet() int {
 	if c.Open > 0 {
 		return c.Open
 	}
-	return c.Accepted
+	return int(min(c.Accepted, math.MaxInt32))
 }

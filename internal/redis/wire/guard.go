@@ -17,6 +17,9 @@ type Link interface {
 	// MayDial reports whether it is this Locker's turn to open a connection. Check and WithNewConn do not ask.
 	MayDial(Priority) bool
 
+	// AwaitSubscription waits until it is this Locker's turn to open a connection for subscriptions. PubSub does not ask.
+	AwaitSubscription(ctx context.Context) error
+
 	// Fleet returns what SetFleet has said of this server, or else of another one of the same client.
 	Fleet() Fleet
 

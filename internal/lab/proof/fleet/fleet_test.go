@@ -24,7 +24,7 @@ func (f *fleet) isWithinCapacity() bool { return f.pods <= capacity }
 
 // A stopped replica looks like a promoted one, so all pods search for a new primary.
 func TestReplicaStops(t *testing.T) {
-	each(t, map[string]setup{"plain": {pods: capacity}, "too many": {pods: tooMany}}, func(f *fleet) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "too many": {pods: tooMany, slow: true}}, func(f *fleet) {
 		old := f.hold("worker", 1)
 		time.Sleep(4 * sec)
 		f.primary.Load().SetReplicas(1)
@@ -41,7 +41,7 @@ func TestReplicaStops(t *testing.T) {
 
 // The locks of the calls are held long enough for a subscription, and no replica has them.
 func TestReplicaStopsUnderHolders(t *testing.T) {
-	run(t, setup{pods: capacity, work: 3 * sec}, func(f *fleet) {
+	run(t, setup{pods: capacity, work: 3 * sec, slow: true}, func(f *fleet) {
 		quiet := f.watch(12 * sec)
 		assert.Less(f.t, quiet.dialsPerPod, 1.5, "dials on a quiet day")
 		f.primary.Load().SetReplicas(1)
@@ -71,10 +71,56 @@ func TestLongStall(t *testing.T) {
 		"plain":    {pods: capacity},
 		"wrapped":  {pods: capacity, wrapped: true},
 		"majority": {pods: capacity, majority: true},
-		"no grace": {pods: capacity, options: []holdfast.Option{holdfast.WithGrace(0)}},
+		"no grace": {pods: capacity, slow: true, options: []holdfast.Option{holdfast.WithGrace(0)}},
 	}, func(f *fleet) {
 		f.primary.Load().enqueue(12 * sec)
 		f.awaitCalm()
+	})
+}
+
+// All pods hold locks, so all dial as often as holders may.
+func TestLongStallUnderHolders(t *testing.T) {
+	longTTL := []holdfast.Option{holdfast.WithTTL(5 * time.Minute)}
+	each(t, map[string]setup{
+		"plain":    {pods: capacity, options: longTTL, slow: true},
+		"too many": {pods: tooMany, options: longTTL, slow: true},
+	}, func(f *fleet) {
+		locks := f.hold("worker", 1)
+		time.Sleep(4 * sec)
+		f.primary.Load().enqueue(12 * sec)
+		f.awaitCalm()
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, countLost(locks))
+		}
+	})
+}
+
+// The primary's machine vanishes, and its name later leads to an empty server. So even old locks must be restored.
+func TestEmptyReplacement(t *testing.T) {
+	const downtime = 20 * sec
+	run(t, setup{pods: 300, options: []holdfast.Option{holdfast.WithTTL(90 * sec)}}, func(f *fleet) {
+		locks := f.hold("job", 10)
+		time.Sleep(4 * sec)
+		f.primary.Load().vanished.Store(true)
+		replacement := newServer(f.t, f.network, "127.0.0.1:4")
+		time.AfterFunc(downtime, func() { f.primary.Store(replacement) })
+		lost := f.contest("job", locks, downtime+sec)
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, lost)
+		}
+	})
+}
+
+// Idle Lockers do not dial, which must not make a fleet of scheduled jobs look small.
+func TestReplicaStopsAfterABreak(t *testing.T) {
+	run(t, setup{pods: capacity}, func(f *fleet) {
+		f.breakEnd.Store(new(time.Now().Add(20 * time.Minute)))
+		time.Sleep(20*time.Minute + 5*sec)
+		f.primary.Load().SetReplicas(1)
+		failures := f.awaitCalm()
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, failures)
+		}
 	})
 }
 
@@ -94,14 +140,11 @@ func (f *fleet) failOver(lag time.Duration, crash bool) (lost int) {
 	return f.contest("job", locks, lag)
 }
 
-var failoverFleets = map[string]setup{
-	"plain":    {pods: capacity},
-	"neighbor": {pods: 20, neighbor: 1000},
-	"too many": {pods: tooMany},
-}
+// withNeighbor is a small fleet beside an application that opens a connection for each request.
+var withNeighbor = setup{pods: 20, neighbor: 1000}
 
 func TestPlannedFailover(t *testing.T) {
-	each(t, failoverFleets, func(f *fleet) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "neighbor": withNeighbor, "too many": {pods: tooMany}}, func(f *fleet) {
 		lost := f.failOver(3*sec, false)
 		if f.isWithinCapacity() {
 			assert.Zero(f.t, lost)
@@ -110,7 +153,7 @@ func TestPlannedFailover(t *testing.T) {
 }
 
 func TestCrash(t *testing.T) {
-	each(t, failoverFleets, func(f *fleet) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "neighbor": withNeighbor, "too many": {pods: tooMany, slow: true}}, func(f *fleet) {
 		lost := f.failOver(8*sec, true)
 		if f.isWithinCapacity() {
 			assert.Zero(f.t, lost)
@@ -123,7 +166,7 @@ func TestCrash(t *testing.T) {
 
 // The server returns without its data, so even old locks must be restored.
 func TestRestart(t *testing.T) {
-	each(t, map[string]setup{"plain": {pods: capacity}, "too many": {pods: tooMany}}, func(f *fleet) {
+	each(t, map[string]setup{"plain": {pods: capacity, slow: true}, "too many": {pods: tooMany, slow: true}}, func(f *fleet) {
 		const downtime = 2 * sec
 		locks, s := f.hold("job", 2), f.primary.Load()
 		time.Sleep(4 * sec)

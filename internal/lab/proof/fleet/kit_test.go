@@ -28,6 +28,7 @@ import (
 )
 
 var (
+	all       = flag.Bool("all", false, "also run the fleets that take long")
 	podsFlag  = flag.Int("pods", 0, "the size of each fleet, in place of that which its test has chosen")
 	handshake = flag.Duration("handshake", 2*time.Millisecond, "how long a new connection blocks the server")
 	graceFlag = flag.Duration("grace", 0, "WithGrace of all Lockers on one Redis, in place of the default")
@@ -52,6 +53,7 @@ func TestMain(m *testing.M) {
 // setup describes a fleet.
 type setup struct {
 	pods     int
+	slow     bool          // It runs only with -all.
 	young    bool          // The event follows the deployment at once, and not after a quiet time.
 	wrapped  bool          // The client is a type of the user's.
 	majority bool          // The primary is one of three independent servers.
@@ -70,6 +72,8 @@ type fleet struct {
 	lockers []*holdfast.Locker     // There is one for each pod, and then those of rivals.
 	running sync.WaitGroup
 
+	breakEnd atomic.Pointer[time.Time] // The pods make no calls until then.
+
 	dials, calls, failures, warnings atomic.Int64
 }
 
@@ -77,6 +81,9 @@ type fleet struct {
 func run(t *testing.T, s setup, test func(f *fleet)) {
 	if testing.Short() {
 		t.Skip("a fleet takes seconds")
+	}
+	if s.slow && !*all {
+		t.Skip("this fleet runs only with -all")
 	}
 	s.pods = cmp.Or(*podsFlag, s.pods)
 	synctest.Test(t, func(t *testing.T) {
@@ -127,6 +134,9 @@ func (f *fleet) serve(ctx context.Context, l *holdfast.Locker, pod int) {
 			f.failures.Add(1)
 		}
 		pause = *callEvery - time.Since(began)%*callEvery
+		if end := f.breakEnd.Load(); end != nil {
+			pause = max(pause, time.Until(*end))
+		}
 	}
 }
 

@@ -1,0 +1,46 @@
+package failover
+
+import (
+	"context"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file feeds the estimate of estimate.go, and passes it on to the Router.
+
+// resetEstimate takes in the first count of a primary.
+func (g *guard) resetEstimate(p *primary) {
+	w := &g.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.estimate.reset(headcount{p.clients, p.askedAt}, g.link.Fleet().Size)
+	g.link.SetFleet(w.estimate.fleet(g.t.timing))
+}
+
+// countIfDue asks the known primary for its clients, as a part of a check.
+func (g *guard) countIfDue(ctx context.Context, conn wire.Conn, known *primary) {
+	t, w, now := g.t, &g.watch, clock.Now()
+	// A command may be waiting for any other identification.
+	if w.inFlight.Load() == 0 || describeConn(conn).isNew() {
+		return
+	}
+	w.mu.Lock()
+	due := w.estimate.isDue(t.timing, now)
+	w.mu.Unlock()
+	if !due {
+		return
+	}
+	info, err := query(ctx, conn, "info")
+	// The next check tries again.
+	if err != nil || wire.InfoField(info, "run_id") != known.runID {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	// Another check may have counted meanwhile, or found a new primary.
+	if w.estimate.isDue(t.timing, now) {
+		w.estimate.update(t.timing, t.client, headcount{wire.ParseClientCounts(info), now}, w.troubledAt)
+		g.link.SetFleet(w.estimate.fleet(t.timing))
+	}
+}

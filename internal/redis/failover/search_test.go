@@ -1,0 +1,114 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+)
+
+func TestDeadline(t *testing.T) {
+	type fact func(*search)
+	type given []fact
+	var (
+		delayed     fact = func(s *search) { s.delayedAt = ago(sec) }
+		dialing     fact = func(s *search) { s.turnAt = ago(sec) }
+		silent      fact = func(s *search) { s.confirmedAt = ago(2 * sec) }
+		standalone  fact = func(s *search) { s.replicas = 0 }
+		refused     fact = func(s *search) { s.noPrimaryAt = ago(1500 * ms) }
+		cameLate    fact = func(s *search) { s.lacksReplica, s.suspectUntil = true, present.Add(sec) }
+		longerGrace fact = func(s *search) { s.grace = 6 * sec }
+	)
+	replicaLeft := func(d time.Duration) fact { return func(s *search) { s.replicaLeftAt = ago(d) } }
+	const none = time.Duration(-1)
+
+	// Each row begins with a primary that has replicas, has just replied, and had no successor 2 s ago.
+	for _, c := range []struct {
+		name  string
+		size  int
+		given given
+		left  time.Duration
+	}{
+		{"a small fleet is never too large", 49, given{delayed, dialing, silent, replicaLeft(sec)}, none},
+		{"nor is an unknown one", 0, given{delayed, dialing, silent, replicaLeft(sec)}, none},
+
+		{"the search for a promoted replica had to wait", 500, given{delayed, replicaLeft(sec)}, 850 * ms},
+		{"the Locker has come after the replica left", 500, given{delayed, cameLate}, 850 * ms},
+		{"it began at once, and is slow for another reason", 500, given{dialing, replicaLeft(sec)}, none},
+		{"the replica left long ago", 500, given{delayed, replicaLeft(time.Minute)}, none},
+		{"this fleet reaches a successor in time", 600, given{delayed, dialing, silent}, none},
+
+		{"this one may not", 601, given{dialing, silent}, 850 * ms},
+		{"unless it has more time", 1000, given{dialing, silent, longerGrace}, none},
+		{"a replica may have been promoted", 1000, given{dialing, replicaLeft(sec)}, 850 * ms},
+		{"the primary has all its replicas", 1000, given{delayed}, none},
+		{"nothing can replace a silent server without replicas", 1000, given{dialing, silent, standalone}, none},
+		{"but it may restart, after the last refused dial", 1000, given{dialing, silent, standalone, refused}, 1350 * ms},
+		{"the process was paused, and has yet to ask", 1000, given{silent}, none},
+	} {
+		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size}, trustedAt: ago(2 * sec), now: present}
+		s.replicas, s.confirmedAt = 2, present
+		for _, apply := range c.given {
+			apply(s)
+		}
+		left := none
+		if deadline, ok := s.deadline(); ok {
+			left = deadline.Sub(present)
+		}
+		assert.Equal(t, c.left, left, c.name)
+	}
+}
+
+func TestHolderDialsTwiceInAGracePeriod(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		trusted, dialed time.Duration
+		overdue         bool
+	}{
+		{"a check has succeeded lately", sec, time.Minute, false},
+		{"a dial has begun lately", time.Minute, sec, false},
+		{"the timer would fire too late next time", 1250 * ms, 1250 * ms, true},
+	} {
+		s := &search{timing: defaultTiming, trustedAt: ago(c.trusted), now: present}
+		s.turnAt = ago(c.dialed)
+		assert.Equal(t, c.overdue, s.dialIsOverdue(), c.name)
+	}
+}
+
+func TestExhaustion(t *testing.T) {
+	for _, c := range []struct {
+		name              string
+		size              int
+		silentFor, dialed time.Duration
+		exhausted         bool
+	}{
+		{"the holders of too large a fleet have dialed for long", 601, 15 * sec, 2 * sec, true},
+		{"they have not yet", 601, 14 * sec, 2 * sec, false},
+		{"the server can bear this fleet", 600, time.Hour, 2 * sec, false},
+		{"the process was paused", 601, time.Minute, time.Hour, false},
+	} {
+		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size}, trustedAt: ago(c.silentFor), now: present}
+		s.confirmedAt, s.previousTurnAt, s.turnAt = ago(c.silentFor), ago(c.dialed), present
+		assert.Equal(t, c.exhausted, s.isExhausted(), c.name)
+	}
+}
+
+func TestTooLateForGrants(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		trusted          time.Duration
+		delayed, tooLate bool
+	}{
+		{"a check is waiting for its turn, and there is time", 1500 * ms, true, false},
+		{"a new holder could not dial in time", 2 * sec, true, true},
+		{"nothing keeps the Locker from dialing", 2 * sec, false, false},
+	} {
+		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: 500}, trustedAt: ago(c.trusted), now: present}
+		if c.delayed {
+			s.delayedAt = present
+		}
+		assert.Equal(t, c.tooLate, s.isTooLateForGrants(), c.name)
+	}
+}

@@ -1,0 +1,152 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/bound"
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file applies the decisions of search.go: it lets a check wait for its turn to dial, and gives up the locks for which
+// that may take too long.
+
+// errFleetIsLate explains a lost lock.
+var errFleetIsLate = errors.New("Redis may have a new primary, and it has so many clients that the Locker cannot find out within the grace period (see WithGrace)") //nolint:revive,staticcheck // a name
+
+func (g *guard) search() *search {
+	w := &g.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return &search{
+		watchState: w.watchState, timing: g.t.timing, fleet: g.link.Fleet(),
+		trustedAt: clock.Instant(g.trustedAt.Load()), now: clock.Now(),
+	}
+}
+
+// takeTurn reports whether a check that began at began may dial, and notes that.
+func (g *guard) takeTurn(began clock.Instant) bool {
+	defer g.enforceDeadline()
+	s := g.search()
+	allowed := g.link.MayDial(wire.Optional) || (g.holderMayDial(s) && len(g.locksAtRisk(s, s.grace)) > 0)
+
+	w := &g.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if allowed {
+		w.previousTurnAt, w.turnAt = w.turnAt, began
+		// Trouble ends for all Lockers at the same time, and their regular dials must not stay in step afterwards.
+		if s.fleet.IsLarge() && began.Sub(w.troubledAt) < s.checkEvery() {
+			w.redialedAt = began.Add(-rand.N(s.redialPeriod()))
+		}
+		return true
+	}
+	if w.turnAt <= s.noSuccessorAt() {
+		w.delayedAt = began
+	}
+	// The regular dial stays due.
+	w.redialedAt = min(w.redialedAt, w.turnAt)
+	return false
+}
+
+// holderMayDial reports whether a Locker may dial out of turn if it has a lock at risk.
+func (g *guard) holderMayDial(s *search) bool {
+	c := g.t.client
+	// A member of a Cluster that has been replaced says so on the open connection.
+	if (c.cluster && s.health == healthy) || s.isExhausted() {
+		return false
+	}
+	// Behind a balancer, it may take several dials to find the successor.
+	mayNeedSeveral := s.strayingSince != 0 || (c.oneAddress && s.replicaLeftWithin(2*s.grace, s.now))
+	return s.dialIsOverdue() || (mayNeedSeveral && g.link.MayDial(wire.Preferred))
+}
+
+// awaitOtherCheck is for a caller whose own check was not allowed to dial. It waits until the checks are no longer overdue, or
+// ctx is done. It reports whether the dial of another check stands in for its own: that began shortly before, and has not succeeded.
+func (g *guard) awaitOtherCheck(ctx context.Context) (otherDialFailed bool) {
+	s := g.search()
+	otherHasDialed := s.turnAt > s.trustedAt && s.now.Sub(s.turnAt) < s.grace
+	for g.t.Overdue(clock.Now()) {
+		if !bound.Sleep(ctx, retryPause) {
+			return otherHasDialed
+		}
+	}
+	return false
+}
+
+// locksAtRisk returns the held locks that a successor of the primary may lack, now or within a time.
+func (g *guard) locksAtRisk(s *search, within time.Duration) []contract.HeldLock {
+	if !g.t.router.Holding.Load() {
+		return nil
+	}
+	g.deposed.mu.Lock()
+	replicatedAt := g.deposed.replicatedAt
+	g.deposed.mu.Unlock()
+	if s.mayHaveRestarted() || s.isExhausted() {
+		replicatedAt = 0
+	}
+	return g.unreplicated(g.t.store.LiveLocks(), replicatedAt, s.now.Add(within))
+}
+
+// unreplicated returns those of locks that belong to the guard's server, and that a replica with all writes until
+// replicatedAt may lack by a moment.
+func (g *guard) unreplicated(locks []contract.HeldLock, replicatedAt, by clock.Instant) []contract.HeldLock {
+	return slices.DeleteFunc(locks, func(lock contract.HeldLock) bool {
+		h, live := lock.Holding()
+		return !live || isReplicated(h, h.Since, replicatedAt, by) || !g.t.isOn(h.Key, g.link)
+	})
+}
+
+// keepsDeadlines reports whether the fleet is large, and the guard's own dials are what finds a successor.
+func (g *guard) keepsDeadlines() bool {
+	return g.link.Fleet().IsLarge() && g.t.only.Load() == g && !g.isUnidentified(clock.Now()) && g.t.ctx.Err() == nil
+}
+
+// hasDeadline reports whether the size of the fleet hinders the search for a successor.
+func (g *guard) hasDeadline() bool {
+	_, ok := g.search().deadline()
+	return ok && g.keepsDeadlines()
+}
+
+// enforceDeadline gives up the locks at risk if the deadline of the search has come. If that comes before the guard's timer
+// fires again, it runs once more then.
+func (g *guard) enforceDeadline() {
+	if !g.keepsDeadlines() {
+		g.mayRefuseGrants.Store(false)
+		return
+	}
+	s := g.search()
+	deadline, hasDeadline := s.deadline()
+	g.mayRefuseGrants.Store(hasDeadline || s.waitsForTurn())
+	left := deadline.Sub(s.now)
+	switch {
+	case (hasDeadline && left <= 0) || (s.isExhausted() && s.fleet.Measured):
+		for _, lock := range g.locksAtRisk(s, 2*s.timerEvery()) {
+			lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errFleetIsLate})
+		}
+		g.warnOfFleet(s)
+	case hasDeadline && left <= s.timerEvery():
+		time.AfterFunc(left, g.enforceDeadline)
+	}
+}
+
+// warnOfFleet logs once that the grace period is too short for the fleet, if it is.
+func (g *guard) warnOfFleet(s *search) {
+	t := g.t
+	if t.warn == nil || !s.fleet.Measured || !s.isTooLarge(s.fleet) || t.warnedOfFleet.Swap(true) {
+		return
+	}
+	// Leave room for an error of the estimate.
+	enough := (time.Duration(s.fleet.Size) * gracePerLocker * 4 / 3).Truncate(time.Second) + time.Second
+	text := fmt.Sprintf("too many clients for the grace period: up to %d use this Redis, and may not all reach a new primary "+
+		"within %v, so calls wait and locks may be lost: raise WithGrace to %v in all processes, see docs/hosting.md#many-processes-on-one-redis",
+		s.fleet.Size, t.grace, min(enough, contract.MaxGrace))
+	t.group.Start(func() { t.warn(text) }) // ends when the log has taken it, or has blocked for too long
+}
