@@ -162,7 +162,8 @@ running and lets another host take over. It campaigns again after a pause that g
 holdfast exits with the command's status if that is 0, if SIGHUP ended the command, or after it has
 forwarded SIGTERM, SIGINT or SIGQUIT. While it is not the leader, each of these four signals ends it.
 Programs that outlive the command get SIGTERM, unless holdfast has already forwarded one to them, and
-SIGKILL after --grace.
+SIGKILL after --grace. On macOS, the BSDs and Linux without /proc, holdfast cannot tell which of them
+the forwarded SIGTERM has reached. There it first waits for --grace, and then sends SIGTERM to them all.
 
 The command gets the variables HOLDFAST_KEY, HOLDFAST_OWNER and HOLDFAST_TOKEN. The token is the
 leader's term, a number that grows with each election.

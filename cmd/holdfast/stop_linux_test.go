@@ -33,7 +33,7 @@ func init() {
 
 // startUnder starts a subcommand with a script, which gets program as $0. If mount is not empty, holdfast runs in a
 // mount namespace of its own, after that shell command.
-func startUnder(t *testing.T, mount, subcommand, script, program string) *scriptRun {
+func startUnder(t *testing.T, mount, subcommand, grace, script, program string) *scriptRun {
 	r := &scriptRun{t: t, server: redistest.Start(t), dir: t.TempDir()}
 	log, err := os.Create(filepath.Join(r.dir, "log"))
 	must(t, err)
@@ -43,7 +43,7 @@ func startUnder(t *testing.T, mount, subcommand, script, program string) *script
 			t.Skipf("there are no mount namespaces: %v: %s", err, out)
 		}
 	}
-	r.start(log, subcommand, t.Name(), "--grace", "1h", "--", "sh", "-c", script, program)
+	r.start(log, subcommand, t.Name(), "--grace", grace, "--", "sh", "-c", script, program)
 	return r
 }
 
@@ -59,7 +59,7 @@ func TestLossStopsACommandWhoseFirstThreadHasEnded(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()
 	must(t, err)
-	r := startUnder(t, "", "run", `echo $$ >left; exec env `+threadEndsVariable+`=1 "$0"`, self)
+	r := startUnder(t, "", "run", "1h", `echo $$ >left; exec env `+threadEndsVariable+`=1 "$0"`, self)
 	pid := r.pid("left")
 	t.Cleanup(func() {
 		if t.Failed() { // Without its first thread, the process has no directory by which start could find it.
@@ -81,7 +81,7 @@ func TestLossStopsWhatProcDoesNotList(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := startUnder(t, c.mount, "run", c.first+`sh -c "$0"; sleep 600`, leavesHelper)
+			r := startUnder(t, c.mount, "run", "1h", c.first+`sh -c "$0"; sleep 600`, leavesHelper)
 			left := strconv.Itoa(r.pid("left"))
 			r.breakLock()
 			if code := r.wait(); code != exitLost || lives(left) {
@@ -114,7 +114,7 @@ func TestStoppedScriptLetsItsServerFinish(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := startUnder(t, c.mount, c.subcommand, c.script, gracefulServer)
+			r := startUnder(t, c.mount, c.subcommand, "1h", c.script, gracefulServer)
 			r.pid("left")
 			must(t, r.cmd.Process.Signal(syscall.SIGTERM))
 			server, script := strconv.Itoa(r.pid("finishing")), strconv.Itoa(r.pid("script"))
@@ -128,6 +128,35 @@ func TestStoppedScriptLetsItsServerFinish(t *testing.T) {
 			must(t, os.WriteFile(filepath.Join(r.dir, "finish"), nil, 0o600))
 			if code := r.wait(); code != 143 || r.read("finished") != server || !r.lockIsFree() {
 				t.Errorf("exit code %d: %s", code, r.read("log"))
+			}
+		})
+	}
+}
+
+// Without a table of processes, holdfast cannot tell a program that began after the signal from one that has received it.
+func TestLeadSendsSIGTERMToALateProgramThatIsNotListed(t *testing.T) {
+	t.Parallel()
+	const (
+		script  = `trap 'sh -c "$0" & until test -s left; do sleep 0.02; done; exit 143' TERM; echo $$ >script; while :; do sleep 0.02; done`
+		program = `trap 'echo $$ >finished; exit' TERM; echo $$ >left; while :; do sleep 0.02; done`
+	)
+	for name, c := range map[string]struct {
+		grace string
+		then  func(*scriptRun)
+	}{
+		"after the grace":       {"2s", func(*scriptRun) {}},
+		"when the lock is lost": {"1h", (*scriptRun).breakLock},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startUnder(t, emptyProc, "lead", c.grace, script, program)
+			shell := strconv.Itoa(r.pid("script"))
+			must(t, r.cmd.Process.Signal(syscall.SIGTERM))
+			redistest.Eventually(t, patience, "the script ends", func() bool { return !lives(shell) })
+			c.then(r)
+			r.wait()
+			if r.read("finished") != strconv.Itoa(r.pid("left")) {
+				t.Errorf("the program got no SIGTERM: %s", r.read("log"))
 			}
 		})
 	}

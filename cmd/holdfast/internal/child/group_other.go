@@ -49,6 +49,8 @@ func (g *group) terminate() { g.kill() }
 
 func (g *group) terminateRemaining() { g.kill() }
 
+func (g *group) terminatedAsWhole() bool { return false }
+
 func (g *group) kill() (refused []int) {
 	_ = g.cmd.Process.Kill() // it may have ended
 	return nil

@@ -117,12 +117,38 @@ func (s *Supervisor) lose() {
 	s.group.terminate()
 }
 
-// stopRemaining asks the command and all that it has started to end, and kills them after the grace. It repeats no
-// SIGTERM that was forwarded.
+// stopRemaining asks the command and all that it has started to end, and kills them after the grace. A program that
+// was forwarded a SIGTERM gets no second one within that grace.
 func (s *Supervisor) stopRemaining() {
-	s.group.terminateRemaining()
+	if s.group.terminatedAsWhole() {
+		// A program that began after the signal needs one too, but the next one reaches the others again. So they
+		// have their grace first.
+		s.awaitCleanup()
+		s.group.terminate()
+	} else {
+		s.group.terminateRemaining()
+	}
 	s.kill = time.After(s.Grace)
 	s.awaitDescendants()
+}
+
+// awaitCleanup waits until the command's programs have ended, the grace has passed, or the locks are lost.
+func (s *Supervisor) awaitCleanup() {
+	graceEnd := time.After(s.Grace)
+	for s.group.alive() {
+		select {
+		case <-graceEnd:
+			return
+		case <-s.Held.Done():
+			return
+		case sig := <-s.Signals:
+			if slices.Contains(TerminatingSignals, sig) {
+				s.group.forward(s.note(sig))
+			}
+		case <-time.After(pollInterval):
+			reap()
+		}
+	}
 }
 
 // start starts the command.

@@ -28,9 +28,12 @@ func (g *group) unlistedWorkers() []int {
 	return slices.DeleteFunc(g.unlistedDescendants(), func(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
 }
 
+// terminatedAsWhole reports whether the command's process group was sent SIGTERM while its members were unknown.
+func (g *group) terminatedAsWhole() bool { return g.terminated[-g.id] }
+
 // terminateUnlistedOrphans sends SIGTERM to the process group of the command, once. It reports whether this call has sent it.
 func (g *group) terminateUnlistedOrphans() bool {
-	if g.terminated[-g.id] {
+	if g.terminatedAsWhole() {
 		return false
 	}
 	g.deliver(g.unlistedWorkers(), syscall.SIGTERM)
