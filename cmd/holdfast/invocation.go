@@ -90,6 +90,7 @@ func newInvocation(stdin io.Reader, stdout, stderr io.Writer) *invocation {
 
 // parse reads the arguments. Flags may come anywhere before "--", but those of a command only after its name.
 func (i *invocation) parse(args []string) error {
+	onlyHelp := asksOnlyForHelp(args)
 	var afterDashes []string
 	dashes := slices.Index(args, "--")
 	if dashes >= 0 {
@@ -107,7 +108,7 @@ func (i *invocation) parse(args []string) error {
 		case i.command == nil && (arg == "--version" || arg == "-version"):
 			i.command = commandOf("version")
 			return nil
-		case i.namesHost(args, afterDashes, flags):
+		case !onlyHelp && i.namesHost(args, afterDashes, flags):
 			return i.refuseHost(dashes >= 0)
 		case isFlag(arg):
 			var err error

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -82,6 +83,20 @@ func checkPasted(arg string, accepted []flagSpec) error {
 		}
 	}
 	return nil
+}
+
+// asksOnlyForHelp reports whether the whole call is "-h WORD", or "COMMAND -h" with operands that the command accepts,
+// as in "jobs -h backup". A monitor or a job would have another flag, or "--".
+func asksOnlyForHelp(args []string) bool {
+	if len(args) < 2 || slices.ContainsFunc(args[2:], isFlag) {
+		return false
+	}
+	operands := args[2:]
+	if args[0] == "-h" {
+		return len(operands) == 0
+	}
+	c := commandOf(args[0])
+	return c != nil && args[1] == "-h" && len(operands) <= c.maxOperands
 }
 
 // namesHost reports whether args begins with "-h HOST", as redis-cli takes it. The help would exit with 0, which a script

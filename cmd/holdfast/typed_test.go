@@ -150,7 +150,7 @@ func TestHostAfterHIsRefused(t *testing.T) {
 		"run job -h redis1 -- true", "run -h redis1 job -- true", "run -h redis1 --wait 5s job -- true", "run a b -h redis1 -- true",
 		"run -h redis1 -p 6379 job -- true", "lead -h redis1 --ttl=5s job -- true", "run -h redis1 --quiet job -- true",
 		"doctor -h redis1", "doctor -h=redis1", "doctor -h ", "-h redis1 doctor", "leader -h redis1 k", "inspect -h redis1 -- -k",
-		"doctor -h redis://:sesame@redis1",
+		"doctor -h redis://:sesame@redis1", "jobs -h redis1 --max-age 26h", "ls -h redis1 --prefix lock:", "-h redis1 -p 6379 ls",
 	} {
 		expect(t, words(line), exitUsage, "--url", "!sesame")
 	}
@@ -160,6 +160,7 @@ func TestHostAfterHIsRefused(t *testing.T) {
 		"-h", "-h run", "-h run job", "run -h", "run -h job", "run -h job --wait 5s -- echo a", "run -h job --bogus", "run job -h",
 		"run job -h --wait 5s", "run job -h -- true", "run a b -h", "run --help a b", "inspect -h k", "ls -h order:*",
 		"help -h run", "completion -h bash", "version -h x",
+		"jobs -h backup", "jobs -h backup report", "ls -h order:1", "ls -h order:* --json", "run -h a b", "-h unlock",
 	} {
 		if code, got := call(t, words(line)...); code != exitOK || !strings.HasPrefix(got.stdout, "holdfast ") {
 			t.Errorf("%q: exit code %d: %s", line, code, got.stderr)
