@@ -53,7 +53,9 @@ func localZone() (*time.Location, error) {
 	env := os.Getenv("TZ")
 	name, err := input.Unquote(env)
 	if rule := strings.TrimPrefix(name, ":"); err == nil && isRule(rule) {
-		return zoneOfRule(rule)
+		if zone, ok := zoneOfRule(rule); ok {
+			return zone, nil
+		}
 	}
 	if err == nil && (name == env || name == "") {
 		return time.Local, nil
@@ -74,9 +76,10 @@ func isRule(value string) bool {
 	return err != nil
 }
 
-// zoneOfRule returns the zone of a POSIX rule. Package time reads rules only in the footer of a zone file (RFC 8536), so
-// this builds a file without transitions. Its only type of time has no name, and applies only if the rule is malformed.
-func zoneOfRule(rule string) (*time.Location, error) {
+// zoneOfRule returns the zone of a POSIX rule, and whether the rule is well-formed. Package time reads rules only in the
+// footer of a zone file (RFC 8536), so this builds a file without transitions. Its only type of time has no name, and
+// applies only if the rule is malformed.
+func zoneOfRule(rule string) (*time.Location, bool) {
 	const (
 		one         = "\x00\x00\x00\x01"
 		unnamedType = "\x00\x00\x00\x00\x00\x00" + "\x00" // the offset and the flags, and an empty name
@@ -86,12 +89,10 @@ func zoneOfRule(rule string) (*time.Location, error) {
 	block := header + unnamedType // A file has it twice, for 32-bit and for 64-bit times.
 	zone, err := time.LoadLocationFromTZData(rule, []byte(block+block+"\n"+rule+"\n"))
 	if err != nil {
-		return nil, err
+		return nil, false
 	}
-	if abbreviation, _ := time.Now().In(zone).Zone(); abbreviation == "" {
-		return nil, fmt.Errorf("%q is not a valid POSIX rule: correct it, or pass a name such as Europe/Berlin to --tz", rule)
-	}
-	return zone, nil
+	abbreviation, _ := time.Now().In(zone).Zone()
+	return zone, abbreviation != ""
 }
 
 // wallClockSchedule plans times of day as cron starts them when the clocks change: a time that is skipped at the

@@ -3,7 +3,6 @@
 package cron
 
 import (
-	"strings"
 	"testing"
 	"time"
 )
@@ -36,21 +35,12 @@ func TestRuleInTZ(t *testing.T) {
 	}
 }
 
-func TestMalformedRuleInTZIsRefused(t *testing.T) {
-	t.Setenv("CRON_TZ", "")
-	for _, rule := range []string{"JST-9x", "CET-1CEST,M3.5.0", "CET-1CEST,M13.5.0,M10.5.0"} {
-		t.Setenv("TZ", rule)
-		if _, err := ParseCron("@daily", nil); err == nil || !strings.Contains(err.Error(), "$TZ") {
-			t.Errorf("TZ=%q: %v", rule, err)
-		}
-		_, err := ParseCron("@daily", time.UTC)
-		must(t, err)
-	}
-}
-
-// Package time reads these values as the C library does, which takes an unknown name for UTC.
+// Package time takes an unknown name or a malformed rule for UTC. An error would stop jobs for which UTC is right.
 func TestOtherValuesOfTZAreLeftToPackageTime(t *testing.T) {
-	for _, value := range []string{"", ":", "EST5EDT", ":EST5EDT", "GMT+0", "Etc/GMT+3", ":/etc/localtime", "Mars/Olympus"} {
+	for _, value := range []string{
+		"", ":", "EST5EDT", ":EST5EDT", "GMT+0", "Etc/GMT+3", ":/etc/localtime", "Mars/Olympus",
+		"GMT+0800", "JST-9x", "CET-1CEST,M3.5.0", "CET-1CEST,M13.5.0,M10.5.0",
+	} {
 		t.Setenv("TZ", value)
 		if zone, err := localZone(); err != nil || zone != time.Local {
 			t.Errorf("TZ=%q: %v, %v", value, zone, err)
