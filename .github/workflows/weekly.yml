@@ -38,6 +38,8 @@ jobs:
             go: "1.26" # it changes the runtime
             # Each violation is printed. The job fails above three times the rate that docs/benchmarks.md states.
             run: make simulate FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
+          - name: all fleets
+            run: go test -C internal/lab/proof ./fleet -all -timeout 30m
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
