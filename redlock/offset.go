@@ -12,13 +12,20 @@ import (
 
 // learnOffset returns the offset that the instances in b ask for, or false if none has refused the token. Other calls follow,
 // unless it is a leap without which a quorum could still be had.
-func (s *quorumStore) learnOffset(b *ballot) (offset int64, refused bool) {
+//
+// afterAhead says that an earlier token of the attempt was too far ahead of a clock. A leap forward would lead back there, and the
+// counter that asks for it may be due to that very token, so other calls do not follow.
+func (s *quorumStore) learnOffset(b *ballot, afterAhead bool) (offset int64, refused bool) {
 	now := time.Now().UnixMicro()
 	var refusals quorum.Refusals
 
 	// This counts the instances that cannot vote for a token near the present offset.
 	present := quorum.Count{Of: b.count.Of, Faults: b.count.Faults - b.passingFaults()}
 	for _, a := range b.answers {
+		isSilent := a.vote == quorum.Pending && !errors.Is(a.err, errNotAwaited)
+		if isSilent {
+			present.Faults++
+		}
 		e, ok := errors.AsType[*tokenError](a.err)
 		if !ok {
 			continue
@@ -33,10 +40,18 @@ func (s *quorumStore) learnOffset(b *ballot) (offset int64, refused bool) {
 		}
 	}
 	offset, refused = refusals.Lead(now)
-	if refused && (!s.isLeap(offset) || present.Impossible()) {
+	leadsBack := afterAhead && offset > s.tokenOffset.Load()
+	mayLeap := present.Impossible() && !leadsBack
+	if refused && (!s.isLeap(offset) || mayLeap) {
 		s.tokenOffset.Store(offset)
 	}
 	return offset, refused
+}
+
+// refusesAsAhead reports whether an instance has refused a token as too far ahead of its clock.
+func refusesAsAhead(a answer) bool {
+	e, ok := errors.AsType[*tokenError](a.err)
+	return ok && !e.low
 }
 
 // isLeap reports whether offset is so far from the present one that an instance may refuse the tokens of one of the two.

@@ -101,3 +101,19 @@ func TestWrongClockOfTheCallerIsLearnedOnce(t *testing.T) {
 		}
 	}
 }
+
+// A quorum needs the server with the slow clock. The first call spoils its own key: its token has raised the other counter.
+func TestSlowClockIsFollowedIfAQuorumNeedsIt(t *testing.T) {
+	for name, fault := range map[string]func(proxies){"hangs": proxies.hang, "is down": proxies.down} {
+		for _, wait := range []time.Duration{0, 5 * time.Second} {
+			virtualCase(t, fmt.Sprint("a server ", name, ", wait ", wait), 3, func(t *testing.T, x *fleet) {
+				l := x.warm(x.locker(WithDurableInstances(), holdfast.WithFencing()))
+				x.servers[1:2].setClocks(t, -10*time.Minute)
+				x.proxies.slow(nearTrip)
+				fault(x.proxies[2:])
+				require.Error(t, l.Do(t.Context(), "first", succeed, holdfast.WithWait(wait)))
+				requireFirstTry(t, l, "next")
+			})
+		}
+	}
+}
