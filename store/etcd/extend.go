@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/holdfast-go/holdfast"
@@ -44,6 +45,8 @@ func (s *etcdStore) replaceLease(ctx context.Context, l holdfast.Lease, x lease,
 	moved, old := int64(0), clientv3.NoLease // the revision of that
 	switch {
 	case err != nil:
+	case before.cameBack(keyBeforeMove(resp)):
+		return s.lost(l, nil)
 	case resp.Succeeded:
 		moved, old = resp.Header.Revision, prevLease(resp)
 	default:
@@ -96,7 +99,15 @@ func (s *etcdStore) move(ctx context.Context, l holdfast.Lease, value string, x 
 	})
 }
 
+// keyBeforeMove returns the key as a move has found it, or nil.
+func keyBeforeMove(resp *clientv3.TxnResponse) *mvccpb.KeyValue {
+	if !resp.Succeeded {
+		return firstKey(resp, 0)
+	}
+	return resp.Responses[0].GetResponsePut().GetPrevKv()
+}
+
 // prevLease is the lease that the key had before a move.
 func prevLease(resp *clientv3.TxnResponse) clientv3.LeaseID {
-	return clientv3.LeaseID(resp.Responses[0].GetResponsePut().GetPrevKv().GetLease())
+	return clientv3.LeaseID(keyBeforeMove(resp).GetLease())
 }

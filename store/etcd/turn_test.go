@@ -58,27 +58,39 @@ func TestTurnThatWasLost(t *testing.T) {
 // that of the next holder.
 func TestKeyThatCameBackDoesNotHold(t *testing.T) {
 	t.Parallel()
-	x := start(t, 1)
-	f := x.faults()
-	s, other := bareStore(t, f.client()), x.locker(x.client())
-	t.Cleanup(func() { s.Drain(time.Second) })
-	s.StopWatching() // as in a Locker that holds many locks
-	gate := make(chan struct{})
-	var sent sync.WaitGroup
-	f.inject(1, puts, late(gate, &sent))
-	ctx, r := t.Context(), holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "waiter/1", TTL: time.Hour}}
-	require.NoError(t, s.Await(ctx, r))
-	_, err := s.Acquire(ctx, r)
-	require.NoError(t, err)
-	require.NoError(t, other.Break(ctx, r.Key, r.Owner))
-	take(t, other, r.Key)
-	close(gate)
-	sent.Wait()
-	require.Contains(t, x.keys(), namesOf(r.Lease).own)
+	for name, prolong := range map[string]func(context.Context, *etcdStore, holdfast.Lease) error{
+		"Renew": func(ctx context.Context, s *etcdStore, l holdfast.Lease) error {
+			return s.Renew(ctx, []holdfast.Lease{l})[0]
+		},
+		"Extend to another TTL": func(ctx context.Context, s *etcdStore, l holdfast.Lease) error {
+			l.TTL *= 2
+			return s.Extend(ctx, l)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := start(t, 1)
+			f := x.faults()
+			s, other := bareStore(t, f.client()), x.locker(x.client())
+			t.Cleanup(func() { s.Drain(time.Second) })
+			s.StopWatching() // as in a Locker that holds many locks
+			gate := make(chan struct{})
+			var sent sync.WaitGroup
+			f.inject(1, puts, late(gate, &sent))
+			ctx, r := t.Context(), holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "waiter/1", TTL: time.Hour}}
+			require.NoError(t, s.Await(ctx, r))
+			_, err := s.Acquire(ctx, r)
+			require.NoError(t, err)
+			require.NoError(t, other.Break(ctx, r.Key, r.Owner))
+			take(t, other, r.Key)
+			close(gate)
+			sent.Wait()
+			require.Contains(t, x.keys(), namesOf(r.Lease).own)
 
-	limited, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	require.ErrorIs(t, backend{s}.AwaitChange(limited, r.Lease), holdfast.ErrLost)
-	require.ErrorIs(t, s.Renew(ctx, []holdfast.Lease{r.Lease})[0], holdfast.ErrLost)
-	x.awaitKeys(1, "only the next holder's key is left")
+			limited, cancel := context.WithTimeout(ctx, patience)
+			defer cancel()
+			require.ErrorIs(t, backend{s}.AwaitChange(limited, r.Lease), holdfast.ErrLost)
+			require.ErrorIs(t, prolong(ctx, s, r.Lease), holdfast.ErrLost)
+			x.awaitKeys(1, "only the next holder's key is left")
+		})
+	}
 }
