@@ -14,7 +14,7 @@ func (g *guard) resetEstimate(p *primary) {
 	w := &g.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.estimate.reset(headcount{p.clients, p.askedAt}, g.link.Fleet().Size)
+	w.estimate.reset(g.t.timing, g.t.client, headcount{p.clients, p.askedAt}, p.uptime, g.link.Fleet().Size)
 	g.link.SetFleet(w.estimate.fleet(g.t.timing))
 }
 

@@ -41,11 +41,22 @@ func (e *estimate) fleet(t timing) wire.Fleet {
 
 // reset takes in the first count of a primary. That is too low if the fleet is still on its way there, so an earlier estimate
 // stays. inherited is the size on another server of the same client, or 0.
-func (e *estimate) reset(first headcount, inherited int) {
-	if e.size == 0 {
-		e.size = max(first.MaxFleet(), inherited)
-	}
+func (e *estimate) reset(t timing, c client, first headcount, uptime time.Duration, inherited int) {
 	e.latest = first
+	if e.size != 0 {
+		return
+	}
+	e.size = max(first.MaxFleet(), inherited)
+	// The average since the server's start is too low for a fleet that has grown, so it can only confirm a large one.
+	average := t.dialers(first.MaxFleet(), first.Accepted, max(uptime, t.redialPeriod()))
+	if c.dialsCanBeCounted && t.isTooLarge(wire.Fleet{Size: average}) {
+		e.size, e.measured = average, true
+	}
+}
+
+// dialers returns how many Lockers have made a server accept some connections within elapsed, but at most open.
+func (t timing) dialers(open int, accepted int64, elapsed time.Duration) int {
+	return int(min(float64(open), float64(accepted)*t.redialPeriod().Seconds()/elapsed.Seconds()))
 }
 
 // isDue reports whether it is time for another count.
@@ -68,16 +79,15 @@ func (e *estimate) update(t timing, c client, count headcount, troubledAt clock.
 		if !e.measured {
 			e.size = max(e.size, open)
 		}
-	case !c.redials || !hasBothCounts:
+	case !c.dialsCanBeCounted || !hasBothCounts:
 		e.size, e.measured = open, false
 	case wasIdle:
 		// The others may have been idle too, and be resuming now. Each of those that are back has dialed since.
 		resumed := int(min(int64(open), accepted))
-		if resumed > e.size {
+		if resumed > e.size && !t.isTooLarge(e.fleet(t)) {
 			e.size, e.measured = resumed, false
 		}
 	default:
-		dialers := float64(accepted) * t.redialPeriod().Seconds() / elapsed.Seconds()
-		e.size, e.measured = int(max(min(float64(open), dialers), 1)), true
+		e.size, e.measured = max(t.dialers(open, accepted, elapsed), 1), true
 	}
 }

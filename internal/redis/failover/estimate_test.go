@@ -66,17 +66,19 @@ func TestFirstCount(t *testing.T) {
 		name            string
 		earlier         estimate
 		open, inherited int
+		accepted        int64
 		want            wire.Fleet
 	}{
-		{"it is an upper bound, which delays no subscription", estimate{}, 3000, 0, wire.Fleet{Size: 3000}},
-		{"a new member of a Cluster is about to get the clients of the others", estimate{}, 2, 400, wire.Fleet{Size: 400}},
+		{"it is an upper bound, which delays no subscription", estimate{}, 3000, 0, 3600, wire.Fleet{Size: 3000}},
+		{"so many have dialed all along", estimate{}, 3000, 0, 300 * 800, wire.Fleet{Size: 800, Measured: true, Spread: 4 * sec}},
+		{"a new member of a Cluster is about to get the clients of the others", estimate{}, 2, 400, 2, wire.Fleet{Size: 400}},
 		{
-			"the fleet is on its way to a new primary", estimate{size: 1000, measured: true}, 2, 1000,
+			"the fleet is on its way to a new primary", estimate{size: 1000, measured: true}, 2, 1000, 2,
 			wire.Fleet{Size: 1000, Measured: true, Spread: 5 * sec},
 		},
 	} {
-		first := counted(present, c.open, 7)
-		c.earlier.reset(first, c.inherited)
+		first := counted(present, c.open, c.accepted)
+		c.earlier.reset(defaultTiming, plainClient, first, time.Hour, c.inherited)
 		c.want.MaxGap = 1400 * ms
 		assert.Equal(t, c.want, c.earlier.fleet(defaultTiming), c.name)
 		assert.Equal(t, first, c.earlier.latest, "the counts of two servers are never compared")
@@ -85,6 +87,6 @@ func TestFirstCount(t *testing.T) {
 
 func TestSilentServerIsNotCountedAgain(t *testing.T) {
 	var e estimate
-	e.reset(counted(ago(time.Hour), 0, 0), 0)
+	e.reset(defaultTiming, plainClient, counted(ago(time.Hour), 0, 0), time.Hour, 0)
 	assert.False(t, e.isDue(defaultTiming, present))
 }

@@ -58,6 +58,7 @@ type watchState struct {
 	checkedAt     clock.Instant // A check has begun.
 	redialedAt    clock.Instant // A check on a new connection has begun.
 	replicaLeftAt clock.Instant // The primary has reported fewer replicas than before.
+	troubledAt    clock.Instant // There was a sign of an outage or a failover.
 
 	// suspectUntil is until when every check also dials.
 	suspectUntil clock.Instant

@@ -11,7 +11,7 @@ import (
 //
 // In a large fleet, a Locker waits between its dials, see package route. That must not give a lock two holders:
 //   - A lock is at risk if a promoted replica may lack it. The holder of such a lock dials at least once in maxGap, even if
-//     the server is busy. While the server is silent, package route lets every holder dial that often.
+//     the server is busy. While the server is silent, package route lets every holder dial that often, at first.
 //   - If that may not be enough to reach a successor within its grace period, the search has a deadline. The Locker takes no
 //     locks shortly before it, and gives up those at risk when it has come.
 //   - A fleet that is too large cannot keep up that pace for long, or its server would stay down. After maxSilence its
@@ -36,9 +36,9 @@ func (t timing) isTooLarge(f wire.Fleet) bool {
 type searchState struct {
 	turnAt         clock.Instant // A check was allowed to dial.
 	previousTurnAt clock.Instant // The one before it was.
-	delayedAt      clock.Instant // A check was not allowed to dial, although no dial was in flight.
+	delayedAt      clock.Instant // A check was not allowed to dial, and none had dialed since [search.noSuccessorAt].
+	searchingSince clock.Instant // The first check since that moment has wanted to dial.
 	noPrimaryAt    clock.Instant // A dial has begun that was refused, or has led to a server that takes no locks.
-	troubledAt     clock.Instant // There was a sign of an outage or a failover.
 }
 
 // search is all that decides whether a Locker may reach a successor too late.
@@ -56,6 +56,9 @@ func (s *search) noSuccessorAt() clock.Instant { return max(s.trustedAt, s.noPri
 // mayHaveRestarted reports whether the server was down, so that it may return without the locks that its replicas have.
 func (s *search) mayHaveRestarted() bool { return s.noPrimaryAt > s.trustedAt }
 
+// isSearching reports whether a check has wanted to dial, and no dial has shown since that there is no successor.
+func (s *search) isSearching() bool { return s.searchingSince > s.noSuccessorAt() }
+
 // waitsForTurn reports whether a check has wanted to dial, and none has been allowed to since.
 func (s *search) waitsForTurn() bool { return s.delayedAt > max(s.noSuccessorAt(), s.turnAt) }
 
@@ -67,7 +70,7 @@ func (s *search) dialIsOverdue() bool {
 // isExhausted reports whether the holders of a fleet that is too large have dialed a silent server for as long as they may.
 func (s *search) isExhausted() bool {
 	// A process that was paused has yet to find out whether the server is silent.
-	hasTried := s.previousTurnAt > s.noSuccessorAt()
+	hasTried := s.isSearching() && s.now.Sub(s.searchingSince) >= s.maxGap()
 	silentFor := s.now.Sub(max(s.confirmedAt, s.noSuccessorAt()))
 	return hasTried && silentFor >= s.maxSilence() && s.isTooLarge(s.fleet)
 }
@@ -76,10 +79,9 @@ func (s *search) isExhausted() bool {
 // of the fleet does not hinder the search.
 func (s *search) deadline() (clock.Instant, bool) {
 	delayed := s.delayedAt > s.noSuccessorAt()
-	searching := delayed || s.turnAt > s.noSuccessorAt()
 
 	// A dial that hangs may be at a vanished machine, or in the queue of a successor that the whole fleet is dialing.
-	successorMayBeOverrun := searching && s.isTooLarge(s.fleet) && s.mayHaveSuccessor()
+	successorMayBeOverrun := s.isSearching() && s.isTooLarge(s.fleet) && s.mayHaveSuccessor()
 
 	// The wait has used up time that the dial and the restoration would have had.
 	promotionMayBeMissed := delayed && s.fleet.IsLarge() && s.replicaMayBePromoted()
@@ -98,8 +100,9 @@ func (s *search) mayHaveSuccessor() bool {
 	if s.mayHaveRestarted() || s.lacksReplica || s.replicaMayBePromoted() {
 		return true
 	}
-	repliesToChecks := s.now.Sub(s.confirmedAt) < s.checkEvery()
-	return s.replicas > 0 && !repliesToChecks
+	// Silence is the weakest sign. It must not cost a few Lockers their locks because other applications have large pools.
+	silent := s.now.Sub(s.confirmedAt) >= s.checkEvery()
+	return silent && s.replicas > 0 && s.fleet.Measured
 }
 
 // isTooLateForGrants reports whether a lock that is granted now would leave its holder too little time to dial.

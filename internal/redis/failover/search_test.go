@@ -13,12 +13,13 @@ func TestDeadline(t *testing.T) {
 	type fact func(*search)
 	type given []fact
 	var (
-		delayed     fact = func(s *search) { s.delayedAt = ago(sec) }
-		dialing     fact = func(s *search) { s.turnAt = ago(sec) }
+		delayed     fact = func(s *search) { s.delayedAt, s.searchingSince = ago(sec), ago(sec) }
+		dialing     fact = func(s *search) { s.turnAt, s.searchingSince = ago(sec), ago(sec) }
 		silent      fact = func(s *search) { s.confirmedAt = ago(2 * sec) }
 		standalone  fact = func(s *search) { s.replicas = 0 }
 		refused     fact = func(s *search) { s.noPrimaryAt = ago(1500 * ms) }
 		cameLate    fact = func(s *search) { s.lacksReplica, s.suspectUntil = true, present.Add(sec) }
+		upperBound  fact = func(s *search) { s.fleet.Measured = false }
 		longerGrace fact = func(s *search) { s.grace = 6 * sec }
 	)
 	replicaLeft := func(d time.Duration) fact { return func(s *search) { s.replicaLeftAt = ago(d) } }
@@ -41,14 +42,16 @@ func TestDeadline(t *testing.T) {
 		{"this fleet reaches a successor in time", 600, given{delayed, dialing, silent}, none},
 
 		{"this one may not", 601, given{dialing, silent}, 850 * ms},
-		{"unless it has more time", 1000, given{dialing, silent, longerGrace}, none},
+		{"the connections may all be those of other applications", 601, given{dialing, silent, upperBound}, none},
+		{"that does not count once a replica has left", 601, given{dialing, replicaLeft(sec), upperBound}, 850 * ms},
+		{"a longer grace period gives more time", 1000, given{dialing, silent, longerGrace}, none},
 		{"a replica may have been promoted", 1000, given{dialing, replicaLeft(sec)}, 850 * ms},
 		{"the primary has all its replicas", 1000, given{delayed}, none},
 		{"nothing can replace a silent server without replicas", 1000, given{dialing, silent, standalone}, none},
 		{"but it may restart, after the last refused dial", 1000, given{dialing, silent, standalone, refused}, 1350 * ms},
 		{"the process was paused, and has yet to ask", 1000, given{silent}, none},
 	} {
-		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size}, trustedAt: ago(2 * sec), now: present}
+		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size, Measured: true}, trustedAt: ago(2 * sec), now: present}
 		s.replicas, s.confirmedAt = 2, present
 		for _, apply := range c.given {
 			apply(s)
@@ -79,18 +82,18 @@ func TestHolderDialsTwiceInAGracePeriod(t *testing.T) {
 
 func TestExhaustion(t *testing.T) {
 	for _, c := range []struct {
-		name              string
-		size              int
-		silentFor, dialed time.Duration
-		exhausted         bool
+		name                string
+		size                int
+		silentFor, searched time.Duration
+		exhausted           bool
 	}{
 		{"the holders of too large a fleet have dialed for long", 601, 15 * sec, 2 * sec, true},
 		{"they have not yet", 601, 14 * sec, 2 * sec, false},
 		{"the server can bear this fleet", 600, time.Hour, 2 * sec, false},
-		{"the process was paused", 601, time.Minute, time.Hour, false},
+		{"the process was paused", 601, time.Minute, sec, false},
 	} {
 		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size}, trustedAt: ago(c.silentFor), now: present}
-		s.confirmedAt, s.previousTurnAt, s.turnAt = ago(c.silentFor), ago(c.dialed), present
+		s.confirmedAt, s.searchingSince = ago(c.silentFor), ago(c.searched)
 		assert.Equal(t, c.exhausted, s.isExhausted(), c.name)
 	}
 }

@@ -31,7 +31,8 @@ func (g *guard) search() *search {
 	}
 }
 
-// takeTurn reports whether a check that began at began may dial, and notes that.
+// takeTurn reports whether a check that began at began may dial. It reserves nothing, so the dials of commands may take
+// all the turns. Either way the search has begun, so it also enforces the deadline, which may give up locks.
 func (g *guard) takeTurn(began clock.Instant) bool {
 	defer g.enforceDeadline()
 	s := g.search()
@@ -40,6 +41,9 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	w := &g.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if !s.isSearching() {
+		w.searchingSince = began
+	}
 	if allowed {
 		w.previousTurnAt, w.turnAt = w.turnAt, began
 		// Trouble ends for all Lockers at the same time, and their regular dials must not stay in step afterwards.
@@ -51,7 +55,10 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	if w.turnAt <= s.noSuccessorAt() {
 		w.delayedAt = began
 	}
-	// The regular dial stays due.
+	// The suspicion lasts until the check has had its turn, and the regular dial stays due.
+	if began < w.suspectUntil {
+		w.suspectUntil = max(w.suspectUntil, began.Add(s.timerEvery()*3/2))
+	}
 	w.redialedAt = min(w.redialedAt, w.turnAt)
 	return false
 }
@@ -127,7 +134,7 @@ func (g *guard) enforceDeadline() {
 	g.mayRefuseGrants.Store(hasDeadline || s.waitsForTurn())
 	left := deadline.Sub(s.now)
 	switch {
-	case (hasDeadline && left <= 0) || (s.isExhausted() && s.fleet.Measured):
+	case (hasDeadline && left <= 0) || s.isExhausted():
 		for _, lock := range g.locksAtRisk(s, 2*s.timerEvery()) {
 			lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errFleetIsLate})
 		}

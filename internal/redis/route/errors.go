@@ -2,7 +2,9 @@ package route
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"net"
 
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -57,6 +59,12 @@ func isFull(err error) bool { return refusal.Has(err, "ERR max number of clients
 // RefusesConn reports whether err is the server's refusal of a connection, and not of one command.
 func RefusesConn(err error) bool {
 	return isFull(err) || refusal.Has(err, "NOAUTH") || refusal.Has(err, "WRONGPASS")
+}
+
+// isHandshakeFailure reports whether either side has rejected a TLS handshake, which the server has paid for all the same.
+func isHandshakeFailure(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return (ok && op.Op == "remote error") || is[*tls.CertificateVerificationError](err)
 }
 
 // isBrief reports whether err is a refusal that may end within a moment.

@@ -20,7 +20,8 @@ const (
 	firstCountAfter   = 10 * time.Second
 	countAfterRefusal = 24 * time.Hour
 
-	// holdingTime is how long after a renewal a Locker counts as a holder, even if it has not said so. A majority does not.
+	// holdingTime is how long after a renewal a Locker counts as a holder, even if [Router.Holding] is not set.
+	// A Locker on a majority never sets that.
 	holdingTime = idleLimit
 
 	// unguardedMaxGap is the [wire.Fleet.MaxGap] of such a node.
@@ -71,7 +72,7 @@ func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	err := dial()
 	result := dialUnanswered
 	switch {
-	case gotReply(err), errors.Is(err, wire.ErrReplica), errors.Is(err, wire.ErrStray):
+	case gotReply(err), errors.Is(err, wire.ErrReplica), errors.Is(err, wire.ErrStray), isHandshakeFailure(err):
 		result = dialAnswered
 	case ctx.Err() == nil && !refusal.IsTimeout(err) && clock.Now().Sub(began) < stallTime:
 		result = dialRefused

@@ -120,7 +120,7 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 // longGap returns the average time between two dials to an overloaded server.
 func longGap(fleet wire.Fleet) time.Duration {
 	switch {
-	case !fleet.IsLarge():
+	case fleet.IsUnknown():
 		return unknownFleetGap
 	case !fleet.Measured:
 		return gapFor(fleet, longGapPerLocker, maxUnmeasuredGap)
@@ -129,9 +129,10 @@ func longGap(fleet wire.Fleet) time.Duration {
 }
 
 // holderGap returns the time between two dials of a holder whose server is silent. Its locks depend on the dial, so it
-// slows down later than the others, and only as far as the server can just bear.
+// slows down later than the others, and only as far as the server can just bear. The time is not scattered, because
+// package failover relies on it.
 func holderGap(fleet wire.Fleet, unansweredFor time.Duration) time.Duration {
-	if !fleet.IsLarge() {
+	if fleet.IsUnknown() {
 		return min(unansweredFor/unknownHolderBackoff, unknownFleetGap)
 	}
 	return min(unansweredFor/wire.HolderBackoff, gapFor(fleet, wire.HandshakeCost, longGap(fleet)))

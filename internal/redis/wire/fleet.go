@@ -32,6 +32,9 @@ type Fleet struct {
 	Spread time.Duration
 }
 
+// IsUnknown reports whether there is no estimate. Such a fleet is neither small nor large.
+func (f Fleet) IsUnknown() bool { return f.Size == 0 }
+
 // IsSmall reports whether the fleet is known to be so small that no dial has to wait.
 func (f Fleet) IsSmall() bool { return f.Size > 0 && f.Size < smallFleet }
 

@@ -111,6 +111,39 @@ func TestEmptyReplacement(t *testing.T) {
 	})
 }
 
+// A few pods take the connections of other applications for a fleet that is too large, and slow down as that would.
+func TestEmptyReplacementAfterALongSilence(t *testing.T) {
+	const downtime = time.Minute
+	longTTL := []holdfast.Option{holdfast.WithTTL(5 * time.Minute)}
+	each(t, map[string]setup{
+		"measured":    {pods: 12, pools: 3000, neighbor: 250, options: longTTL},
+		"upper bound": {pods: 12, pools: 3000, young: true, options: longTTL},
+	}, func(f *fleet) {
+		locks := f.hold("job", 1)
+		time.Sleep(4 * sec)
+		f.primary.Load().vanished.Store(true)
+		time.Sleep(downtime)
+		f.primary.Store(newServer(f.t, f.network, "127.0.0.1:4"))
+		f.contest("job", locks, sec)
+	})
+}
+
+func TestStallBesideLargePools(t *testing.T) {
+	run(t, setup{pods: 12, pools: 3000, young: true}, func(f *fleet) {
+		locks := f.hold("job", 1)
+		f.primary.Load().enqueue(4 * sec)
+		f.awaitCalm()
+		assert.Zero(f.t, countLost(locks))
+	})
+}
+
+// The name moves just before the pods would stop looking for a new primary.
+func TestNameMovesLate(t *testing.T) {
+	run(t, setup{pods: 60, pools: 400, neighbor: 30}, func(f *fleet) {
+		assert.Zero(f.t, f.failOver(11500*ms, false))
+	})
+}
+
 // Idle Lockers do not dial, which must not make a fleet of scheduled jobs look small.
 func TestReplicaStopsAfterABreak(t *testing.T) {
 	run(t, setup{pods: capacity}, func(f *fleet) {

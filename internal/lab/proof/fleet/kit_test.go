@@ -59,6 +59,7 @@ type setup struct {
 	majority bool          // The primary is one of three independent servers.
 	work     time.Duration // Each call holds its lock for this long.
 	neighbor int           // Another application opens this many short connections a second.
+	pools    int           // Other applications keep this many connections open.
 	options  []holdfast.Option
 }
 
@@ -90,6 +91,7 @@ func run(t *testing.T, s setup, test func(f *fleet)) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // The timers of connections end.
 		f := &fleet{setup: s, t: t, network: faultproxy.NewMemory()}
 		f.primary.Store(newServer(t, f.network, "127.0.0.1:1"))
+		f.primary.Load().foreign.Store(int64(s.pools))
 		if s.majority {
 			f.others = []*server{newServer(t, f.network, "127.0.0.1:2"), newServer(t, f.network, "127.0.0.1:3")}
 		}

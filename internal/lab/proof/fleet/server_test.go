@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 const (
@@ -29,6 +30,7 @@ type server struct {
 	*memredis.Server
 	network  *faultproxy.Memory
 	accepted atomic.Int64
+	foreign  atomic.Int64 // Other applications have this many open connections.
 	backlog  atomic.Int64
 	vanished atomic.Bool // Nothing reaches it, and nothing is refused.
 
@@ -42,7 +44,10 @@ func newServer(t *testing.T, network *faultproxy.Memory, addr string) *server {
 	s.SetReplicas(2)
 	s.Intercept(func(name string, args []string, run func() any) any {
 		if name == "INFO" && len(args) == 0 {
-			return fmt.Sprintf("%vtotal_connections_received:%d\r\n", run(), s.accepted.Load())
+			// The first of two fields with one name counts.
+			info := fmt.Sprint(run())
+			open := int64(wire.ParseClientCounts(info).Open) + s.foreign.Load()
+			return fmt.Sprintf("connected_clients:%d\r\ntotal_connections_received:%d\r\n%s", open, s.accepted.Load(), info)
 		}
 		return run()
 	})
