@@ -128,10 +128,10 @@ On macOS, the BSDs and Linux without /proc, holdfast signals and waits for only 
 group, and on a terminal only the command itself. On Windows it kills only the command, without a grace.
 Other programs of a script can then keep running after the lock is lost or released.
 
-On Linux with /proc, a helper process, hold-guard, stops the command if holdfast itself is killed, as by
-the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or gosu, run
-holdfast as root: sudo holdfast run KEY -- sudo -u app job. Under systemd set KillMode=mixed, or the
-command gets each signal twice.
+On Linux with /proc, a helper process, hold-guard, stops the command if holdfast itself is killed, for
+example by the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or
+gosu, run holdfast as root: sudo holdfast run KEY -- sudo -u app job. Under systemd set KillMode=mixed,
+or the command gets each signal twice.
 
 On a terminal the command can prompt for a password. Ctrl-C ends it and the calling script. Ctrl-Z
 suspends it and everything it started, and also the renewals: the lock is lost if the TTL expires
@@ -171,7 +171,7 @@ leader's term, a number that grows with each election.
 
 const helpLeader = `Shows the leader, its term, and what it has announced. The exit code is 1 if nobody leads. It needs
 only the ACL permissions that a service has, not those of an operator. For a majority it shows each
-server's view, and somebody leads if most of the servers name the same leader.
+server's view. A server that lacks the leader's key is no error if a majority names the same leader.
 `
 
 const helpCompletion = `Prints a script that completes commands and flags. Add one line to your shell's startup file:

@@ -129,7 +129,8 @@ func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cos
 	// A read that was slower than the previous one may have waited for a stall, which is not its cost.
 	cost = min(took, previous)
 	if keys := p.server.keyCount(ctx); keys > 0 {
-		cost = min(cmp.Or(cost, took), time.Duration(keys)*costPerKey) // The number of keys can bound the first read too.
+		// The first read has no previous one, so only the number of keys bounds its cost.
+		cost = min(cmp.Or(cost, took), time.Duration(keys)*costPerKey)
 	}
 	return locks, cost, nil
 }

@@ -11,11 +11,12 @@ import (
 // This file finds the command's processes where no table lists them: on systems other than Linux, and on Linux without
 // a usable /proc. It can reach only the command's process group, which it treats as one process with a negative ID.
 
-// unlistedDescendants returns what kill takes for the process group of the command. If that is ours, which others
-// share, it returns the command alone.
+// unlistedDescendants returns the negative ID by which kill addresses the command's process group. If the command is in our own
+// group, which others share, it returns the command alone.
 func (g *group) unlistedDescendants() []int {
 	switch pid := g.cmd.Process.Pid; {
-	case pid <= 0: // A guard was not told the command's ID, and kill would take this one for the guard's own group.
+	case pid <= 0:
+		// The guard was never told the command's ID, and kill(0) would signal the guard's own group.
 		return nil
 	case pid != g.id:
 		return []int{pid}
