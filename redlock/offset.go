@@ -1,7 +1,8 @@
 package redlock
 
-// This file keeps the offset of tokens over our clock. All calls of a Locker begin with the same offset, so a single instance with
-// a wrong clock must not move it to where the others refuse the tokens.
+// A token is our clock plus an offset, which is learned from the instances that refuse a token. All calls of a Locker begin with
+// one shared offset, so a single instance with a wrong clock must not move it so far that the others refuse the tokens. A change
+// of that size is called a leap.
 
 import (
 	"errors"
@@ -10,21 +11,21 @@ import (
 	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
-// learnOffset returns the offset that the instances in b ask for, or false if none has refused the token. Other calls follow,
-// unless it is a leap without which a quorum could still be had.
+// learnOffset returns the offset that the instances in b ask for, or false if none has refused the token. It also stores that as
+// the shared offset, unless it is a leap and a quorum is still possible without it.
 //
 // afterAhead says that an earlier token of the attempt was too far ahead of a clock. A leap forward would lead back there, and the
-// counter that asks for it may be due to that very token, so other calls do not follow.
+// counter that asks for it may be due to that very token, so such a leap is not shared.
 func (s *quorumStore) learnOffset(b *ballot, afterAhead bool) (offset int64, refused bool) {
 	now := time.Now().UnixMicro()
 	var refusals quorum.Refusals
 
-	// This counts the instances that cannot vote for a token near the present offset.
-	present := quorum.Count{Of: b.count.Of, Faults: b.count.Faults - b.passingFaults()}
+	// This counts the instances that cannot vote for a token near the shared offset.
+	withoutLeap := quorum.Count{Of: b.count.Of, Faults: b.count.Faults - b.passingFaults()}
 	for _, a := range b.answers {
 		isSilent := a.vote == quorum.Pending && !errors.Is(a.err, errNotAwaited)
 		if isSilent {
-			present.Faults++
+			withoutLeap.Faults++
 		}
 		e, ok := errors.AsType[*tokenError](a.err)
 		if !ok {
@@ -36,12 +37,12 @@ func (s *quorumStore) learnOffset(b *ballot, afterAhead bool) (offset int64, ref
 			refusals.Ahead(e.seen)
 		}
 		if s.isLeap(e.seen - now) {
-			present.No++
+			withoutLeap.No++
 		}
 	}
 	offset, refused = refusals.Lead(now)
 	leadsBack := afterAhead && offset > s.tokenOffset.Load()
-	mayLeap := present.Impossible() && !leadsBack
+	mayLeap := withoutLeap.Impossible() && !leadsBack
 	if refused && (!s.isLeap(offset) || mayLeap) {
 		s.tokenOffset.Store(offset)
 	}
@@ -54,13 +55,13 @@ func refusesAsAhead(a answer) bool {
 	return ok && !e.low
 }
 
-// isLeap reports whether offset is so far from the present one that an instance may refuse the tokens of one of the two.
+// isLeap reports whether offset is so far from the shared offset that an instance may accept the tokens of only one of them.
 func (s *quorumStore) isLeap(offset int64) bool {
 	step := offset - s.tokenOffset.Load()
 	return max(step, -step) > s.maxLead()
 }
 
-// followGrant lets other calls leap to the offset with which a waiter has got the lock.
+// followGrant shares the offset with which a waiter has got the lock, if it is a leap: a quorum has now accepted it.
 func (s *quorumStore) followGrant(offset int64) {
 	if s.isLeap(offset) {
 		s.tokenOffset.Store(offset)

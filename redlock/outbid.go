@@ -1,7 +1,8 @@
 package redlock
 
 // The token of a distant caller is old when it arrives. On a busy key a nearer rival may have used a greater one by then, in try
-// after try. This file tells that from an outage, in which no token fits: a job is skipped if its lock seems to be held.
+// after try. That is contention, and not an outage. But if no token can fit, as with a wrong clock, the error must stay an outage,
+// because a job is skipped if its lock seems to be held. This file tells the two apart.
 
 import (
 	"errors"
@@ -9,7 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
-// rivalry is what the failed tries of one attempt have shown of rivals' tokens. The zero value is of no try.
+// rivalry is what the failed tries of one attempt have shown of rivals' tokens. The zero value is ready to use.
 type rivalry struct {
 	// counters has the counters that tries have met, each with the greatest value that they know of.
 	counters map[counterID]int64
@@ -32,11 +33,14 @@ func (r *rivalry) note(b *ballot, slot int, token int64) {
 		counter, low := counterAbove(a)
 		switch {
 		case low:
+			// Our token is above all that we knew of this counter, so somebody else has raised it since.
 			r.proved = r.proved || (met && token > before)
 			r.counters[id] = counter
 		case a.vote == quorum.Yes:
-			r.counters[id] = token + 1 // see lua/majority/giveup.lua
+			// The release of this try raises the counter itself; see lua/majority/giveup.lua.
+			r.counters[id] = token + 1
 		case a.vote == quorum.No:
+			// A holder is a rival too. Mark the counter as met, so that a later refusal of our token counts as proof.
 			r.counters[id] = before
 		}
 	}

@@ -34,7 +34,7 @@ func (s *quorumStore) poll(ctx context.Context, op string, q query, decides func
 	return b, b.result(ctx, op)
 }
 
-// read is poll for a query that writes nothing, and so is of no use once the call has returned.
+// read is like poll, for a query that writes nothing. Its requests that are still queued when read returns are dropped.
 func (s *quorumStore) read(ctx context.Context, op string, q query, decides func(*ballot) bool) (*ballot, error) {
 	q.cutoff = new(cutoff)
 	defer q.cutoff.passNow()

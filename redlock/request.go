@@ -66,7 +66,7 @@ type lockArgs struct {
 	holdKey
 	token int64 // 0: without fencing
 
-	// cutoff passes when nobody holds the lock or can still get it, so a slow instance need not be asked for it any more.
+	// cutoff passes once this value neither holds the lock nor can still get it. A slow instance then need not be asked for it.
 	cutoff cutoff
 
 	// Arguments of commands, made once for all instances.

@@ -49,5 +49,5 @@ var errToken = errors.New("this server refuses the fencing token as too low, or 
 
 func (e *tokenError) Is(target error) bool { return target == errToken }
 
-// maxLead returns by how many us a token may be ahead of an instance's clock.
+// maxLead returns by how many microseconds a token may be ahead of an instance's clock.
 func (s *quorumStore) maxLead() int64 { return (s.maturity / 2).Microseconds() }
