@@ -173,7 +173,7 @@ func (x *attempt) granted(ctx context.Context, revision int64, e queue.Entry) (g
 		if !x.covers(c.lease) {
 			g.Left = max(1, c.until.Sub(clock.Now()))
 		}
-		c.place, c.holds, c.seen = 0, revision, max(c.seen, revision)
+		c.place, c.heldRev, c.seen = 0, revision, max(c.seen, revision)
 	})
 	return g, nil
 }

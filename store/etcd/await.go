@@ -33,7 +33,7 @@ func (s *etcdStore) Await(ctx context.Context, r holdfast.Request) error {
 
 func (x *attempt) await(ctx context.Context) error {
 	// The owner waits again, so a turn or a grant that it has not used is out of date.
-	x.leases.change(x.Lease, func(c *ownerState) { c.first, c.holds = 0, 0 })
+	x.leases.change(x.Lease, func(c *ownerState) { c.first, c.heldRev = 0, 0 })
 	c, err := x.leaseFor(ctx, x.Request)
 	if err != nil {
 		return err

@@ -58,7 +58,8 @@ func (s *etcdStore) revoke(id clientv3.LeaseID, secs int64) {
 	if id == clientv3.NoLease {
 		return
 	}
-	// Short leases yield to the requests that somebody waits for. Long ones must keep up with the releases, or they pile up.
+	// Short leases soon expire anyway, so we revoke few at a time, and leave room for the requests that callers wait for. Long
+	// leases must be revoked as fast as locks are released, or they pile up.
 	slots := s.revokingShort
 	if secs > maxSpareTTL {
 		slots = s.revokingLong

@@ -76,7 +76,7 @@ type ownerState struct {
 	unanswered int           // commands that put its key with this lease, and whose answer has not come
 	place      int64         // the create revision of its key, if it waits in the queue
 	first      fencing.Token // its token, if it is exclusive and an Await has just seen none before it; see takeTurn
-	holds      int64         // the create revision of the key with which it was granted the lock; else 0
+	heldRev    int64         // the create revision of the key with which it was granted the lock; else 0
 
 	alive clock.Instant // as until, whatever the term: it is worth to be remembered for so long
 
@@ -92,10 +92,10 @@ type ownerState struct {
 	deleted bool // somebody has deleted a key of it, so its lease may have the mark of a Break, and is not used again
 }
 
-// cameBack reports whether kv is not the key with which the owner was granted the lock. That one was deleted then, and a late copy
+// cameBack reports whether the owner's key kv was created after the grant. Then the granted key has been deleted, and a late copy
 // of the request that joined the queue has put kv, perhaps behind another holder.
 func (c ownerState) cameBack(kv *mvccpb.KeyValue) bool {
-	return c.holds != 0 && kv.GetCreateRevision() > c.holds
+	return c.heldRev != 0 && kv.GetCreateRevision() > c.heldRev
 }
 
 // releaseStage says how far the Locker's release of an owner has come.

@@ -18,7 +18,7 @@ const (
 	maxResendAfter = 2 * time.Second
 	maxTries       = 8
 	maxConcurrent  = 32
-	maxRevoking    = 4                     // nobody waits for those
+	maxRevoking    = 4                     // short leases at a time, see revoke
 	retryPause     = 20 * time.Millisecond // after an error; then twice that each
 	maxReportTime  = 100 * time.Millisecond
 )
