@@ -137,7 +137,8 @@ func (p *place) enqueue(ctx context.Context, c *connection, e queue.Entry) (posi
 		case q[own].Granted:
 			at.holds = true
 		case own < q.Holders():
-			if err := c.writeGrants(q, own, own < i); err != nil {
+			someLeft := own < i
+			if err := c.writeGrants(q, own, someLeft); err != nil {
 				return at, err
 			}
 			if err := ctx.Err(); err != nil {

@@ -73,18 +73,18 @@ func hasWaiter(q queue.Queue) bool { return q.Holders() < len(q) }
 // writeGrants writes the grants that are due in q, among them that of the entry at own. someLeft says that nodes before that one
 // were listed, but gone when they were read.
 //
-// q is no snapshot: a writer may have held the lock between the reads of two nodes, and then the token of the readers before it
-// is too old. So readers get the token of the last one that has a grant. If nodes are missing, such a writer may have been
-// among them. It cannot have held the lock while that last reader is there, so the write depends on that.
+// q is not a snapshot. A writer may have held the lock between the reads of two nodes, and then the token of the readers before
+// it is too old. So new readers get the token of the last reader that has a grant. If nodes are missing, one of them may have
+// been such a writer. No writer can have held the lock while that last reader exists, so the write then requires its node.
 func (c *connection) writeGrants(q queue.Queue, own int, someLeft bool) error {
 	for i, e := range slices.Backward(q[:own]) {
-		switch {
-		case !e.Shared || !e.Granted:
-		case someLeft:
-			return c.apply(q[i:].Grants(), e.Name)
-		default:
-			return c.apply(q[i:].Grants())
+		if !e.Shared || !e.Granted {
+			continue
 		}
+		if someLeft {
+			return c.apply(q[i:].Grants(), e.Name)
+		}
+		return c.apply(q[i:].Grants())
 	}
 	return c.apply(q.Grants())
 }

@@ -94,7 +94,7 @@ func (l *link) heartbeat(c *connection) {
 			return
 		}
 		_ = c.sendOrHangUp(func(client *zk.Conn) error {
-			// From 3.8.4 and 3.9.2 on, asking for a node that exists needs the permission to read it.
+			// Ask for a node that does not exist: from 3.8.4 and 3.9.2 on, asking for any other needs the permission to read it.
 			_, _, err := client.Exists(anchor)
 			return err
 		})

@@ -54,7 +54,7 @@ func (c *connection) send(write bool, request func(*zk.Conn) error) error {
 		return nil
 	}
 	if n := len(c.touches); sent > c.touches[n-1].sent.Add(c.timeout/(4*heartbeats)) { // else they would be many
-		// Without writes nothing else would remove those that are too old to prove anything.
+		// Drop the touches that are too old to prove anything. Otherwise only a write would, and an idle connection would grow.
 		c.touches = slices.DeleteFunc(c.touches, func(t touch) bool { return c.until(t) < sent })
 		c.touches = append(c.touches, touch{sent, answered})
 	}
