@@ -61,7 +61,7 @@ const updateTries = 3
 // already has the new values, so Update reads such a row and repeats the statement, which runs triggers twice.
 // With clientFoundRows=true in the DSN, one statement is enough.
 //
-// Table must not be a view: through a trigger of SQLite, Update writes three times and reports no write.
+// Table must not be a view: on a SQLite view with a trigger, Update writes three times and reports no write.
 //
 // A row keeps no owner: tokens that a lost counter gives twice are not told apart.
 func (r Rows) Update(ctx context.Context, q Querier, id any, token fencing.Token, set string, args ...any) error {

@@ -3,8 +3,8 @@
 -- Returns an error if the key holds other data, and else nothing itself. A field that the record lacks is false.
 local state, run, since, payload, gone = unpack(redis.call('HMGET', KEYS[1], 'state', 'run', 'since', 'payload', 'gone'))
 
--- For a user without the permission for EXISTS, the key counts as missing. From Redis 7 on we can ask for that first, which
--- keeps refusals out of the ACL log. The question itself fails if the command was renamed.
+-- For a user without the permission for EXISTS, the key counts as missing. From Redis 7 on we check the permission
+-- first, which keeps refusals out of the ACL log. That check raises an error if EXISTS was renamed.
 local function exists()
   if redis.acl_check_cmd then
     local asked, permitted = pcall(redis.acl_check_cmd, 'EXISTS', KEYS[1])
