@@ -109,6 +109,7 @@ func (s *Store) Look(ctx context.Context, key string, own []string) (deadlock.St
 	return state, records, err
 }
 
+// containsAll reports whether each element of some is in all. It sorts, because a limit can have a thousand holders.
 func containsAll(all, some []string) bool {
 	all = slices.Sorted(slices.Values(all))
 	return !slices.ContainsFunc(some, func(s string) bool {
@@ -117,8 +118,9 @@ func containsAll(all, some []string) bool {
 	})
 }
 
-// hasRoom reports whether a limit may have places for its first waiter. Only the next call to enter hands those out, and
-// drops the holders and waiters that have expired. Unlike Inspect, hasRoom costs the same however long the queue is.
+// hasRoom reports whether a limit may have places for its first waiter. Places can stay vacant for a while, because only
+// the next attempt hands them out, and drops the holders and waiters that have expired. Unlike Inspect, hasRoom costs the same
+// however long the queue is.
 func (s *Store) hasRoom(ctx context.Context, key string) (bool, error) {
 	c, _ := s.companions(key)
 	replies := s.reading.SendAll(ctx, []wire.Command{
