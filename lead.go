@@ -25,7 +25,7 @@ const (
 
 	stepDownPause = 500 * time.Millisecond // in which another can win
 
-	// termKeptFor is the least time that a leader leaves on a counter of tokens that expires.
+	// termKeptFor is the minimum TTL that keepTerm leaves on the token counter.
 	termKeptFor = 24 * time.Hour
 )
 

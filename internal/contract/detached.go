@@ -28,7 +28,8 @@ type Detacher interface {
 	ReleaseDetached(ctx context.Context, l store.Lease) error
 }
 
-// TokenKeeper is a [store.Attacher] whose Attach reads the token from a counter that may expire, see [fencing.ClockFloor].
+// TokenKeeper is a [store.Attacher] that reads the token of a detached lock, and the term of a leader, from a counter that
+// may expire, see [fencing.ClockFloor].
 type TokenKeeper interface {
 	// KeepToken makes the counter of l.Key at least token, and lets it last for at least l.TTL.
 	KeepToken(ctx context.Context, l store.Lease, token fencing.Token) error
