@@ -84,16 +84,18 @@ func (s *etcdStore) replaceLease(ctx context.Context, l holdfast.Lease, x lease,
 	return err
 }
 
-// move puts the key with value and the lease x, if the condition is true. Its create revision, and so its place
+// move puts the key with value and the lease x, if the conditions are true. Its create revision, and so its place
 // before all waiters, stays. So does its value, if value is "".
-func (s *etcdStore) move(ctx context.Context, l holdfast.Lease, value string, x lease, condition clientv3.Cmp) (*clientv3.TxnResponse, error) {
+func (s *etcdStore) move(
+	ctx context.Context, l holdfast.Lease, value string, x lease, conditions ...clientv3.Cmp,
+) (*clientv3.TxnResponse, error) {
 	n := namesOf(l)
 	opts := []clientv3.OpOption{clientv3.WithLease(x.id), clientv3.WithPrevKV()}
 	if value == "" {
 		opts = append(opts, clientv3.WithIgnoreValue())
 	}
 	return retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return s.put(l, s.client.Txn(ctx).If(condition).
+		return s.put(l, s.client.Txn(ctx).If(conditions...).
 			Then(clientv3.OpPut(n.own, value, opts...)).
 			Else(clientv3.OpGet(n.own)))
 	})

@@ -29,6 +29,11 @@ func (s *etcdStore) release(ctx context.Context, l holdfast.Lease) error {
 	if l.Keep > 0 {
 		return s.classify(s.leaveBehind(ctx, l, n))
 	}
+	return s.deleteKey(ctx, l, n)
+}
+
+// deleteKey deletes the owner's key, unless it was left behind.
+func (s *etcdStore) deleteKey(ctx context.Context, l holdfast.Lease, n names) error {
 	if err := s.releasing.enter(ctx); err != nil {
 		return s.classify(err)
 	}
@@ -50,6 +55,10 @@ func (s *etcdStore) release(ctx context.Context, l holdfast.Lease) error {
 	}
 	had := clientv3.NoLease
 	if prev := resp.Responses[0].GetResponseDeleteRange().GetPrevKvs(); len(prev) > 0 {
+		if c, _ := s.leases.of(l); c.cameBack(prev[0]) {
+			// The key with which the lock was granted had gone before this try.
+			return s.classify(s.foundGone(ctx, l, resp.Header.Revision, tries.Load() > 1))
+		}
 		had = clientv3.LeaseID(prev[0].Lease)
 	}
 	s.freeLeases(l, had, clientv3.NoLease)
@@ -88,7 +97,13 @@ func (s *etcdStore) leaveBehind(ctx context.Context, l holdfast.Lease, n names) 
 	if err != nil {
 		return err
 	}
-	resp, err := s.move(ctx, l, value, x, n.inUse())
+	c, _ := s.leases.of(l)
+	conditions := []clientv3.Cmp{n.inUse()}
+	if c.heldRev != 0 {
+		// A key that came back must not be kept; see cameBack.
+		conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision(n.own), "<", c.heldRev+1))
+	}
+	resp, err := s.move(ctx, l, value, x, conditions...)
 	if err != nil {
 		return err
 	}
@@ -102,6 +117,9 @@ func (s *etcdStore) leaveBehind(ctx context.Context, l holdfast.Lease, n names) 
 	}
 	if kv == nil {
 		return s.foundGone(ctx, l, resp.Header.Revision, false)
+	}
+	if c.cameBack(kv) {
+		return s.deleteKey(ctx, l, n)
 	}
 	s.freeLeases(l, clientv3.NoLease, clientv3.LeaseID(kv.Lease)) // an earlier try has done it
 	return nil

@@ -54,6 +54,24 @@ func TestTurnThatWasLost(t *testing.T) {
 	})
 }
 
+// holdWithLateJoin gets the lock of r through the queue. A copy of the request that joins the queue stays in flight until comeBack
+// is called.
+func holdWithLateJoin(t *testing.T, f *faults, r holdfast.Request) (s *etcdStore, comeBack func()) {
+	s = bareStore(t, f.client())
+	t.Cleanup(func() { s.Drain(time.Second) })
+	s.StopWatching() // as in a Locker that holds many locks
+	gate := make(chan struct{})
+	var sent sync.WaitGroup
+	f.inject(1, puts, late(gate, &sent))
+	require.NoError(t, s.Await(t.Context(), r))
+	_, err := s.Acquire(t.Context(), r)
+	require.NoError(t, err)
+	return s, func() {
+		close(gate)
+		sent.Wait()
+	}
+}
+
 // The request that joins the queue is sent twice. One copy arrives so late that it puts the key of a broken lock back, behind
 // that of the next holder.
 func TestKeyThatCameBackDoesNotHold(t *testing.T) {
@@ -69,21 +87,12 @@ func TestKeyThatCameBackDoesNotHold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := start(t, 1)
-			f := x.faults()
-			s, other := bareStore(t, f.client()), x.locker(x.client())
-			t.Cleanup(func() { s.Drain(time.Second) })
-			s.StopWatching() // as in a Locker that holds many locks
-			gate := make(chan struct{})
-			var sent sync.WaitGroup
-			f.inject(1, puts, late(gate, &sent))
 			ctx, r := t.Context(), holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "waiter/1", TTL: time.Hour}}
-			require.NoError(t, s.Await(ctx, r))
-			_, err := s.Acquire(ctx, r)
-			require.NoError(t, err)
+			s, comeBack := holdWithLateJoin(t, x.faults(), r)
+			other := x.locker(x.client())
 			require.NoError(t, other.Break(ctx, r.Key, r.Owner))
 			take(t, other, r.Key)
-			close(gate)
-			sent.Wait()
+			comeBack()
 			require.Contains(t, x.keys(), namesOf(r.Lease).own)
 
 			limited, cancel := context.WithTimeout(ctx, patience)
@@ -93,4 +102,50 @@ func TestKeyThatCameBackDoesNotHold(t *testing.T) {
 			x.awaitKeys(1, "only the next holder's key is left")
 		})
 	}
+}
+
+// A release finds the key that came back, and not the one with which the lock was granted.
+func TestReleaseOfAKeyThatCameBack(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		keep   time.Duration
+		shared bool
+	}{
+		"at once":                       {},
+		"with a minimum hold":           {keep: time.Hour},
+		"a reader, with a minimum hold": {keep: time.Hour, shared: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := start(t, 1)
+			r := holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "waiter/1", TTL: time.Hour}}
+			r.Shared = c.shared
+			s, comeBack := holdWithLateJoin(t, x.faults(), r)
+			other := x.locker(x.client())
+			require.NoError(t, other.Break(t.Context(), r.Key, r.Owner))
+			take(t, other, r.Key)
+			comeBack()
+			require.Contains(t, x.keys(), namesOf(r.Lease).own)
+
+			r.Keep = c.keep
+			var lost *holdfast.LostError
+			require.ErrorAs(t, s.Release(t.Context(), r.Lease), &lost)
+			require.Equal(t, holdfast.LostBroken, lost.Reason)
+			require.NotContains(t, x.keys(), namesOf(r.Lease).own)
+		})
+	}
+}
+
+// The first try of a release deletes the key, but its reply is lost, and the key comes back before the retry.
+func TestRetriedReleaseOfAKeyThatCameBack(t *testing.T) {
+	t.Parallel()
+	x := start(t, 1)
+	f := x.faults()
+	r := holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "waiter/1", TTL: time.Hour}}
+	s, comeBack := holdWithLateJoin(t, f, r)
+	f.inject(1, deletes, func(ctx context.Context, send func(context.Context) error) error {
+		defer comeBack()
+		return loseReply(ctx, send)
+	})
+	require.NoError(t, s.Release(t.Context(), r.Lease))
+	x.awaitKeys(0, "the key that came back is deleted")
 }
