@@ -41,4 +41,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           init-shell: none
+      # Ubuntu restricts `unshare -r`. Without it, the tests that run the command with an empty /proc are skipped.
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.steps }}
