@@ -14,20 +14,25 @@ import (
 // A flow has one of two permits, and waits for the other one. That expires just after the process of the first waiter has died.
 func TestNoDeadlockWhileAPermitIsFree(t *testing.T) {
 	const minHold = 2 * time.Second
-	for name, meanwhile := range map[string]func(own *Lock){
-		"the expired holder is still listed": func(*Lock) {},
-		"a renewal has removed it":           func(own *Lock) { _ = own.Extend(own.Context(), time.Minute) },
+	renew := func(own *Lock) { _ = own.Extend(own.Context(), time.Minute) }
+	for name, c := range map[string]struct {
+		meanwhile func(own *Lock)
+		opts      []Option
+	}{
+		"the expired holder is still listed":     {meanwhile: func(*Lock) {}},
+		"a renewal has removed it":               {meanwhile: renew},
+		"a renewal has removed it, WithoutQueue": {meanwhile: renew, opts: []Option{WithoutQueue()}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for range 10 { // A heartbeat, which has jitter, may come before the next check.
 				networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-					l := memLocker(t, m, WithDeadlockAfter(50*time.Millisecond), WithLimit(2))
-					dying := newTestLocker(t, n.client(t), WithLimit(2))
+					l := memLocker(t, m, append(c.opts, WithDeadlockAfter(50*time.Millisecond), WithLimit(2))...)
+					dying := newTestLocker(t, n.client(t), append(c.opts, WithLimit(2))...)
 					own := hold(t, l, "api")
 					releaseHeld(t, hold(t, l, "api", WithMinHold(minHold)))
 					acquiring(t.Context(), dying, "api")
 					time.AfterFunc(minHold-300*time.Millisecond, func() { n.Inject(faultproxy.Rule{Match: faultproxy.Any(), Do: faultproxy.Hang()}) })
-					time.AfterFunc(minHold+time.Millisecond, func() { meanwhile(own) })
+					time.AfterFunc(minHold+time.Millisecond, func() { c.meanwhile(own) })
 					listed := inBackground(func() [][]DeadlockWait {
 						time.Sleep(minHold + 2*time.Millisecond)
 						return deadlocksOf(t, l)
