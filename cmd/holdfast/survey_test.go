@@ -130,6 +130,24 @@ func TestWatchRestsAfterAScan(t *testing.T) {
 	}
 }
 
+// stallHook delays the first command of each scan by at least pause.
+type stallHook struct{ pause time.Duration }
+
+func (*stallHook) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (*stallHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return next
+}
+
+func (h *stallHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+	return func(ctx context.Context, cmd redis.Cmder) error {
+		if strings.HasPrefix(cmd.String(), "scan 0 ") {
+			time.Sleep(h.pause)
+		}
+		return next(ctx, cmd)
+	}
+}
+
 // A slow read that follows a quick one has waited for a stall. Only slow reads in a row show that reading is expensive.
 func TestWatchDoesNotRestAfterAStall(t *testing.T) {
 	t.Parallel()
@@ -139,9 +157,11 @@ func TestWatchDoesNotRestAfterAStall(t *testing.T) {
 		client := server.Client(func(o *redis.Options) { o.ReadTimeout = patience })
 		must(t, client.Eval(t.Context(), `for i = 1, tonumber(ARGV[1]) do redis.call('SET', i, 'x') end return 1`, nil, keys).Err())
 		p := newPoller(t.Context(), openTestServer(t, server, ""), "order:*")
+		hook := new(stallHook)
+		p.server.client.AddHook(hook)
 		read := func(pause time.Duration) (cost, took time.Duration) {
+			hook.pause = pause
 			started := time.Now()
-			must(t, client.Do(t.Context(), "client", "pause", pause.Milliseconds()).Err())
 			_, cost, err := p.readByScan(t.Context())
 			must(t, err)
 			return cost, time.Since(started)
@@ -150,8 +170,10 @@ func TestWatchDoesNotRestAfterAStall(t *testing.T) {
 		if cost, _ := read(stall); cost > usual {
 			t.Errorf("%d keys: a read in a stall costs %v, and the one before it took %v", keys, cost, usual)
 		}
-		if cost, _ := read(stall); cost == 0 {
-			t.Errorf("%d keys: the second slow read costs nothing", keys)
+
+		// Both reads contain the whole stall, so a busy machine can only raise this cost.
+		if cost, _ := read(stall); cost < stall {
+			t.Errorf("%d keys: the second read in a stall of %v costs only %v", keys, stall, cost)
 		}
 	}
 }
