@@ -9,6 +9,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
+// These tests run on virtual time, see [run].
+
 // tooMany is a fleet that cannot reach a new primary within the default grace period.
 const tooMany = 1000
 
