@@ -83,7 +83,11 @@ func (e *estimate) update(t timing, c client, count headcount, troubledAt clock.
 		e.size, e.measured = open, false
 	case wasIdle:
 		// The others may have been idle too, and be resuming now. Each of those that are back has dialed since.
-		resumed := int(min(int64(open), accepted))
+		if e.measured && e.fleet(t).IsSmall() {
+			// The server's neighbors have gone on dialing meanwhile, at most at the rate that was measured.
+			accepted -= int64(e.size) * int64(elapsed/t.redialPeriod())
+		}
+		resumed := int(min(int64(open), max(accepted, 0)))
 		if resumed > e.size && !t.isTooLarge(e.fleet(t)) {
 			e.size, e.measured = resumed, false
 		}

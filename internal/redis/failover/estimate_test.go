@@ -20,6 +20,7 @@ func TestEstimate(t *testing.T) {
 	var (
 		young    = estimate{size: 1000, latest: counted(ago(12*sec), 1000, before)}
 		measured = estimate{size: 300, measured: true, latest: young.latest}
+		idleFew  = estimate{size: 12, measured: true, latest: counted(ago(time.Hour), 1000, before)}
 		idle     = estimate{size: 300, measured: true, latest: counted(ago(time.Hour), 1000, before)}
 	)
 	for _, c := range []struct {
@@ -47,6 +48,8 @@ func TestEstimate(t *testing.T) {
 		{"nor do the connections that it has broken", young, clusterClient, 5, before, true, 1000, false},
 
 		{"a fleet resumes after a break", idle, plainClient, 1000, before + 500, false, 500, false},
+		{"a neighbor has dialed once a second meanwhile", idleFew, plainClient, 1000, before + 3600, false, 12, true},
+		{"and many Lockers besides", idleFew, plainClient, 1000, before + 4100, false, 500, false},
 		{"this Locker is the first", idle, plainClient, 1000, before + 1, false, 300, true},
 	} {
 		e, troubledAt := c.earlier, clock.Instant(0)

@@ -28,9 +28,11 @@ const (
 	maxLongGap       = 30 * time.Second
 	maxUnmeasuredGap = 10 * time.Second
 
-	// While dials hang, the wait is the time for which they have, divided by backoff. See also [wire.HolderBackoff]. A holder
-	// who knows nothing of the fleet keeps its pace for about as long as a lock with the default TTL can survive.
-	backoff              = 3
+	// While dials hang, the wait is the time for which they have, divided by one of these or by [wire.HolderBackoff]. A
+	// fleet that is not measured may well be small. Its holders, if they know nothing of it, keep their pace for about as long
+	// as a lock with the default TTL can survive.
+	measuredBackoff      = 3
+	unmeasuredBackoff    = 5
 	unknownHolderBackoff = 30
 
 	// unknownFleetGap is the longest wait if the server has told nothing of its clients. The pool of go-redis dials about as
@@ -38,7 +40,9 @@ const (
 	unknownFleetGap = 5 * time.Second
 
 	// busyDelay is how much longer than usual a reply must take to show that the server has a queue.
-	busyDelay = 20 * time.Millisecond
+	// If the size of the fleet is only an upper bound, it takes more: the network or a neighbor may be the cause.
+	busyDelay           = 20 * time.Millisecond
+	unmeasuredBusyDelay = 100 * time.Millisecond
 
 	// minBusyTime is how long a slow reply counts at least, unless a prompt one follows.
 	minBusyTime = time.Second
@@ -69,6 +73,7 @@ type pacer struct {
 	usualReply time.Duration // It is how long the fastest recent reply took.
 	repliedAt  clock.Instant
 	busyUntil  clock.Instant
+	replyDelay time.Duration // It is how much longer than usual the latest reply took.
 }
 
 // dialRequest is a wish to dial.
@@ -102,7 +107,7 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 		return 0
 	}
 	usual, unansweredFor := gapFor(r.fleet, usualGapPerLocker, r.fleet.MaxGap), p.unansweredFor(r.now)
-	busy, dialsHang := r.fleet.IsLarge() && r.now < p.busyUntil, unansweredFor >= stallTime
+	busy, dialsHang := p.isBusy(r.fleet, r.now), unansweredFor >= stallTime
 	silent := !busy && r.now.Sub(p.repliedAt) >= minBusyTime
 	switch {
 	case busy && r.priority != wire.Required:
@@ -110,11 +115,24 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 	case dialsHang && silent && r.holding:
 		return max(usual, holderGap(r.fleet, unansweredFor))
 	case dialsHang:
-		return max(usual, p.scatter(min(unansweredFor/backoff, longGap(r.fleet))))
+		return max(usual, p.scatter(min(unansweredFor/backoff(r.fleet), longGap(r.fleet))))
 	case r.priority == wire.Optional:
 		return usual
 	}
 	return 0
+}
+
+// isBusy reports whether the latest reply shows that a large fleet has to spare its server.
+func (p *pacer) isBusy(fleet wire.Fleet, now clock.Instant) bool {
+	slowEnough := fleet.Measured || p.replyDelay >= unmeasuredBusyDelay
+	return fleet.IsLarge() && now < p.busyUntil && slowEnough
+}
+
+func backoff(fleet wire.Fleet) time.Duration {
+	if fleet.Measured {
+		return measuredBackoff
+	}
+	return unmeasuredBackoff
 }
 
 // longGap returns the average time between two dials to an overloaded server.
@@ -202,8 +220,8 @@ func (p *pacer) noteReply(took time.Duration, now clock.Instant) {
 		p.usualReply = took
 	}
 	p.usualReply = min(took, p.usualReply+now.Sub(p.repliedAt)/usualReplyDrift)
-	p.repliedAt, p.busyUntil = now, 0
-	if took >= p.usualReply+busyDelay {
+	p.repliedAt, p.busyUntil, p.replyDelay = now, 0, took-p.usualReply
+	if p.replyDelay >= busyDelay {
 		// The reply to the next command may take as long.
 		p.busyUntil = now.Add(minBusyTime + took)
 	}

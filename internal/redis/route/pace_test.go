@@ -81,7 +81,7 @@ func TestGap(t *testing.T) {
 		{"it hangs", 500, after{dialHangs(200 * ms)}, 1500 * ms, 1500 * ms, 1500 * ms},
 		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
-		{"an unknown fleet backs off too", unknownSize, after{dialHangs(6 * sec)}, 2 * sec, 2 * sec, 2 * sec},
+		{"an unknown fleet backs off too", unknownSize, after{dialHangs(10 * sec)}, 2 * sec, 2 * sec, 2 * sec},
 		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
 		{"one succeeds late", 500, after{dialHangs(9 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 3 * sec, 3 * sec, 3 * sec},
@@ -106,13 +106,20 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"holders keep their pace if the server can bear it", fleetOf(600), after{dialHangs(45 * sec)}, 1500 * ms, 6 * sec},
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
-		{"the size is an upper bound", wire.Fleet{Size: 3000, MaxGap: sec}, after{dialHangs(45 * sec)}, 4500 * ms, 10 * sec},
-		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec)}, 700 * ms, 5 * sec},
+		{"the size is an upper bound", wire.Fleet{Size: 3000, MaxGap: sec}, after{dialHangs(55 * sec)}, 5500 * ms, 10 * sec},
+		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec)}, 700 * ms, 4200 * ms},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
 	} {
 		p := pacerAfter(c.fleet, c.after)
 		assert.Equal(t, c.holder, p.gap(dialRequest{fleet: c.fleet, holding: true, now: present}), c.name)
 		assert.Equal(t, c.other, p.gap(dialRequest{fleet: c.fleet, now: present}), c.name)
+	}
+}
+
+func TestUpperBoundNeedsASlowerReply(t *testing.T) {
+	f := wire.Fleet{Size: 2000}
+	for took, busy := range map[time.Duration]bool{60 * ms: false, 150 * ms: true} {
+		assert.Equal(t, busy, pacerAfter(f, []event{reply(0, took)}).isBusy(f, present), took)
 	}
 }
 

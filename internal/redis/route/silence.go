@@ -143,7 +143,8 @@ func (c *conn) watch() {
 	case silent < stall:
 		c.watchAfter(stall - silent)
 	default:
-		due := clock.Early().Sub(c.probedAt) >= redialEvery && n.mayDial(wire.Optional, clock.Now())
+		// The commands on the connection depend on this dial, so it does not wait for those of the checks.
+		due := clock.Early().Sub(c.probedAt) >= redialEvery && n.mayDial(wire.Preferred, clock.Now())
 		if due && c.slot.guarded && r.owner.Context.Err() == nil { // for inspection, a large batch looks like silence
 			c.probedAt = clock.Early()
 			r.owner.Group.Start(c.probe) // ends within the timeout of a dial
