@@ -65,9 +65,19 @@ func (p *pool) works(now clock.Instant) bool {
 	return p.repliedAt != 0 && now.Sub(p.repliedAt) < poolTrust
 }
 
+// testPause returns how long no test follows one that has failed; node.mu is held. The test of a pool that does not show
+// its idle connections may be a dial, so a large fleet waits as between the dials to an overloaded server.
+func (p *pool) testPause() time.Duration {
+	n := p.node
+	if _, showsIdle := n.server.Pool().(Pool); showsIdle || !n.Fleet().IsLarge() {
+		return stallTime
+	}
+	return n.pacer.scatter(longGap(n.Fleet()))
+}
+
 // startTest returns the test that is in flight, or nil if one has just failed; node.mu is held.
 func (p *pool) startTest(now clock.Instant) *task {
-	if p.testing != nil || (p.failedAt != 0 && now.Sub(p.failedAt) < stallTime) {
+	if p.testing != nil || (p.failedAt != 0 && now.Sub(p.failedAt) < p.testPause()) {
 		return p.testing
 	}
 	n, test := p.node, newTask()

@@ -72,6 +72,7 @@ func TestLongStall(t *testing.T) {
 	each(t, map[string]setup{
 		"plain":    {pods: capacity},
 		"wrapped":  {pods: capacity, wrapped: true},
+		"redigo":   {pods: tooMany, slow: true, redigo: true},
 		"majority": {pods: capacity, majority: true},
 		"no grace": {pods: capacity, slow: true, options: []holdfast.Option{holdfast.WithGrace(0)}},
 	}, func(f *fleet) {

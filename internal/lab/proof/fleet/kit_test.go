@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	redigo "github.com/gomodule/redigo/redis"
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/logging"
 	"github.com/stretchr/testify/require"
@@ -25,6 +26,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/leaktest"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/redlock"
+	holdfastredigo "github.com/holdfast-go/holdfast/store/redigo"
 )
 
 var (
@@ -56,6 +58,7 @@ type setup struct {
 	slow     bool          // It runs only with -all.
 	young    bool          // The event follows the deployment at once, and not after a quiet time.
 	wrapped  bool          // The client is a type of the user's.
+	redigo   bool          // The client is a pool of redigo, which does not show whether a command will dial.
 	majority bool          // The primary is one of three independent servers.
 	work     time.Duration // Each call holds its lock for this long.
 	neighbor int           // Another application opens this many short connections a second.
@@ -146,10 +149,11 @@ func (f *fleet) serve(ctx context.Context, l *holdfast.Locker, pod int) {
 type wrapper struct{ *redis.Client }
 
 func (f *fleet) newLocker() *holdfast.Locker {
-	client := f.newClient(func(ctx context.Context) (net.Conn, error) {
+	dial := func(ctx context.Context) (net.Conn, error) {
 		f.dials.Add(1)
 		return f.primary.Load().dial(ctx)
-	})
+	}
+	client := f.newClient(dial)
 	log := slog.New(slog.NewTextHandler(warningCounter{&f.warnings}, nil))
 	options := append([]holdfast.Option{holdfast.WithPrefix("lock:"), holdfast.WithWait(10 * sec), holdfast.WithLogger(log)}, f.options...)
 	if *graceFlag != 0 && !f.majority {
@@ -160,6 +164,8 @@ func (f *fleet) newLocker() *holdfast.Locker {
 	switch {
 	case f.majority:
 		l, err = redlock.New([]redis.UniversalClient{client, f.newClient(f.others[0].dial), f.newClient(f.others[1].dial)}, options...)
+	case f.redigo:
+		l, err = holdfastredigo.New(f.newRedigoPool(dial), options...)
 	case f.wrapped:
 		l, err = holdfast.New(wrapper{client}, options...)
 	default:
@@ -178,6 +184,18 @@ func (f *fleet) newClient(dial func(context.Context) (net.Conn, error)) *redis.C
 	return memredis.Client(f.t, f.network, addr, func(o *redis.Options) {
 		o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }
 	})
+}
+
+func (f *fleet) newRedigoPool(dial func(context.Context) (net.Conn, error)) *redigo.Pool {
+	pool := &redigo.Pool{MaxIdle: 4, DialContext: func(ctx context.Context) (redigo.Conn, error) {
+		conn, err := dial(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return redigo.NewConn(conn, 5*sec, 5*sec), nil
+	}}
+	f.t.Cleanup(func() { _ = pool.Close() }) // Its server may be gone.
+	return pool
 }
 
 // warningCounter is a log that counts the advice to raise the grace period.
