@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,6 +26,11 @@ import (
 const (
 	compareEvery = 3 * time.Second
 	compareLimit = 200 * time.Millisecond
+
+	// A comparison may make the client dial. If a large fleet canceled those dials after compareLimit, each comparison would
+	// cost a slow server another handshake, and keep it slow. So on a server with crowdSize clients they get crowdDialLimit.
+	crowdSize      = 500
+	crowdDialLimit = 5 * time.Second
 
 	// blindLifetime is that of a connection whose server does not identify itself.
 	blindLifetime = time.Minute
@@ -49,9 +55,9 @@ func (a adapter) Connect(ctx context.Context, addr string) (redisconn.Conn, erro
 		if err != nil {
 			return nil, err
 		}
-		f.ours = ours.runID
+		f.ours, f.crowded = ours.runID, ours.clients >= crowdSize
 		if f.ours != "" {
-			f.theirs = a.primaryID()
+			f.theirs = a.primaryID(f.crowded)
 		}
 		misled := ours.replica || (f.theirs != "" && f.theirs != f.ours)
 		mayBeNew := ours.runID == previous.runID && ours.connections != previous.connections
@@ -68,6 +74,7 @@ type identity struct {
 	runID       string // "": it does not tell
 	replica     bool
 	connections string // how many it has ever accepted
+	clients     int    // how many are open
 }
 
 var infoCommand = redisconn.Command{Args: []string{"info"}}
@@ -79,7 +86,8 @@ func identityOf(info redisconn.Reply) identity {
 		value, _, _ := strings.Cut(rest, "\r")
 		return value
 	}
-	return identity{field("run_id"), field("role") == "slave", field("total_connections_received")}
+	clients, _ := strconv.Atoi(field("connected_clients")) // 0 if it does not tell
+	return identity{field("run_id"), field("role") == "slave", field("total_connections_received"), clients}
 }
 
 // dedicate takes a connection out of the client's pool. It may have to dial, which cannot be canceled.
@@ -118,17 +126,23 @@ func (a adapter) dedicate(ctx context.Context) (driver.DedicatedClient, identity
 
 // primaryID returns the run_id of the server that gets the client's own commands, or "" unless that is a primary that
 // replies at once.
-func (a adapter) primaryID() string {
-	ctx, cancel := context.WithTimeout(context.Background(), compareLimit)
-	defer cancel()
+func (a adapter) primaryID(crowded bool) string {
+	limit := compareLimit
+	if crowded {
+		limit = crowdDialLimit
+	}
 	replied := make(chan identity, 1)
-	go func() { replied <- identityOf(a.Do(ctx, infoCommand)) }() // ends with ctx, or with the client's dial
+	go func() { // ends within limit, or with the client's dial
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		defer cancel()
+		replied <- identityOf(a.Do(ctx, infoCommand))
+	}()
 	select {
 	case server := <-replied:
 		if !server.replica {
 			return server.runID
 		}
-	case <-ctx.Done():
+	case <-time.After(compareLimit):
 	}
 	return ""
 }
@@ -140,6 +154,7 @@ type follower struct {
 	nodes   map[string]driver.Client // of a Sentinel client, then
 	ours    string                   // the run_id of the connection's server
 	theirs  string                   // that of the client's, then. If it differs, the client is the one that lags.
+	crowded bool                     // the server had crowdSize clients then
 
 	mu         sync.Mutex   // held while the servers are compared
 	comparedAt atomic.Int64 // a duration since began
@@ -169,7 +184,7 @@ func (f *follower) compare() {
 	if !f.isDue() {
 		return
 	}
-	if !slices.Contains([]string{"", f.ours, f.theirs}, f.adapter.primaryID()) {
+	if !slices.Contains([]string{"", f.ours, f.theirs}, f.adapter.primaryID(f.crowded)) {
 		f.left.Store(true)
 	}
 	f.comparedAt.Store(int64(time.Since(f.began)))
