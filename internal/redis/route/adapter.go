@@ -119,6 +119,16 @@ type Server interface {
 	Gone() bool
 }
 
+type largeFleetKey struct{}
+
+// withLargeFleet marks the context of [Server.Connect] as that of a Locker in a large fleet.
+func withLargeFleet(ctx context.Context) context.Context {
+	return context.WithValue(ctx, largeFleetKey{}, true)
+}
+
+// InLargeFleet reports whether ctx has that mark. Connect should then avoid dials that it can do without.
+func InLargeFleet(ctx context.Context) bool { return ctx.Value(largeFleetKey{}) != nil }
+
 // ErrUnknownServer is the error of [Server.Connect] for a member of a Cluster that the client has not heard of.
 var ErrUnknownServer = errors.New("the client does not know this member of the Cluster; its list of members may be out of date")
 
