@@ -32,8 +32,9 @@ type estimate struct {
 func (e *estimate) fleet(t timing) wire.Fleet {
 	// A check dials a moment after its timer has fired, which must not make the next one miss its turn.
 	f := wire.Fleet{Size: e.size, Measured: e.measured, MaxGap: t.maxGap() - t.timerEvery()/5}
+	f.TooLarge = e.measured && t.isTooLarge(f)
 	// If too many Lockers subscribe at once, the checks get no reply for so long that locks are given up.
-	if e.measured && t.isTooLarge(f) {
+	if f.TooLarge {
 		f.Spread = time.Duration(min(e.size, int(maxSpread/gracePerLocker))) * gracePerLocker
 	}
 	return f

@@ -73,11 +73,11 @@ func TestFirstCount(t *testing.T) {
 		want            wire.Fleet
 	}{
 		{"it is an upper bound, which delays no subscription", estimate{}, 3000, 0, 3600, wire.Fleet{Size: 3000}},
-		{"so many have dialed all along", estimate{}, 3000, 0, 300 * 800, wire.Fleet{Size: 800, Measured: true, Spread: 4 * sec}},
+		{"so many have dialed all along", estimate{}, 3000, 0, 300 * 800, wire.Fleet{Size: 800, Measured: true, TooLarge: true, Spread: 4 * sec}},
 		{"a new member of a Cluster is about to get the clients of the others", estimate{}, 2, 400, 2, wire.Fleet{Size: 400}},
 		{
 			"the fleet is on its way to a new primary", estimate{size: 1000, measured: true}, 2, 1000, 2,
-			wire.Fleet{Size: 1000, Measured: true, Spread: 5 * sec},
+			wire.Fleet{Size: 1000, Measured: true, TooLarge: true, Spread: 5 * sec},
 		},
 	} {
 		first := counted(present, c.open, c.accepted)

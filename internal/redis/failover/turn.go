@@ -36,7 +36,7 @@ func (g *guard) search() *search {
 func (g *guard) takeTurn(began clock.Instant) bool {
 	defer g.enforceDeadline()
 	s := g.search()
-	allowed := g.link.MayDial(wire.Optional) || (g.holderMayDial(s) && len(g.locksAtRisk(s, s.grace)) > 0)
+	allowed := g.link.MayDial(wire.Optional) || (g.holderMayDial(s) && len(g.locksAtRisk(s, s.maxGap())) > 0)
 
 	w := &g.watch
 	w.mu.Lock()
@@ -55,10 +55,12 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	if w.turnAt <= s.noSuccessorAt() {
 		w.delayedAt = began
 	}
-	// The suspicion lasts until the check has had its turn, and the regular dial stays due.
-	if began < w.suspectUntil {
+	// The suspicion lasts until the check has had its turn. In a fleet that is too large that may take so long that all locks
+	// come to be at risk, because no replica's confirmation counts meanwhile.
+	if began < w.suspectUntil && !s.fleet.TooLarge {
 		w.suspectUntil = max(w.suspectUntil, began.Add(s.timerEvery()*3/2))
 	}
+	// The regular dial stays due.
 	w.redialedAt = min(w.redialedAt, w.turnAt)
 	return false
 }
@@ -135,7 +137,7 @@ func (g *guard) enforceDeadline() {
 	left := deadline.Sub(s.now)
 	switch {
 	case (hasDeadline && left <= 0) || s.isExhausted():
-		for _, lock := range g.locksAtRisk(s, 2*s.timerEvery()) {
+		for _, lock := range g.locksAtRisk(s, s.timerEvery()*3/2) {
 			lock.Lose(&store.LostError{Reason: store.LostExpired, Err: errFleetIsLate})
 		}
 		g.warnOfFleet(s)

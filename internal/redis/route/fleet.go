@@ -56,7 +56,11 @@ func (n *node) MayDial(priority wire.Priority) bool {
 // mayDial is MayDial for a caller that holds mu.
 func (n *node) mayDial(priority wire.Priority, now clock.Instant) bool {
 	holding := n.router.Holding.Load() || (n.renewedAt != 0 && now.Sub(n.renewedAt) < holdingTime)
-	return n.pacer.allows(dialRequest{fleet: n.Fleet(), priority: priority, holding: holding, now: now})
+	r := dialRequest{fleet: n.Fleet(), priority: priority, holding: holding, now: now}
+	if c := n.locks.conn; c != nil && c.users > 0 {
+		r.awaitedFor = c.silentFor(now)
+	}
+	return n.pacer.allows(r)
 }
 
 // trackDial calls dial, which opens a connection and sends the first commands on it, and tells the pacer how that has gone.

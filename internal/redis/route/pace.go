@@ -44,6 +44,9 @@ const (
 	busyDelay           = 20 * time.Millisecond
 	unmeasuredBusyDelay = 100 * time.Millisecond
 
+	// maxQueueTime is for how long a missing reply may count as a slow one, see [pacer.mayBeQueued].
+	maxQueueTime = 3 * time.Second
+
 	// minBusyTime is how long a slow reply counts at least, unless a prompt one follows.
 	minBusyTime = time.Second
 
@@ -82,6 +85,9 @@ type dialRequest struct {
 	priority wire.Priority
 	holding  bool // The Locker holds locks.
 	now      clock.Instant
+
+	// awaitedFor is for how long a command has been waiting for its reply on an open connection, or 0.
+	awaitedFor time.Duration
 }
 
 // allows reports whether the dial of a connection for commands may begin now.
@@ -107,7 +113,7 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 		return 0
 	}
 	usual, unansweredFor := gapFor(r.fleet, usualGapPerLocker, r.fleet.MaxGap), p.unansweredFor(r.now)
-	busy, dialsHang := p.isBusy(r.fleet, r.now), unansweredFor >= stallTime
+	busy, dialsHang := p.isBusy(r.fleet, r.now) || p.mayBeQueued(r), unansweredFor >= stallTime
 	silent := !busy && r.now.Sub(p.repliedAt) >= minBusyTime
 	switch {
 	case busy && r.priority != wire.Required:
@@ -126,6 +132,12 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 func (p *pacer) isBusy(fleet wire.Fleet, now clock.Instant) bool {
 	slowEnough := fleet.Measured || p.replyDelay >= unmeasuredBusyDelay
 	return fleet.IsLarge() && now < p.busyUntil && slowEnough
+}
+
+// mayBeQueued reports whether a reply that has yet to come counts as slow. If a fleet that is too large took it for a dead
+// connection, a short queue on the server would make all Lockers dial, and so become a long one.
+func (p *pacer) mayBeQueued(r dialRequest) bool {
+	return r.fleet.TooLarge && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
 }
 
 func backoff(fleet wire.Fleet) time.Duration {

@@ -123,6 +123,23 @@ func TestUpperBoundNeedsASlowerReply(t *testing.T) {
 	}
 }
 
+func TestMissingReplyCountsAsSlow(t *testing.T) {
+	tooLarge := wire.Fleet{Size: 2000, Measured: true, TooLarge: true}
+	for _, c := range []struct {
+		name            string
+		fleet           wire.Fleet
+		awaitedFor, gap time.Duration
+	}{
+		{"the reply is not late yet", tooLarge, 10 * ms, 0},
+		{"it may be in the server's queue", tooLarge, 200 * ms, 20 * sec},
+		{"the connection is probably dead", tooLarge, 3 * sec, 0},
+		{"the server can serve this fleet", fleetOf(500), 200 * ms, 0},
+	} {
+		r := dialRequest{fleet: c.fleet, priority: wire.Preferred, awaitedFor: c.awaitedFor, now: present}
+		assert.Equal(t, c.gap, pacerAfter(c.fleet, nil).gap(r), c.name)
+	}
+}
+
 func TestAllows(t *testing.T) {
 	type after []event
 	subscribed := func(p *pacer, _ wire.Fleet) { p.subscribedAt = present }

@@ -82,7 +82,8 @@ func (s *slot) take(ctx context.Context, lane wire.Lane, cmd wire.Command) (*con
 	if u.key != "" {
 		n.key.Store(new(u.key))
 	}
-	if c := s.sibling(now); c != nil && c.isIdle() {
+	// In a fleet that is too large, it is better for a renewal to wait behind other commands than to dial.
+	if c := s.sibling(now); c != nil && (c.isIdle() || n.Fleet().TooLarge) {
 		// A client that keeps its connections may have few to spare, and would never get this one back. And the holders of a
 		// large fleet may all renew for the first time at once.
 		if !n.router.adapter.KeepsConns && !n.Fleet().IsLarge() {

@@ -28,6 +28,9 @@ type Fleet struct {
 	// MaxGap limits the wait between two dials while the server keeps up with the fleet.
 	MaxGap time.Duration
 
+	// TooLarge says that the size is measured, and that the server cannot serve one dial of each Locker within MaxGap.
+	TooLarge bool
+
 	// Spread is over how much time the Lockers scatter their dials for subscriptions, which they may all need at once.
 	Spread time.Duration
 }
