@@ -26,9 +26,11 @@ func (g *guard) countIfDue(ctx context.Context, conn wire.Conn, known *primary) 
 		return
 	}
 	w.mu.Lock()
-	due := w.estimate.isDue(t.timing, now)
+	due, idle := w.estimate.isDue(t.timing, now), now.Sub(w.usedAt) >= t.redialPeriod()/2
 	w.mu.Unlock()
-	if !due {
+	// A Locker that has nothing to do need not find out yet whether its small fleet has grown.
+	canWait := idle && !t.router.Holding.Load() && g.link.Fleet().IsSmall()
+	if !due || canWait {
 		return
 	}
 	info, err := query(ctx, conn, "info")
