@@ -20,7 +20,7 @@ func TestTermOutlastsTheWeekOfItsCounter(t *testing.T) {
 		require.NoError(t, l.Lead(t.Context(), "k", func(ctx context.Context) error {
 			term, _ := fencing.FromContext(ctx)
 			assert.True(t, admin.PExpire(ctx, counter, time.Minute).Val())
-			time.Sleep(2 * time.Minute)
+			time.Sleep(2*time.Minute + time.Second) // The term ends between two renewals.
 			leader, err := l.Leader(ctx, "k")
 			assert.NoError(t, err)
 			assert.Equal(t, term, leader.Term)
