@@ -29,15 +29,18 @@ const (
 	maxUnmeasuredGap = 10 * time.Second
 
 	// While dials hang, the wait is the time for which they have, divided by one of these or by [wire.HolderBackoff]. A
-	// fleet that is not measured may well be small. Its holders, if they know nothing of it, keep their pace for about as long
-	// as a lock with the default TTL can survive.
-	measuredBackoff      = 3
-	unmeasuredBackoff    = 5
-	unknownHolderBackoff = 30
+	// fleet that is not measured may well be small.
+	measuredBackoff   = 3
+	unmeasuredBackoff = 5
 
 	// unknownFleetGap is the longest wait if the server has told nothing of its clients. The pool of go-redis dials about as
 	// often while its dials hang.
 	unknownFleetGap = 5 * time.Second
+
+	// Such a Locker is probably one of a few. It keeps its pace for about as long as a lock with the default TTL can survive,
+	// unless a reply that is late by overloadDelay shows that the server is overloaded, and has not vanished.
+	unknownFleetPatience = 22 * time.Second
+	overloadDelay        = time.Second
 
 	// busyDelay is how much longer than usual a reply must take to show that the server has a queue.
 	// If the size of the fleet is only an upper bound, it takes more: the network or a neighbor may be the cause.
@@ -72,11 +75,12 @@ type pacer struct {
 	// jitter is between -0.5 and 0.5. It scatters the Lockers that have met the same trouble at the same time.
 	jitter float64
 
-	usualDial  time.Duration // It is how long a dial normally takes, or 0.
-	usualReply time.Duration // It is how long the fastest recent reply took.
-	repliedAt  clock.Instant
-	busyUntil  clock.Instant
-	replyDelay time.Duration // It is how much longer than usual the latest reply took.
+	usualDial    time.Duration // It is how long a dial normally takes, or 0.
+	usualReply   time.Duration // It is how long the fastest recent reply took.
+	repliedAt    clock.Instant
+	busyUntil    clock.Instant
+	overloadedAt clock.Instant // A reply was late by overloadDelay.
+	replyDelay   time.Duration // It is how much longer than usual the latest reply took.
 }
 
 // dialRequest is a wish to dial.
@@ -118,6 +122,9 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 	switch {
 	case busy && r.priority != wire.Required:
 		return max(usual, p.scatter(longGap(r.fleet)))
+	case dialsHang && r.fleet.IsUnknown() && (r.holding || p.overloadedAt < p.unansweredSince):
+		// Nothing shows that there is a fleet at all, or the locks depend on the dial.
+		return p.scatter(min(max(unansweredFor-unknownFleetPatience, 0)/2, unknownFleetGap))
 	case dialsHang && silent && r.holding:
 		return max(usual, holderGap(r.fleet, unansweredFor))
 	case dialsHang:
@@ -162,9 +169,6 @@ func longGap(fleet wire.Fleet) time.Duration {
 // slows down later than the others, and only as far as the server can just bear. The time is not scattered, because
 // package failover relies on it.
 func holderGap(fleet wire.Fleet, unansweredFor time.Duration) time.Duration {
-	if fleet.IsUnknown() {
-		return min(unansweredFor/unknownHolderBackoff, unknownFleetGap)
-	}
 	return min(unansweredFor/wire.HolderBackoff, gapFor(fleet, wire.HandshakeCost, longGap(fleet)))
 }
 
@@ -218,7 +222,8 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
 		took := now.Sub(began)
 		late := p.usualDial != 0 && took >= p.usualDial+lateDialDelay
-		if late && fleet.IsLarge() {
+		backsOff := fleet.IsLarge() || (fleet.IsUnknown() && p.unansweredFor(now) > unknownFleetPatience)
+		if late && backsOff {
 			p.usualDial += (took - p.usualDial) / usualDialWeight
 			return
 		}
@@ -233,6 +238,9 @@ func (p *pacer) noteReply(took time.Duration, now clock.Instant) {
 	}
 	p.usualReply = min(took, p.usualReply+now.Sub(p.repliedAt)/usualReplyDrift)
 	p.repliedAt, p.busyUntil, p.replyDelay = now, 0, took-p.usualReply
+	if p.replyDelay >= overloadDelay {
+		p.overloadedAt = now
+	}
 	if p.replyDelay >= busyDelay {
 		// The reply to the next command may take as long.
 		p.busyUntil = now.Add(minBusyTime + took)

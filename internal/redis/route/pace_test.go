@@ -81,7 +81,10 @@ func TestGap(t *testing.T) {
 		{"it hangs", 500, after{dialHangs(200 * ms)}, 1500 * ms, 1500 * ms, 1500 * ms},
 		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
-		{"an unknown fleet backs off too", unknownSize, after{dialHangs(10 * sec)}, 2 * sec, 2 * sec, 2 * sec},
+		{"an unknown fleet keeps its pace", unknownSize, after{dialHangs(22 * sec)}, 0, 0, 0},
+		{"unless the server is overloaded", unknownSize, after{dialHangs(10 * sec), reply(sec, 3*sec)}, 2 * sec, 2 * sec, 2 * sec},
+		{"a late success does not restart its patience", unknownSize, after{dialHangs(26 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 2 * sec, 2 * sec, 2 * sec},
+		{"later it backs off too", unknownSize, after{dialHangs(26 * sec)}, 2 * sec, 2 * sec, 2 * sec},
 		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
 		{"one succeeds late", 500, after{dialHangs(9 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 3 * sec, 3 * sec, 3 * sec},
@@ -107,7 +110,7 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
 		{"the size is an upper bound", wire.Fleet{Size: 3000, MaxGap: sec}, after{dialHangs(55 * sec)}, 5500 * ms, 10 * sec},
-		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec)}, 700 * ms, 4200 * ms},
+		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec), reply(sec, 3*sec)}, 0, 4200 * ms},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
 	} {
 		p := pacerAfter(c.fleet, c.after)
