@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/rueidis
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270101172428-b007b12afc04
+	github.com/holdfast-go/holdfast v0.0.0-20270101173025-b2b5a0f729ba
 	github.com/redis/rueidis v1.0.80
 	github.com/stretchr/testify v1.12.1
 )
