@@ -65,6 +65,9 @@ func shipOrder(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// serviceName begins the keys of docs/usage.md.
+const serviceName = "billing"
+
 // service has what the leader of docs/usage.md needs.
 type service struct {
 	locker     *holdfast.Locker
@@ -73,7 +76,7 @@ type service struct {
 
 func (s *service) relayOutbox(ctx context.Context) error {
 	for {
-		err := s.locker.Do(ctx, "outbox:step", s.relayBatch, holdfast.WithoutCancel())
+		err := s.locker.Do(ctx, serviceName+"-outbox:step", s.relayBatch, holdfast.WithoutCancel())
 		if err != nil {
 			return err
 		}
