@@ -2,6 +2,7 @@ package memredis
 
 import (
 	"errors"
+	"strings"
 
 	lua "github.com/yuin/gopher-lua"
 )
@@ -112,7 +113,7 @@ func (in *interpreter) call(raises bool) int {
 	for i := range args {
 		args[i] = in.vm.ToString(i + 1)
 	}
-	reply := in.do(args[0], args[1:]...)
+	reply := in.do(strings.ToUpper(args[0]), args[1:]...)
 	if _, failed := reply.(error); failed && raises {
 		in.vm.Error(toLua(in.vm, reply), 1)
 	}
