@@ -84,7 +84,9 @@ var (
 	Forget = join("read", "others", "forget")
 
 	// Primary records which primary a server is, and begins the grace period of a new one.
-	Primary = join("place", "server", "primary")
+	Primary = join("place", "server", "fleet", "primary")
+	// Count counts a Locker in the record of a primary.
+	Count = join("place", "fleet", "count")
 	// Stamp counts up a number in the record of a primary.
 	Stamp = join("server", "stamp")
 	// Restore puts exclusive locks back on a new primary.

@@ -5,7 +5,7 @@
 -- in a Cluster ARGV[10] the member's ID, ARGV[11] its replication ID, ARGV[12] that of the primary which it has replaced;
 -- ARGV[13] 1 to leave alone a record that is not this primary's; ARGV[14] 1 if locks may have been granted before the grace
 -- Returns {id; since; the end of the grace, in ms of Unix time; ms left of it; 1 if the caller may put locks back; the latest
---         stamp of its former primary}; {''} if it has left the record alone; or {} if this is another server.
+--         stamp of its former primary; the size of the fleet}; {''} if it has left the record alone; or {} if this is another server.
 local M, now = KEYS[1], time()
 if not isServer(ARGV[1]) then return {} end
 local function field(name) return redis.call('HGET', M, name) end
@@ -51,4 +51,6 @@ if now < number('began') then set('ends', 0) end -- the clock was set back
 redis.call('PEXPIRE', M, ARGV[7])
 -- A caller that has missed a primary cannot know what was granted there.
 local follows = ARGV[5] ~= '' and ARGV[5] == field('previous') and field('doubt') ~= field('since')
-return {field('id'), number('since'), number('ends'), math.max(number('ends') - now, 0), follows and 1 or 0, number('stamp:' .. ARGV[6])}
+local _, counted, fleet = readCount(M, now, ARGV[3])
+return {field('id'), number('since'), number('ends'), math.max(number('ends') - now, 0), follows and 1 or 0, number('stamp:' .. ARGV[6]),
+  math.max(counted, fleet)}

@@ -39,9 +39,6 @@ type client struct {
 	// connections lead to the former primary.
 	awaitsSwitch bool
 
-	// dialsCanBeCounted says that each Locker opens one connection to a healthy server in each redialPeriod.
-	dialsCanBeCounted bool
-
 	// dialsFindSuccessor says that there is one primary, and that we can always dial to see whether it has been replaced.
 	dialsFindSuccessor bool
 }
@@ -61,7 +58,6 @@ func describeClient(traits wire.Traits) client {
 	c.hidesRedirects = c.wrapped && c.cluster
 	c.usesPool = c.wrapped || c.hidesConns
 	staysBehind := c.hidesConns || c.keepsConns || c.awaitsSwitch
-	c.dialsCanBeCounted = !c.cluster && !staysBehind
 	c.dialsFindSuccessor = c.onePrimary && !staysBehind
 	return c
 }

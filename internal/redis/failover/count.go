@@ -1,48 +1,109 @@
 package failover
 
 import (
+	"cmp"
 	"context"
+	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// This file feeds the estimate of estimate.go, and passes it on to the Router.
+// This file finds out the size of the fleet. The Lockers count themselves in the primary's record (see count.lua), so the
+// connections of other applications cannot make a fleet look large.
 
-// resetEstimate takes in the first count of a primary.
-func (g *guard) resetEstimate(p *primary) {
+// firstCountAfter keeps a process that ends at once out of the count.
+const firstCountAfter = 2 * time.Second
+
+// countEvery is how often a Locker counts itself. A round of fleet.lua is longer by one check, so that it misses none.
+func (t timing) countEvery() time.Duration { return max(12*time.Second, t.grace) }
+
+// headcount is a reply of count.lua.
+type headcount struct {
+	lockers int
+	round   int64 // It is 0 if the Locker has not been counted.
+	conns   int   // It is how many connections the server has, or 0 if it does not tell.
+}
+
+// size returns the number of Lockers. Processes that have ended stay in the count for a while, but have no connections.
+func (c headcount) size() int { return max(min(c.lockers, cmp.Or(c.conns, c.lockers)), 1) }
+
+// countIsDue reports whether the Locker should count itself. It first asked for a lock at activeSince.
+func (s *situation) countIsDue(activeSince clock.Instant) bool {
+	earliest, sinceCount := activeSince.Add(firstCountAfter), s.now.Sub(s.countedAt)
+	if s.now < earliest {
+		return false
+	}
+	// A Locker that has nothing to do need not find out yet whether its small fleet has grown.
+	if s.fleet.IsSmall() {
+		usedLately := s.usedAt >= earliest && s.now.Sub(s.usedAt) < s.countEvery()/2
+		return (s.holding || usedLately) && (s.countedAt == 0 || sinceCount >= s.countEvery())
+	}
+	// A whole fleet may have started or woken up with this Locker. So it asks again soon, and doubles the pause each time.
+	return sinceCount >= min(s.countedAt.Sub(s.startedAt), s.countEvery())
+}
+
+// sizeAfter returns the size of the fleet after a count.
+func (s *situation) sizeAfter(count headcount) int {
+	calmFor := s.now.Sub(max(s.startedAt, s.troubledAt))
+	if calmFor >= 2*s.countEvery() {
+		return count.size()
+	}
+	// Others may still be idle, or unable to reach the server. So the size falls by at most a tenth in each round.
+	if count.round == s.round {
+		return max(count.size(), s.fleet.Size)
+	}
+	return max(count.size(), s.fleet.Size*9/10)
+}
+
+// adoptCount takes in the count that the record of a new primary has. The fleet may still be on its way there, so an
+// earlier size stays if it is larger.
+func (g *guard) adoptCount(p *primary) {
+	count := headcount{lockers: p.lockers, conns: p.conns}
+	g.link.SetFleet(g.t.fleetOf(max(count.size(), g.link.Fleet().Size), count.conns))
+}
+
+// countIfDue follows a successful check. That must not wait for the count, which blocks while the server pauses writes.
+func (g *guard) countIfDue() {
+	t, w, p, now := g.t, &g.watch, g.primary.Load(), clock.Now()
+	if !g.hasRecord(p, now) || !t.active() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	s := g.situation(now)
+	if s.countIsDue(clock.Instant(t.activeSince.Load())) {
+		w.countedAt = now
+		round := w.round
+		t.group.Start(func() { g.count(p.recordKey, round) }) // ends within checkLimit
+	}
+}
+
+// count counts the Locker, unless it has been counted in the present round, and tells the Router the result.
+func (g *guard) count(recordKey string, latestRound int64) {
+	ctx, cancel := context.WithTimeout(g.t.ctx, checkLimit)
+	defer cancel()
+	send := func(byText bool) wire.Reply {
+		cmd := countScript.Command(byText, 1, recordKey, clock.Millis(g.t.grace), latestRound)
+		cmd.Once = true
+		return g.link.SendHere(ctx, cmd)
+	}
+	reply := send(latestRound == 0)
+	if script.Missing(reply.Err) {
+		reply = send(true)
+	}
+	number := func(i int) int64 { return script.Field[int64](reply.Value, i) }
+	count := headcount{lockers: int(number(0)), round: number(1), conns: int(number(2))}
+	// After a failure, the size stays as it is until the next count.
+	if count.round == 0 {
+		return
+	}
+
 	w := &g.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.estimate.reset(g.t.timing, g.t.client, headcount{p.clients, p.askedAt}, p.uptime, g.link.Fleet().Size)
-	g.link.SetFleet(w.estimate.fleet(g.t.timing))
-}
-
-// countIfDue asks the known primary for its clients, as a part of a check.
-func (g *guard) countIfDue(ctx context.Context, conn wire.Conn, known *primary) {
-	t, w, now := g.t, &g.watch, clock.Now()
-	// A command may be waiting for any other identification.
-	if w.inFlight.Load() == 0 || describeConn(conn).isNew() {
-		return
-	}
-	w.mu.Lock()
-	due, idle := w.estimate.isDue(t.timing, now), now.Sub(w.usedAt) >= t.redialPeriod()/2
-	w.mu.Unlock()
-	// A Locker that has nothing to do need not find out yet whether its small fleet has grown.
-	canWait := idle && !t.router.Holding.Load() && g.link.Fleet().IsSmall()
-	if !due || canWait {
-		return
-	}
-	info, err := query(ctx, conn, "info")
-	// The next check tries again.
-	if err != nil || wire.InfoField(info, "run_id") != known.runID {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	// Another check may have counted meanwhile, or found a new primary.
-	if w.estimate.isDue(t.timing, now) {
-		w.estimate.update(t.timing, t.client, headcount{wire.ParseClientCounts(info), now}, w.troubledAt)
-		g.link.SetFleet(w.estimate.fleet(t.timing))
-	}
+	s := g.situation(clock.Now())
+	g.link.SetFleet(g.t.fleetOf(s.sizeAfter(count), count.conns))
+	w.round = count.round
 }

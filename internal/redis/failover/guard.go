@@ -165,6 +165,11 @@ func (g *guard) isUnidentified(now clock.Instant) bool {
 	return u != nil && now < u.until
 }
 
+// hasRecord reports whether the Locker can keep a record on p, which may be nil.
+func (g *guard) hasRecord(p *primary, now clock.Instant) bool {
+	return p != nil && p.name != "" && !g.isUnidentified(now)
+}
+
 // identify asks the server behind conn who it is. For the known primary that usually takes one command.
 func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 	s := &sighting{active: g.t.active(), connWasIdentified: conn.WasIdentified()}
@@ -185,7 +190,6 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		}
 		if s.isSettled() && !g.watch.recordIsDue(s.known) {
 			g.confirm(r)
-			g.countIfDue(ctx, conn, s.known)
 			return nil
 		}
 	}
@@ -321,7 +325,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.watch.noteReply(p.replication)
 	}
 	g.watch.begin(p.replication, a.suspicion())
-	g.resetEstimate(p)
+	g.adoptCount(p)
 	if a.countsAsCheck(g.watch.isSuspect()) {
 		g.trust(conn.Dialed())
 	}

@@ -23,6 +23,7 @@ import (
 var (
 	primaryScript = script.New(lua.Primary)
 	restoreScript = script.New(lua.Restore)
+	countScript   = script.New(lua.Count)
 	stampScript   = script.New(lua.Stamp)
 
 	errUnidentified = errors.New("the server does not identify itself, so failovers cannot be detected")
@@ -60,12 +61,12 @@ type primary struct {
 	recordKey   string // "": this Locker cannot keep a record there
 	record
 
-	uptime     time.Duration     // in whole seconds
-	evicts     bool              // it may delete locks when it is full
-	slotless   bool              // it is a member of a Cluster that can have no locks of this Locker
-	clients    wire.ClientCounts // when it was found
-	savedUntil clock.Instant     // it has all that the former primary had confirmed until then; 0: not known
-	caughtUp   bool              // it is not known to lack anything after that
+	uptime     time.Duration // in whole seconds
+	evicts     bool          // it may delete locks when it is full
+	slotless   bool          // it is a member of a Cluster that can have no locks of this Locker
+	conns      int           // its connections when it was found; 0: not known
+	savedUntil clock.Instant // it has all that the former primary had confirmed until then; 0: not known
+	caughtUp   bool          // it is not known to lack anything after that
 
 	formerRecordKey string // another key than its own, with the record of the primary that it has replaced; "": none
 }
@@ -199,7 +200,7 @@ func (t *Tracker) readPrimary(ctx context.Context, conn wire.Conn, r replication
 	}
 	p.uptime = parseUptime(info)
 	p.evicts = mayEvict(info)
-	p.clients = wire.ParseClientCounts(info)
+	p.conns = wire.OpenConns(info)
 	if wire.InCluster(info) {
 		if err := p.findRecordKeys(ctx, conn, t.prefix); err != nil {
 			return nil, err

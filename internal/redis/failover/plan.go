@@ -3,6 +3,7 @@ package failover
 import (
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -53,12 +54,17 @@ type watchState struct {
 	health health
 
 	// These say when each event last happened, or are 0.
+	startedAt     clock.Instant // The checks have started, after the Locker was new or idle.
 	usedAt        clock.Instant // The Locker has sent a command.
 	confirmedAt   clock.Instant // The known primary has identified itself.
 	checkedAt     clock.Instant // A check has begun.
 	redialedAt    clock.Instant // A check on a new connection has begun.
 	replicaLeftAt clock.Instant // The primary has reported fewer replicas than before.
 	troubledAt    clock.Instant // There was a sign of an outage or a failover.
+	countedAt     clock.Instant // The Locker has begun to count itself.
+
+	// round is the one in which the Locker was last counted, see count.lua.
+	round int64
 
 	// suspectUntil is until when every check also dials.
 	suspectUntil clock.Instant
@@ -110,6 +116,7 @@ type situation struct {
 	watchState
 	timing
 	client client
+	fleet  wire.Fleet
 	now    clock.Instant
 
 	closed       bool // The Locker is closed.
@@ -118,7 +125,6 @@ type situation struct {
 	unidentified bool // The server does not tell who it is.
 	deposed      bool // The primary has a successor to which the client has not moved.
 	overdue      bool // See [Tracker.Overdue].
-	largeFleet   bool // See [wire.Fleet.IsLarge].
 }
 
 // plan returns the next step, and how soon to plan again. The first case that applies wins.
@@ -198,7 +204,7 @@ func (s *situation) balancerMayHideSuccessor() bool {
 }
 
 // mayDialOften reports whether frequent checks may get to dial. In a large fleet only those of holders do.
-func (s *situation) mayDialOften() bool { return s.holding || !s.largeFleet }
+func (s *situation) mayDialOften() bool { return s.holding || !s.fleet.IsLarge() }
 
 // isTroubled reports whether there is a sign of an outage or a failover.
 func (s *situation) isTroubled() bool { return s.health != healthy || s.isSuspect() || s.overdue }

@@ -21,7 +21,7 @@ func TestPlan(t *testing.T) {
 		fails        fact = func(s *situation) { s.health = failing }
 		refuses      fact = func(s *situation) { s.health = refusing }
 		suspect      fact = func(s *situation) { s.suspectUntil = present.Add(sec) }
-		largeFleet   fact = func(s *situation) { s.largeFleet = true }
+		largeFleet   fact = func(s *situation) { s.fleet.Size = 500 }
 		strays       fact = func(s *situation) { s.strayingSince = ago(sec) }
 	)
 	with := func(c client) fact { return func(s *situation) { s.client = c } }

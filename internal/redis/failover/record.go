@@ -28,6 +28,9 @@ type recordFields struct {
 
 	// previousStamp is the latest stamp of the Locker's former primary that has reached this one.
 	previousStamp int64
+
+	// lockers is how many Lockers have counted themselves lately.
+	lockers int
 }
 
 // record is a primary's record, as this Locker has read it.
@@ -94,6 +97,7 @@ func parseRecordReply(reply wire.Reply) recordReply {
 		graceLeft:         min(max(graceLeft, 0), contract.MaxGrace),
 		isDirectSuccessor: number(4) == 1,
 		previousStamp:     number(5),
+		lockers:           int(number(6)),
 	}}
 }
 

@@ -27,21 +27,25 @@ func (t timing) maxGap() time.Duration { return t.grace / 2 }
 // maxSilence is for how long the holders of a fleet that is too large dial a silent server once in maxGap.
 func (t timing) maxSilence() time.Duration { return wire.HolderBackoff * t.maxGap() }
 
-// isTooLarge reports whether a fleet may be unable to reach a new primary within the grace period.
-func (t timing) isTooLarge(f wire.Fleet) bool {
-	return f.IsLarge() && f.Size > int(t.grace/gracePerLocker)
+// fleetOf describes a fleet of size Lockers, on a server that has conns connections.
+func (t timing) fleetOf(size, conns int) wire.Fleet {
+	// A check dials a moment after its timer has fired, which must not make the next one miss its turn.
+	f := wire.Fleet{Size: size, Conns: conns, MaxGap: t.maxGap() - t.timerEvery()/5}
+	f.TooLarge = f.IsLarge() && size > int(t.grace/gracePerLocker)
+	return f
 }
 
 // searchState is what the dials of a guard's checks have shown. Each field says when its event last happened, or is 0.
 type searchState struct {
+	searchingSince clock.Instant // The first check since [search.noSuccessorAt] has wanted to dial.
+	delayedAt      clock.Instant // A check was not allowed to dial, and none had dialed since that moment.
 	turnAt         clock.Instant // A check was allowed to dial.
 	previousTurnAt clock.Instant // The one before it was.
-	delayedAt      clock.Instant // A check was not allowed to dial, and none had dialed since [search.noSuccessorAt].
-	searchingSince clock.Instant // The first check since that moment has wanted to dial.
 	noPrimaryAt    clock.Instant // A dial has begun that was refused, or has led to a server that takes no locks.
 }
 
-// search is all that decides whether a Locker may reach a successor too late.
+// search is all that decides whether a Locker may reach a successor too late. It comes down to two questions: how far the
+// checks have got with their dial (progress), and what suggests that there is a successor (sign).
 type search struct {
 	watchState
 	timing
@@ -53,14 +57,82 @@ type search struct {
 // noSuccessorAt returns the latest moment at which no successor can have begun its grace period.
 func (s *search) noSuccessorAt() clock.Instant { return max(s.trustedAt, s.noPrimaryAt) }
 
+// progress is how far the checks have got since [search.noSuccessorAt].
+type progress uint8
+
+const (
+	notSearching progress = iota // No check has wanted to dial.
+	dialedAtOnce                 // One has dialed without a wait, and has no result yet.
+	awaitingTurn                 // One has wanted to dial, and none has been allowed to.
+	dialedLate                   // One has dialed after a wait, and has no result yet.
+)
+
+func (s *search) progress() progress {
+	switch since := s.noSuccessorAt(); {
+	case s.delayedAt > max(since, s.turnAt):
+		return awaitingTurn
+	case s.delayedAt > since:
+		return dialedLate
+	case s.searchingSince > since:
+		return dialedAtOnce
+	}
+	return notSearching
+}
+
+// sign is what suggests that the primary has a successor.
+type sign uint8
+
+const (
+	noSign sign = iota
+
+	// weakSign says that the server may have restarted, has long lacked a replica, or is silent and has replicas.
+	weakSign
+
+	// promotionSign says that a replica has left so lately that its grace period as the new primary may be yet to end.
+	promotionSign
+)
+
+func (s *search) sign() sign {
+	leftBeforeWeCame := s.lacksReplica && s.now < s.suspectUntil
+	silent := s.now.Sub(s.confirmedAt) >= s.checkEvery()
+	switch {
+	case leftBeforeWeCame, s.replicaLeftWithin(demotionTime+s.grace, s.now):
+		return promotionSign
+	case s.mayHaveRestarted(), s.lacksReplica, silent && s.replicas > 0:
+		return weakSign
+	}
+	return noSign
+}
+
 // mayHaveRestarted reports whether the server was down, so that it may return without the locks that its replicas have.
 func (s *search) mayHaveRestarted() bool { return s.noPrimaryAt > s.trustedAt }
 
-// isSearching reports whether a check has wanted to dial, and no dial has shown since that there is no successor.
-func (s *search) isSearching() bool { return s.searchingSince > s.noSuccessorAt() }
+// hasDeadline reports whether the size of the fleet hinders the search, so that the locks at risk must be given up when
+// no time is left.
+func (s *search) hasDeadline() bool {
+	progress := s.progress()
+	switch {
+	case s.fleet.TooLarge:
+		// A dial that hangs may be at a vanished machine, or in the queue of a successor that the whole fleet is dialing.
+		return progress != notSearching && s.sign() != noSign
+	case s.fleet.IsLarge():
+		// A wait uses up time that the dial and the restoration would have had.
+		hasWaited := progress == awaitingTurn || progress == dialedLate
+		return hasWaited && s.sign() == promotionSign
+	}
+	return false
+}
 
-// waitsForTurn reports whether a check has wanted to dial, and none has been allowed to since.
-func (s *search) waitsForTurn() bool { return s.delayedAt > max(s.noSuccessorAt(), s.turnAt) }
+// timeLeft returns how long it is until shortly before a successor may grant locks.
+func (s *search) timeLeft() time.Duration {
+	return s.noSuccessorAt().Add(s.grace - s.grace/20).Sub(s.now)
+}
+
+// isHindered reports whether the search has a deadline, or has yet to dial.
+func (s *search) isHindered() bool { return s.hasDeadline() || s.progress() == awaitingTurn }
+
+// isTooLateForGrants reports whether a lock that is granted now would leave its holder too little time to dial.
+func (s *search) isTooLateForGrants() bool { return s.isHindered() && s.timeLeft() <= s.checkEvery() }
 
 // dialIsOverdue reports whether the holder of a lock at risk must dial now. maxGap is rounded to the nearest firing of the timer.
 func (s *search) dialIsOverdue() bool {
@@ -70,43 +142,7 @@ func (s *search) dialIsOverdue() bool {
 // isExhausted reports whether the holders of a fleet that is too large have dialed a silent server for as long as they may.
 func (s *search) isExhausted() bool {
 	// A process that was paused has yet to find out whether the server is silent.
-	hasTried := s.isSearching() && s.now.Sub(s.searchingSince) >= s.maxGap()
+	hasTried := s.searchingSince > s.noSuccessorAt() && s.now.Sub(s.searchingSince) >= s.maxGap()
 	silentFor := s.now.Sub(max(s.confirmedAt, s.noSuccessorAt()))
-	return hasTried && silentFor >= s.maxSilence() && s.isTooLarge(s.fleet)
-}
-
-// deadline returns when the locks at risk must be given up, unless a check succeeds before. It reports false if the size
-// of the fleet does not hinder the search.
-func (s *search) deadline() (clock.Instant, bool) {
-	delayed := s.delayedAt > s.noSuccessorAt()
-
-	// A dial that hangs may be at a vanished machine, or in the queue of a successor that the whole fleet is dialing.
-	successorMayBeOverrun := s.isSearching() && s.isTooLarge(s.fleet) && s.mayHaveSuccessor()
-
-	// The wait has used up time that the dial and the restoration would have had.
-	promotionMayBeMissed := delayed && s.fleet.IsLarge() && s.replicaMayBePromoted()
-
-	return s.noSuccessorAt().Add(s.grace - s.grace/20), successorMayBeOverrun || promotionMayBeMissed
-}
-
-// replicaMayBePromoted reports whether a replica has left so lately that its grace period as the new primary may be yet to end.
-func (s *search) replicaMayBePromoted() bool {
-	leftBeforeWeCame := s.lacksReplica && s.now < s.suspectUntil
-	return leftBeforeWeCame || s.replicaLeftWithin(demotionTime+s.grace, s.now)
-}
-
-// mayHaveSuccessor reports whether the primary may have restarted, or a replica may have taken its place.
-func (s *search) mayHaveSuccessor() bool {
-	if s.mayHaveRestarted() || s.lacksReplica || s.replicaMayBePromoted() {
-		return true
-	}
-	// Silence is the weakest sign. It must not cost a few Lockers their locks because other applications have large pools.
-	silent := s.now.Sub(s.confirmedAt) >= s.checkEvery()
-	return silent && s.replicas > 0 && s.fleet.Measured
-}
-
-// isTooLateForGrants reports whether a lock that is granted now would leave its holder too little time to dial.
-func (s *search) isTooLateForGrants() bool {
-	deadline, hasDeadline := s.deadline()
-	return (hasDeadline || s.waitsForTurn()) && deadline.Sub(s.now) <= s.checkEvery()
+	return s.fleet.TooLarge && hasTried && silentFor >= s.maxSilence()
 }

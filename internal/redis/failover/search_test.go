@@ -9,6 +9,9 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
+// manyConns is how many connections a server has that other applications use too.
+const manyConns = 5000
+
 func TestDeadline(t *testing.T) {
 	type fact func(*search)
 	type given []fact
@@ -19,7 +22,6 @@ func TestDeadline(t *testing.T) {
 		standalone  fact = func(s *search) { s.replicas = 0 }
 		refused     fact = func(s *search) { s.noPrimaryAt = ago(1500 * ms) }
 		cameLate    fact = func(s *search) { s.lacksReplica, s.suspectUntil = true, present.Add(sec) }
-		upperBound  fact = func(s *search) { s.fleet.Measured = false }
 		longerGrace fact = func(s *search) { s.grace = 6 * sec }
 	)
 	replicaLeft := func(d time.Duration) fact { return func(s *search) { s.replicaLeftAt = ago(d) } }
@@ -32,8 +34,8 @@ func TestDeadline(t *testing.T) {
 		given given
 		left  time.Duration
 	}{
-		{"a small fleet is never too large", 49, given{delayed, dialing, silent, replicaLeft(sec)}, none},
-		{"nor is an unknown one", 0, given{delayed, dialing, silent, replicaLeft(sec)}, none},
+		{"the connections of others set no deadline", 49, given{delayed, dialing, silent, replicaLeft(sec)}, none},
+		{"nor do they without a count", 0, given{delayed, dialing, silent, replicaLeft(sec)}, none},
 
 		{"the search for a promoted replica had to wait", 500, given{delayed, replicaLeft(sec)}, 850 * ms},
 		{"the Locker has come after the replica left", 500, given{delayed, cameLate}, 850 * ms},
@@ -42,8 +44,6 @@ func TestDeadline(t *testing.T) {
 		{"this fleet reaches a successor in time", 600, given{delayed, dialing, silent}, none},
 
 		{"this one may not", 601, given{dialing, silent}, 850 * ms},
-		{"the connections may all be those of other applications", 601, given{dialing, silent, upperBound}, none},
-		{"that does not count once a replica has left", 601, given{dialing, replicaLeft(sec), upperBound}, 850 * ms},
 		{"a longer grace period gives more time", 1000, given{dialing, silent, longerGrace}, none},
 		{"a replica may have been promoted", 1000, given{dialing, replicaLeft(sec)}, 850 * ms},
 		{"the primary has all its replicas", 1000, given{delayed}, none},
@@ -51,14 +51,15 @@ func TestDeadline(t *testing.T) {
 		{"but it may restart, after the last refused dial", 1000, given{dialing, silent, standalone, refused}, 1350 * ms},
 		{"the process was paused, and has yet to ask", 1000, given{silent}, none},
 	} {
-		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size, Measured: true}, trustedAt: ago(2 * sec), now: present}
+		s := &search{timing: defaultTiming, trustedAt: ago(2 * sec), now: present}
 		s.replicas, s.confirmedAt = 2, present
 		for _, apply := range c.given {
 			apply(s)
 		}
+		s.fleet = s.fleetOf(c.size, manyConns)
 		left := none
-		if deadline, ok := s.deadline(); ok {
-			left = deadline.Sub(present)
+		if s.hasDeadline() {
+			left = s.timeLeft()
 		}
 		assert.Equal(t, c.left, left, c.name)
 	}
@@ -92,7 +93,7 @@ func TestExhaustion(t *testing.T) {
 		{"the server can bear this fleet", 600, time.Hour, 2 * sec, false},
 		{"the process was paused", 601, time.Minute, sec, false},
 	} {
-		s := &search{timing: defaultTiming, fleet: wire.Fleet{Size: c.size}, trustedAt: ago(c.silentFor), now: present}
+		s := &search{timing: defaultTiming, fleet: defaultTiming.fleetOf(c.size, manyConns), trustedAt: ago(c.silentFor), now: present}
 		s.confirmedAt, s.searchingSince = ago(c.silentFor), ago(c.searched)
 		assert.Equal(t, c.exhausted, s.isExhausted(), c.name)
 	}

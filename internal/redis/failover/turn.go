@@ -41,7 +41,7 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	w := &g.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !s.isSearching() {
+	if w.searchingSince <= s.noSuccessorAt() {
 		w.searchingSince = began
 	}
 	if allowed {
@@ -113,16 +113,13 @@ func (g *guard) unreplicated(locks []contract.HeldLock, replicatedAt, by clock.I
 	})
 }
 
-// keepsDeadlines reports whether the fleet is large, and the guard's own dials are what finds a successor.
+// keepsDeadlines reports whether the guard's own dials are what finds a successor.
 func (g *guard) keepsDeadlines() bool {
-	return g.link.Fleet().IsLarge() && g.t.only.Load() == g && !g.isUnidentified(clock.Now()) && g.t.ctx.Err() == nil
+	return g.t.only.Load() == g && !g.isUnidentified(clock.Now()) && g.t.ctx.Err() == nil
 }
 
 // hasDeadline reports whether the size of the fleet hinders the search for a successor.
-func (g *guard) hasDeadline() bool {
-	_, ok := g.search().deadline()
-	return ok && g.keepsDeadlines()
-}
+func (g *guard) hasDeadline() bool { return g.keepsDeadlines() && g.search().hasDeadline() }
 
 // enforceDeadline gives up the locks at risk if the deadline of the search has come. If that comes before the guard's timer
 // fires again, it runs once more then.
@@ -132,9 +129,8 @@ func (g *guard) enforceDeadline() {
 		return
 	}
 	s := g.search()
-	deadline, hasDeadline := s.deadline()
-	g.mayRefuseGrants.Store(hasDeadline || s.waitsForTurn())
-	left := deadline.Sub(s.now)
+	g.mayRefuseGrants.Store(s.isHindered())
+	hasDeadline, left := s.hasDeadline(), s.timeLeft()
 	switch {
 	case (hasDeadline && left <= 0) || s.isExhausted():
 		for _, lock := range g.locksAtRisk(s, s.timerEvery()*3/2) {
@@ -149,12 +145,12 @@ func (g *guard) enforceDeadline() {
 // warnOfFleet logs once that the grace period is too short for the fleet, if it is.
 func (g *guard) warnOfFleet(s *search) {
 	t := g.t
-	if t.warn == nil || !s.fleet.Measured || !s.isTooLarge(s.fleet) || t.warnedOfFleet.Swap(true) {
+	if t.warn == nil || !s.fleet.TooLarge || t.warnedOfFleet.Swap(true) {
 		return
 	}
-	// Leave room for an error of the estimate.
+	// Leave room for the fleet to grow.
 	enough := (time.Duration(s.fleet.Size) * gracePerLocker * 4 / 3).Truncate(time.Second) + time.Second
-	text := fmt.Sprintf("too many clients for the grace period: up to %d use this Redis, and may not all reach a new primary "+
+	text := fmt.Sprintf("too many clients for the grace period: about %d use this Redis, and may not all reach a new primary "+
 		"within %v, so calls wait and locks may be lost: raise WithGrace to %v in all processes, see docs/hosting.md#many-processes-on-one-redis",
 		s.fleet.Size, t.grace, min(enough, contract.MaxGrace))
 	t.group.Start(func() { t.warn(text) }) // ends when the log has taken it, or has blocked for too long

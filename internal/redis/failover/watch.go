@@ -43,7 +43,6 @@ type watch struct {
 
 	mu sync.Mutex
 	watchState
-	estimate     estimate
 	timer        *time.Timer
 	stamps       []stamp       // The latest is last.
 	lostRecordAt clock.Instant // A stamp has found the record missing.
@@ -141,6 +140,10 @@ func (w *watch) stampedAt(number int64) (at clock.Instant, latest bool) {
 func (g *guard) noteUse(cmd wire.Command) {
 	w := &g.watch
 	if !w.used.Load() {
+		// If a count were a use, the checks of an idle Locker would never end.
+		if countScript.RunBy(cmd.Args) {
+			return
+		}
 		if key := cmd.FirstKey(); key != "" && !belongsToCheck(cmd) {
 			w.key.Store(&key)
 		}
@@ -174,6 +177,7 @@ func (g *guard) startChecks() {
 		g.t.watching.Add(1)
 		w.mu.Lock()
 		defer w.mu.Unlock()
+		w.startedAt = clock.Now()
 		w.timer = time.AfterFunc(g.t.timerEvery(), g.onTimer)
 	}
 }
@@ -219,19 +223,7 @@ func (g *guard) nextStep() step {
 	if used {
 		w.usedAt = now
 	}
-	s := situation{
-		watchState:   w.watchState,
-		timing:       t.timing,
-		client:       t.client,
-		now:          now,
-		closed:       t.ctx.Err() != nil,
-		holding:      t.router.Holding.Load(),
-		checking:     w.inFlight.Load() > 0,
-		unidentified: g.isUnidentified(now),
-		deposed:      g.deposed.open.Load(),
-		overdue:      t.Overdue(now),
-		largeFleet:   g.link.Fleet().IsLarge(),
-	}
+	s := g.situation(now)
 	if s.isTroubled() {
 		w.troubledAt = now
 	}
@@ -241,6 +233,24 @@ func (g *guard) nextStep() step {
 		w.timer.Reset(t.pause(pace))
 	}
 	return next
+}
+
+// situation returns the present one; watch.mu is held.
+func (g *guard) situation(now clock.Instant) situation {
+	t, w := g.t, &g.watch
+	return situation{
+		watchState:   w.watchState,
+		timing:       t.timing,
+		client:       t.client,
+		fleet:        g.link.Fleet(),
+		now:          now,
+		closed:       t.ctx.Err() != nil,
+		holding:      t.router.Holding.Load(),
+		checking:     w.inFlight.Load() > 0,
+		unidentified: g.isUnidentified(now),
+		deposed:      g.deposed.open.Load(),
+		overdue:      t.Overdue(now),
+	}
 }
 
 // pause returns the time until the timer fires again.
@@ -313,6 +323,7 @@ func (g *guard) checkOpenConn(ctx context.Context) error {
 	err := g.link.Check(ctx, false)
 	if err == nil {
 		g.stampIfDue(ctx)
+		g.countIfDue()
 	}
 	return err
 }
@@ -396,8 +407,7 @@ func (g *guard) findSuccessor(key string) {
 // stampIfDue writes a stamp while locks are held. A new primary that has the stamp has got all locks from before it.
 func (g *guard) stampIfDue(ctx context.Context) {
 	w, p, now := &g.watch, g.primary.Load(), clock.Now()
-	hasRecord := p != nil && p.name != "" && !g.isUnidentified(now)
-	if !hasRecord || !g.t.router.Holding.Load() {
+	if !g.hasRecord(p, now) || !g.t.router.Holding.Load() {
 		return
 	}
 	w.mu.Lock()

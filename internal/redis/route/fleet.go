@@ -24,8 +24,8 @@ const (
 	// A Locker on a majority never sets that.
 	holdingTime = idleLimit
 
-	// unguardedMaxGap is the [wire.Fleet.MaxGap] of such a node.
-	unguardedMaxGap = 2 * redialEvery
+	// maxSpread limits the time over which a fleet that is too large scatters its dials for subscriptions.
+	maxSpread = 10 * time.Second
 )
 
 // SetFleet implements [wire.Link].
@@ -55,22 +55,24 @@ func (n *node) MayDial(priority wire.Priority) bool {
 
 // mayDial is MayDial for a caller that holds mu.
 func (n *node) mayDial(priority wire.Priority, now clock.Instant) bool {
+	return n.pacer.allows(n.dialRequest(priority, now))
+}
+
+// dialRequest describes a dial to the pacer; mu is held.
+func (n *node) dialRequest(priority wire.Priority, now clock.Instant) dialRequest {
 	holding := n.router.Holding.Load() || (n.renewedAt != 0 && now.Sub(n.renewedAt) < holdingTime)
 	r := dialRequest{fleet: n.Fleet(), priority: priority, holding: holding, now: now}
 	if c := n.locks.conn; c != nil && c.users > 0 {
 		r.awaitedFor = c.silentFor(now)
 	}
-	return n.pacer.allows(r)
+	return r
 }
 
 // trackDial calls dial, which opens a connection and sends the first commands on it, and tells the pacer how that has gone.
 func (n *node) trackDial(ctx context.Context, dial func() error) error {
-	began, jitter := clock.Now(), 0.0
-	if !n.Fleet().IsSmall() {
-		jitter = rand.Float64() - 0.5
-	}
+	began := clock.Now()
 	n.mu.Lock()
-	n.pacer.beginDial(began, jitter)
+	n.pacer.beginDial(began, rand.Float64()-0.5)
 	n.mu.Unlock()
 
 	err := dial()
@@ -87,17 +89,17 @@ func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	return err
 }
 
-// dialsHang reports whether the dials have got no reply for some time.
-func (n *node) dialsHang() bool {
+// backsOff reports whether even the dials of commands have to wait, because earlier ones have got no reply.
+func (n *node) backsOff() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.pacer.unansweredFor(clock.Now()) >= stallTime
+	return n.pacer.gap(n.dialRequest(wire.Required, clock.Now())) > 0
 }
 
-// awaitPool keeps the commands of a large fleet out of a Wrapper's pool, while that would dial and dials hang. The pool
+// awaitPool keeps commands out of a Wrapper's pool, while that would dial and the Locker backs off. The pool
 // retries a dial for long after its caller has given up. So we dial by ourselves, in turn, until the server replies.
 func (n *node) awaitPool(ctx context.Context, cmd wire.Command) error {
-	for n.Fleet().IsLarge() && n.dialsHang() && n.pool.mayHaveToDial() && !n.keyHasMoved(cmd.FirstKey()) {
+	for n.backsOff() && n.pool.mayHaveToDial() && !n.keyHasMoved(cmd.FirstKey()) {
 		if n.MayDial(wire.Required) && !n.pinging.Swap(true) {
 			n.router.owner.Group.Start(n.pingOnNewConn) // ends within the timeout of a dial
 		}
@@ -117,8 +119,9 @@ func (n *node) pingOnNewConn() {
 
 // AwaitSubscription implements [wire.Link].
 func (n *node) AwaitSubscription(ctx context.Context) error {
-	spread := n.Fleet().Spread
-	if spread > 0 && !bound.Sleep(ctx, rand.N(spread)) {
+	// If too many Lockers subscribe at once, the checks get no reply for so long that locks are given up.
+	fleet := n.Fleet()
+	if fleet.TooLarge && !bound.Sleep(ctx, rand.N(gapFor(fleet, usualGapPerLocker, maxSpread))) {
 		return ctx.Err()
 	}
 	for !n.beginSubscriptionDial() {
@@ -133,14 +136,14 @@ func (n *node) beginSubscriptionDial() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := clock.Now()
-	allowed := n.pacer.allowsSubscription(n.Fleet(), now)
+	allowed := n.pacer.allowsSubscription(n.dialRequest(wire.Preferred, now))
 	if allowed {
 		n.pacer.subscribedAt = now
 	}
 	return allowed
 }
 
-// countClientsIfDue estimates the fleet in the background, if the Owner asks for that; mu is held.
+// countClientsIfDue finds out in the background whether the fleet is small, if the Owner asks for that; mu is held.
 func (n *node) countClientsIfDue(now clock.Instant) {
 	r, c := n.router, n.locks.conn
 	if !r.owner.CountsClients || c == nil || now < n.countAfter || r.owner.Context.Err() != nil {
@@ -156,8 +159,8 @@ func (n *node) countClientsIfDue(now clock.Instant) {
 		defer cancel()
 		// This does not count as a use of the connection, which would then never be idle.
 		reply := c.raw.Send(ctx, wire.New("info"))
-		if size := wire.ParseClientCounts(reply.Text()).MaxFleet(); size > 0 {
-			n.SetFleet(wire.Fleet{Size: size, MaxGap: unguardedMaxGap})
+		if reply.Err == nil {
+			n.SetFleet(wire.Fleet{Conns: wire.OpenConns(reply.Text())})
 		}
 		// Each refusal may leave an entry in the server's ACL LOG, and some proxies even close the connection.
 		if reply.Err != nil && ctx.Err() == nil && !refusal.Passing(reply.Err) {

@@ -9,43 +9,34 @@ import (
 
 // This file decides how long a Locker waits between two dials to a server. It does no I/O and reads no clock.
 //
-// A TLS handshake blocks Redis for 1 to 3 ms, and a slow server is a reason to dial. Without a wait, a few hundred Lockers
-// would keep their server slow for good. A small fleet never waits. In a large one, there are three reasons:
+// A TLS handshake blocks Redis for some milliseconds, and a slow server is a reason to dial. Without a wait, a few hundred
+// Lockers would keep their server slow for good. A small fleet never waits. In a large one, there are three reasons:
 //   - Optional dials keep a distance, so that a healthy server stays fast.
 //   - If the server replies slowly, a handshake would only add to its queue.
 //   - If dials get no reply, the server may be too busy to finish any. The longer that lasts, the longer the wait.
 //
-// Only the first rests on the estimate of the fleet alone. So one that is too high costs little while the server is well.
-// After a long silence, it makes a Locker reconnect some seconds later.
+// In a crowd (see [wire.Fleet]) the last two reasons count as well, but they need stronger signs, and must not cost a lock.
 
 const (
 	// With this wait for each Locker, all of them together open 200 connections a second.
 	usualGapPerLocker = 2 * wire.HandshakeCost
 
-	// With this wait they open 100, which lets an overloaded server recover. If the size is only an upper bound, the
-	// limit is lower: a few Lockers on a server with large pools would reconnect much later than they need to.
+	// With this wait they open 100, which lets an overloaded server recover.
 	longGapPerLocker = 4 * wire.HandshakeCost
 	maxLongGap       = 30 * time.Second
-	maxUnmeasuredGap = 10 * time.Second
 
-	// While dials hang, the wait is the time for which they have, divided by one of these or by [wire.HolderBackoff]. A
-	// fleet that is not measured may well be small.
-	measuredBackoff   = 3
-	unmeasuredBackoff = 5
+	// While dials hang, the wait is the time for which they have, divided by this or by [wire.HolderBackoff].
+	backoff = 3
 
-	// unknownFleetGap is the longest wait if the server has told nothing of its clients. The pool of go-redis dials about as
-	// often while its dials hang.
-	unknownFleetGap = 5 * time.Second
+	// crowdGap is the long wait in a crowd. The pool of go-redis dials about as often while its dials hang.
+	crowdGap = 5 * time.Second
 
-	// Such a Locker is probably one of a few. It keeps its pace for about as long as a lock with the default TTL can survive,
-	// unless a reply that is late by overloadDelay shows that the server is overloaded, and has not vanished.
-	unknownFleetPatience = 22 * time.Second
-	overloadDelay        = time.Second
+	// crowdPatience is for how long a Locker in a crowd keeps its pace while the server is silent. It is probably one of a few.
+	crowdPatience = 22 * time.Second
 
-	// busyDelay is how much longer than usual a reply must take to show that the server has a queue.
-	// If the size of the fleet is only an upper bound, it takes more: the network or a neighbor may be the cause.
-	busyDelay           = 20 * time.Millisecond
-	unmeasuredBusyDelay = 100 * time.Millisecond
+	// busyDelay is how much longer than usual a reply must take to show a large fleet that the server has a queue.
+	// In a crowd it takes stallTime.
+	busyDelay = 20 * time.Millisecond
 
 	// maxQueueTime is for how long a missing reply may count as a slow one, see [pacer.mayBeQueued].
 	maxQueueTime = 3 * time.Second
@@ -75,12 +66,11 @@ type pacer struct {
 	// jitter is between -0.5 and 0.5. It scatters the Lockers that have met the same trouble at the same time.
 	jitter float64
 
-	usualDial    time.Duration // It is how long a dial normally takes, or 0.
-	usualReply   time.Duration // It is how long the fastest recent reply took.
-	repliedAt    clock.Instant
-	busyUntil    clock.Instant
-	overloadedAt clock.Instant // A reply was late by overloadDelay.
-	replyDelay   time.Duration // It is how much longer than usual the latest reply took.
+	usualDial  time.Duration // It is how long a dial normally takes, or 0.
+	usualReply time.Duration // It is how long the fastest recent reply took.
+	repliedAt  clock.Instant
+	busyUntil  clock.Instant
+	replyDelay time.Duration // It is how much longer than usual the latest reply took.
 }
 
 // dialRequest is a wish to dial.
@@ -102,43 +92,67 @@ func (p *pacer) allows(r dialRequest) bool {
 
 // allowsSubscription reports whether the dial of a connection for subscriptions may begin now. Such a dial does not use up the
 // turn of the others, which matter more.
-func (p *pacer) allowsSubscription(fleet wire.Fleet, now clock.Instant) bool {
-	previous, gap := max(p.dialedAt, p.subscribedAt), p.gap(dialRequest{fleet: fleet, priority: wire.Preferred, now: now})
+func (p *pacer) allowsSubscription(r dialRequest) bool {
+	// In a large fleet, holders come first only with the dials that may restore their locks.
+	r.holding = r.holding && !r.fleet.IsLarge()
+	previous, gap := max(p.dialedAt, p.subscribedAt), p.gap(r)
 	// After an outage the whole fleet reconnects. Only a prompt reply shows that the server has got through that.
-	if fleet.IsLarge() && p.repliedAt < p.failedAt {
-		previous, gap = max(p.failedAt, p.subscribedAt), p.scatter(longGap(fleet))
+	if r.fleet.IsLarge() && p.repliedAt < p.failedAt {
+		previous, gap = max(p.failedAt, p.subscribedAt), p.scatter(longGap(r.fleet))
 	}
-	return previous == 0 || now.Sub(previous) >= gap
+	return previous == 0 || r.now.Sub(previous) >= gap
 }
 
 // gap returns the minimum time between two dials.
 func (p *pacer) gap(r dialRequest) time.Duration {
-	if r.fleet.IsSmall() {
+	switch {
+	case r.fleet.IsSmall():
 		return 0
+	case r.fleet.IsLarge():
+		return p.gapInLargeFleet(r)
 	}
+	return p.gapInCrowd(r)
+}
+
+func (p *pacer) gapInLargeFleet(r dialRequest) time.Duration {
 	usual, unansweredFor := gapFor(r.fleet, usualGapPerLocker, r.fleet.MaxGap), p.unansweredFor(r.now)
-	busy, dialsHang := p.isBusy(r.fleet, r.now) || p.mayBeQueued(r), unansweredFor >= stallTime
+	busy, dialsHang := p.isBusy(r.now) || p.mayBeQueued(r), unansweredFor >= stallTime
 	silent := !busy && r.now.Sub(p.repliedAt) >= minBusyTime
 	switch {
 	case busy && r.priority != wire.Required:
 		return max(usual, p.scatter(longGap(r.fleet)))
-	case dialsHang && r.fleet.IsUnknown() && (r.holding || p.overloadedAt < p.unansweredSince):
-		// Nothing shows that there is a fleet at all, or the locks depend on the dial.
-		return p.scatter(min(max(unansweredFor-unknownFleetPatience, 0)/2, unknownFleetGap))
 	case dialsHang && silent && r.holding:
 		return max(usual, holderGap(r.fleet, unansweredFor))
 	case dialsHang:
-		return max(usual, p.scatter(min(unansweredFor/backoff(r.fleet), longGap(r.fleet))))
+		return max(usual, p.scatter(min(unansweredFor/backoff, longGap(r.fleet))))
 	case r.priority == wire.Optional:
 		return usual
 	}
 	return 0
 }
 
-// isBusy reports whether the latest reply shows that a large fleet has to spare its server.
-func (p *pacer) isBusy(fleet wire.Fleet, now clock.Instant) bool {
-	slowEnough := fleet.Measured || p.replyDelay >= unmeasuredBusyDelay
-	return fleet.IsLarge() && now < p.busyUntil && slowEnough
+func (p *pacer) gapInCrowd(r dialRequest) time.Duration {
+	// A Locker that does not identify its server follows no failover, so its locks need only the open connection.
+	looksForSuccessor := r.holding && r.fleet.Size > 0
+	overloadedSinceDialsHang := p.replyDelay >= stallTime && p.busyUntil > p.unansweredSince
+	switch unansweredFor := p.unansweredFor(r.now); {
+	case p.isOverloaded(r.now) && r.priority != wire.Required && !looksForSuccessor:
+		return p.scatter(crowdGap)
+	case r.holding:
+		return 0
+	case overloadedSinceDialsHang:
+		return p.scatter(min(unansweredFor/backoff, crowdGap))
+	default:
+		return p.scatter(min(max(unansweredFor-crowdPatience, 0)/2, crowdGap))
+	}
+}
+
+// isBusy reports whether the latest reply shows that the server has a queue.
+func (p *pacer) isBusy(now clock.Instant) bool { return now < p.busyUntil }
+
+// isOverloaded reports whether that queue is long.
+func (p *pacer) isOverloaded(now clock.Instant) bool {
+	return p.isBusy(now) && p.replyDelay >= stallTime
 }
 
 // mayBeQueued reports whether a reply that has yet to come counts as slow. If a fleet that is too large took it for a dead
@@ -147,21 +161,8 @@ func (p *pacer) mayBeQueued(r dialRequest) bool {
 	return r.fleet.TooLarge && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
 }
 
-func backoff(fleet wire.Fleet) time.Duration {
-	if fleet.Measured {
-		return measuredBackoff
-	}
-	return unmeasuredBackoff
-}
-
-// longGap returns the average time between two dials to an overloaded server.
+// longGap returns the average time between two dials of a large fleet to an overloaded server.
 func longGap(fleet wire.Fleet) time.Duration {
-	switch {
-	case fleet.IsUnknown():
-		return unknownFleetGap
-	case !fleet.Measured:
-		return gapFor(fleet, longGapPerLocker, maxUnmeasuredGap)
-	}
 	return gapFor(fleet, longGapPerLocker, maxLongGap)
 }
 
@@ -222,7 +223,7 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
 		took := now.Sub(began)
 		late := p.usualDial != 0 && took >= p.usualDial+lateDialDelay
-		backsOff := fleet.IsLarge() || (fleet.IsUnknown() && p.unansweredFor(now) > unknownFleetPatience)
+		backsOff := fleet.IsLarge() || (!fleet.IsSmall() && p.unansweredFor(now) > crowdPatience)
 		if late && backsOff {
 			p.usualDial += (took - p.usualDial) / usualDialWeight
 			return
@@ -238,9 +239,6 @@ func (p *pacer) noteReply(took time.Duration, now clock.Instant) {
 	}
 	p.usualReply = min(took, p.usualReply+now.Sub(p.repliedAt)/usualReplyDrift)
 	p.repliedAt, p.busyUntil, p.replyDelay = now, 0, took-p.usualReply
-	if p.replyDelay >= overloadDelay {
-		p.overloadedAt = now
-	}
 	if p.replyDelay >= busyDelay {
 		// The reply to the next command may take as long.
 		p.busyUntil = now.Add(minBusyTime + took)

@@ -23,7 +23,7 @@ const (
 func ago(d time.Duration) clock.Instant { return present.Add(-d) }
 
 func fleetOf(size int) wire.Fleet {
-	return wire.Fleet{Size: size, Measured: size > 0, MaxGap: 1500 * ms}
+	return wire.Fleet{Size: size, Conns: size, MaxGap: 1500 * ms}
 }
 
 // event is something that a pacer is told.
@@ -71,7 +71,7 @@ func TestGap(t *testing.T) {
 		{"an unknown fleet keeps none", unknownSize, after{busy}, 0, 0, 0},
 
 		{"the server is busy", 500, after{busy}, 0, 5 * sec, 5 * sec},
-		{"no estimate makes the wait endless", math.MaxInt, after{busy}, 0, 30 * sec, 30 * sec},
+		{"no count makes the wait endless", math.MaxInt, after{busy}, 0, 30 * sec, 30 * sec},
 		{"a little delay is no queue", 500, after{reply(0, 15*ms)}, 0, 0, 1500 * ms},
 		{"a prompt reply ends the wait", 500, after{reply(ms, 5*sec), reply(0, ms)}, 0, 0, 1500 * ms},
 		{"a slow reply counts until the next is due", 500, after{reply(3*sec, 3*sec)}, 0, 5 * sec, 5 * sec},
@@ -82,7 +82,7 @@ func TestGap(t *testing.T) {
 		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
 		{"an unknown fleet keeps its pace", unknownSize, after{dialHangs(22 * sec)}, 0, 0, 0},
-		{"unless the server is overloaded", unknownSize, after{dialHangs(10 * sec), reply(sec, 3*sec)}, 2 * sec, 2 * sec, 2 * sec},
+		{"unless the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 2 * sec, 5 * sec, 5 * sec},
 		{"a late success does not restart its patience", unknownSize, after{dialHangs(26 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 2 * sec, 2 * sec, 2 * sec},
 		{"later it backs off too", unknownSize, after{dialHangs(26 * sec)}, 2 * sec, 2 * sec, 2 * sec},
 		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
@@ -100,6 +100,7 @@ func TestGap(t *testing.T) {
 
 func TestGapWhileDialsHang(t *testing.T) {
 	type after []event
+	crowd := wire.Fleet{Size: 12, Conns: 3000, MaxGap: 1500 * ms}
 	for _, c := range []struct {
 		name          string
 		fleet         wire.Fleet
@@ -109,8 +110,10 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"holders keep their pace if the server can bear it", fleetOf(600), after{dialHangs(45 * sec)}, 1500 * ms, 6 * sec},
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
-		{"the size is an upper bound", wire.Fleet{Size: 3000, MaxGap: sec}, after{dialHangs(55 * sec)}, 5500 * ms, 10 * sec},
-		{"it is unknown", fleetOf(unknownSize), after{dialHangs(21 * sec), reply(sec, 3*sec)}, 0, 4200 * ms},
+		{"a crowd changes nothing at first", crowd, after{dialHangs(22 * sec)}, 0, 0},
+		{"and never for a holder", crowd, after{dialHangs(55 * sec)}, 0, 5 * sec},
+		{"not even on an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
+		{"nor without a count", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 0, 5 * sec},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
 	} {
 		p := pacerAfter(c.fleet, c.after)
@@ -119,15 +122,26 @@ func TestGapWhileDialsHang(t *testing.T) {
 	}
 }
 
-func TestUpperBoundNeedsASlowerReply(t *testing.T) {
-	f := wire.Fleet{Size: 2000}
-	for took, busy := range map[time.Duration]bool{60 * ms: false, 150 * ms: true} {
-		assert.Equal(t, busy, pacerAfter(f, []event{reply(0, took)}).isBusy(f, present), took)
+func TestSlowReplyInACrowd(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		size      int
+		holding   bool
+		took, gap time.Duration
+	}{
+		{"a short queue may be a neighbor's", 12, false, 150 * ms, 0},
+		{"the server is overloaded", 12, false, 300 * ms, 5 * sec},
+		{"a holder still looks for a successor", 12, true, 3 * sec, 0},
+		{"unless it follows no failovers", unknownSize, true, 3 * sec, 5 * sec},
+	} {
+		f := wire.Fleet{Size: c.size, Conns: 3000}
+		r := dialRequest{fleet: f, priority: wire.Optional, holding: c.holding, now: present}
+		assert.Equal(t, c.gap, pacerAfter(f, []event{reply(0, c.took)}).gap(r), c.name)
 	}
 }
 
 func TestMissingReplyCountsAsSlow(t *testing.T) {
-	tooLarge := wire.Fleet{Size: 2000, Measured: true, TooLarge: true}
+	tooLarge := wire.Fleet{Size: 2000, TooLarge: true}
 	for _, c := range []struct {
 		name            string
 		fleet           wire.Fleet
@@ -166,7 +180,7 @@ func TestAllows(t *testing.T) {
 		f := fleetOf(c.size)
 		p := pacerAfter(f, c.after)
 		assert.Equal(t, c.optional, p.allows(dialRequest{fleet: f, priority: wire.Optional, now: present}), c.name)
-		assert.Equal(t, c.subscription, p.allowsSubscription(f, present), c.name)
+		assert.Equal(t, c.subscription, p.allowsSubscription(dialRequest{fleet: f, priority: wire.Preferred, now: present}), c.name)
 	}
 }
 

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"errors"
-	"math"
 	"strconv"
 	"time"
 )
@@ -15,34 +14,31 @@ const (
 	// their dials is the time of the silence, divided by this.
 	HolderBackoff = 10
 
-	// A server can serve fewer than smallFleet Lockers even if all of them dial as often as they like.
-	smallFleet = 50
+	// A server can serve fewer than largeFleet Lockers even if all of them dial as often as they like.
+	largeFleet = 50
 )
 
 // Fleet is what a Locker knows of all the Lockers that use a server. They dial for the same reasons at the same time, so
 // in a large fleet each has to wait between its dials.
+//
+// A fleet that is neither large nor small is in a crowd: the server may have many connections, and those may belong to other
+// applications, or to Lockers that were not counted. That holds for the zero value too.
 type Fleet struct {
-	Size     int  // It is an estimate, or 0 if there is none.
-	Measured bool // If not, Size counts the connections of other applications too, and may be far too high.
+	Size  int // It is how many Lockers have counted themselves, or 0 if the server is not identified.
+	Conns int // It is how many connections the server has, or 0 if that is not known.
 
 	// MaxGap limits the wait between two dials while the server keeps up with the fleet.
 	MaxGap time.Duration
 
-	// TooLarge says that the size is measured, and that the server cannot serve one dial of each Locker within MaxGap.
+	// TooLarge says that the server cannot serve one dial of each Locker within MaxGap.
 	TooLarge bool
-
-	// Spread is over how much time the Lockers scatter their dials for subscriptions, which they may all need at once.
-	Spread time.Duration
 }
 
-// IsUnknown reports whether there is no estimate. Such a fleet is neither small nor large.
-func (f Fleet) IsUnknown() bool { return f.Size == 0 }
+// IsLarge reports whether so many Lockers have counted themselves that their dials have to wait.
+func (f Fleet) IsLarge() bool { return f.Size >= largeFleet }
 
-// IsSmall reports whether the fleet is known to be so small that no dial has to wait.
-func (f Fleet) IsSmall() bool { return f.Size > 0 && f.Size < smallFleet }
-
-// IsLarge reports whether the fleet is known not to be small.
-func (f Fleet) IsLarge() bool { return f.Size >= smallFleet }
+// IsSmall reports whether the server has too few connections for a large fleet, so that no dial has to wait.
+func (f Fleet) IsSmall() bool { return !f.IsLarge() && f.Conns > 0 && f.Conns < largeFleet }
 
 // ErrDialDelayed is the error of a check that would make the client's pool dial out of turn.
 var ErrDialDelayed = errors.New("many clients are connecting to Redis, so the check has to wait for a connection")
@@ -62,23 +58,8 @@ const (
 	Optional
 )
 
-// ClientCounts are the figures of a reply to INFO from which the size of a fleet is estimated. Each is 0 if it is missing.
-type ClientCounts struct {
-	Open     int   // The server has this many connections now.
-	Accepted int64 // It has accepted this many since its start.
-}
-
-// ParseClientCounts reads a reply to INFO.
-func ParseClientCounts(info string) ClientCounts {
+// OpenConns returns how many connections a reply to INFO shows, or 0 if it does not tell.
+func OpenConns(info string) int {
 	open, _ := strconv.Atoi(InfoField(info, "connected_clients"))
-	accepted, _ := strconv.ParseInt(InfoField(info, "total_connections_received"), 10, 64)
-	return ClientCounts{Open: max(open, 0), Accepted: max(accepted, 0)}
-}
-
-// MaxFleet returns how many Lockers the server can have at most, or 0 if it does not tell.
-func (c ClientCounts) MaxFleet() int {
-	if c.Open > 0 {
-		return c.Open
-	}
-	return int(min(c.Accepted, math.MaxInt32))
+	return max(open, 0)
 }

@@ -46,7 +46,7 @@ func newServer(t *testing.T, network *faultproxy.Memory, addr string) *server {
 		if name == "INFO" && len(args) == 0 {
 			// The first of two fields with one name counts.
 			info := fmt.Sprint(run())
-			open := int64(wire.ParseClientCounts(info).Open) + s.foreign.Load()
+			open := int64(wire.OpenConns(info)) + s.foreign.Load()
 			return fmt.Sprintf("connected_clients:%d\r\ntotal_connections_received:%d\r\n%s", open, s.accepted.Load(), info)
 		}
 		return run()
