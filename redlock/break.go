@@ -95,13 +95,23 @@ func (b *breakListener) WasBroken(ctx context.Context, l store.Lease) (bool, err
 	return slices.ContainsFunc(replies.answers, func(a answer) bool { return a.value != "" }), nil
 }
 
+// Subscribe implements [contract.Keeper]. A subscription lingers after it was canceled, and then resumes without a sign that
+// messages were missed. So the receiver stays in place.
 func (b *breakListener) Subscribe(string) (channel string) {
-	b.stop = b.s.subscribe(brokenChannel, b.receive)
+	isFirst := b.stop == nil
+	if isFirst {
+		for _, n := range b.s.nodes {
+			n.onMessage(brokenChannel, b.receive)
+		}
+	}
+
+	// This call only keeps the channel subscribed.
+	b.stop = b.s.subscribe(brokenChannel, func(int, string) {})
 	return brokenChannel
 }
 
 // receive does not believe a message: the Locker asks.
-func (b *breakListener) receive(_ int, text string) {
+func (b *breakListener) receive(text string) {
 	if text != subscribed {
 		b.s.broken(text)
 		return
