@@ -14,6 +14,11 @@ import (
 // channelOf returns the channel on which releases of key are published.
 func channelOf(key string) string { return "holdfast:free:" + key }
 
+// isChannelOfKey reports whether a channel belongs to one key. Instances take its subscribers for waiters.
+func (s *quorumStore) isChannelOfKey(channel string) bool {
+	return channel != s.lines.channel && channel != brokenChannel
+}
+
 // Watch calls wake a moment after an instance has told of a release. The other instances are about to
 // get that release, and rivals should not all ask at once.
 func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
@@ -28,8 +33,12 @@ func (s *quorumStore) Watch(key string, wake func()) (stop func()) {
 		}
 	}
 	unsubscribe := s.subscribe(channelOf(key), released)
+
+	// This channel may linger in place of the key's, and keep the connection open for the next wait.
+	leave := s.subscribe(s.lines.channel, func(int, string) {})
 	return func() {
 		stopped.Store(true)
+		leave()
 		unsubscribe()
 	}
 }
@@ -85,13 +94,15 @@ func (r *receivers) add(channel string, receive func(text string)) (remove func(
 // listen prepares for subscriptions, which end with Close.
 func (t *redisTransport) listen(client wire.Traits) {
 	t.listener = listen.New(listen.Config{
-		Locate:     func(context.Context, string) (wire.Subscriber, bool, error) { return t.server, false, nil },
-		Message:    t.receivers.deliver,
-		Subscribed: func(channel string) { t.receivers.deliver(channel, subscribed) },
-		Failed:     func(err error, _ bool) bool { return refusal.IsFinal(t.grade(err)) },
-		KeepUnused: client.KeepsConns,
-		Disabled:   client.NoPubSub,
-		Group:      &t.s.group,
+		Locate:        func(context.Context, string) (wire.Subscriber, bool, error) { return t.server, false, nil },
+		Message:       t.receivers.deliver,
+		Subscribed:    func(channel string) { t.receivers.deliver(channel, subscribed) },
+		Failed:        func(err error, _ bool) bool { return refusal.IsFinal(t.grade(err)) },
+		Passenger:     t.s.lines.channel,
+		MustNotLinger: t.s.isChannelOfKey,
+		KeepUnused:    client.KeepsConns,
+		Disabled:      client.NoPubSub,
+		Group:         &t.s.group,
 	})
 	context.AfterFunc(t.s.open, t.listener.Close)
 }

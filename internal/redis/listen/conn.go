@@ -60,11 +60,25 @@ func (l *Listener) connect(server wire.Subscriber, sharded bool) *conn {
 			server: server, sharded: sharded, leaving: map[string]int{}, heardAt: clock.Now(),
 			wake: make(chan struct{}, 1), replied: make(chan struct{}, 1),
 		}
+		l.noteConnect()
 		c.ctx, c.cancel = context.WithCancel(l.ctx)
 		l.conns[server] = c
 		l.start(c, func() error { return l.write(c) })
 	}
 	return c
+}
+
+// noteConnect finds out whether the previous connection was closed too soon; mu is held.
+func (l *Listener) noteConnect() {
+	if l.closedAt == 0 {
+		return
+	}
+	if clock.Now().Sub(l.closedAt) < connLinger {
+		l.needlessCloses++
+	} else {
+		l.needlessCloses = 0
+	}
+	l.closedAt = 0
 }
 
 // close closes a connection; mu is held. Its channels are located anew.

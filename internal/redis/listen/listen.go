@@ -22,9 +22,10 @@ const (
 	sweepEvery = 100 * time.Millisecond
 	maxUnused  = 1000
 
-	// fleetLinger is how long the last channel of a connection stays without users, if the server has a large fleet.
-	// Otherwise each wait and each longer hold would cost it a handshake.
-	fleetLinger = 15 * time.Second
+	// connLinger is how long the last channel of a connection stays without users, once maxNeedlessCloses connections in a row
+	// were needed again within that time. Otherwise each wait and each longer hold would cost the server a handshake.
+	connLinger        = 15 * time.Second
+	maxNeedlessCloses = 2
 
 	// After maxMisses messages in a row were missed, at most missesLast apart, their connection is
 	// replaced if nothing comes on it for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
@@ -47,6 +48,9 @@ type Config struct {
 	// Passenger is a channel that stays, even without users, while its connection has others. So it never needs UNSUBSCRIBE,
 	// which not all users may send.
 	Passenger string
+	// MustNotLinger, unless nil, reports whether a channel must not stay just to keep its connection open. Unlike the other
+	// functions, it runs under a lock.
+	MustNotLinger func(channel string) bool
 	// KeepUnused makes all channels stay without users, and so their connections. One with maxUnused of them is replaced.
 	KeepUnused bool
 	// Urgent makes the Listener connect at once, even if the server has a large fleet.
@@ -69,6 +73,10 @@ type Listener struct {
 	quietLimit time.Duration
 	sweeping   bool
 	refused    clock.Instant // until then
+
+	// closedAt is when a connection was last closed for lack of channels, or 0 if one has been opened since.
+	closedAt       clock.Instant
+	needlessCloses int // See connLinger.
 }
 
 // channel is a channel that is wanted.
@@ -90,12 +98,9 @@ func (ch *channel) hasExpired(now clock.Instant) bool {
 func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 1 }
 
 // savesDial reports whether a channel without users stays, to keep its connection open for the next one.
-func (ch *channel) savesDial(now clock.Instant) bool {
-	if !ch.isLast() || now >= ch.unused.Add(fleetLinger) {
-		return false
-	}
-	link, ok := ch.conn.server.(wire.Link)
-	return ok && link.Fleet().IsLarge()
+func (l *Listener) savesDial(ch *channel, now clock.Instant) bool {
+	mustGo := l.config.MustNotLinger != nil && l.config.MustNotLinger(ch.name)
+	return l.needlessCloses >= maxNeedlessCloses && ch.isLast() && now < ch.unused.Add(connLinger) && !mustGo
 }
 
 // New returns a Listener. It connects when a channel is first used.
@@ -241,7 +246,7 @@ func (l *Listener) sweep() {
 	}
 	unused := 0
 	for _, ch := range l.channels {
-		stays := ch.name == l.config.Passenger || l.config.KeepUnused || ch.savesDial(now)
+		stays := ch.name == l.config.Passenger || l.config.KeepUnused || l.savesDial(ch, now)
 		if ch.hasExpired(now) {
 			unused++
 		}
@@ -257,7 +262,7 @@ func (l *Listener) sweep() {
 			c.send(change{ch.name, true})
 		}
 	}
-	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.isLast() && !l.config.KeepUnused && !ch.savesDial(now) {
+	if ch := l.channels[l.config.Passenger]; ch != nil && ch.hasExpired(now) && ch.isLast() && !l.config.KeepUnused && !l.savesDial(ch, now) {
 		l.unsubscribe(ch)
 	}
 	if l.sweeping = len(l.channels) > 0 && l.ctx.Err() == nil; l.sweeping {
@@ -273,6 +278,7 @@ func (l *Listener) unsubscribe(ch *channel) {
 		return
 	}
 	if c.channels--; c.channels == 0 {
+		l.closedAt = clock.Now()
 		l.close(c)
 		return
 	}
