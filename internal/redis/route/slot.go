@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
@@ -50,6 +51,12 @@ type slot struct {
 	begunAt  clock.Instant // of dialing
 	dialedAt clock.Instant // of the latest dial
 	failedAt clock.Instant // of the latest dial that has failed, unless one has succeeded since
+
+	// connecting is how many dials for this slot are in flight, including those of checks and probes.
+	connecting atomic.Int32
+
+	// offered ends when the slot gets a connection from one of those. It is nil if nobody waits for that.
+	offered *task
 
 	// refusedLate says that the server has refused a connection only in the reply to a command, and accepted none since.
 	refusedLate bool
@@ -189,8 +196,8 @@ func (s *slot) priority(now clock.Instant) wire.Priority {
 	if s.sibling(now) != nil {
 		return wire.Preferred
 	}
-	// The dial of a check will give this slot its connection.
-	if s == &s.node.locks && s.node.pacer.unansweredSince != 0 {
+	// The dial of a check or a probe will give this slot its connection.
+	if s == &s.node.locks && s.connecting.Load() > 0 {
 		return wire.Optional
 	}
 	return wire.Required
@@ -235,11 +242,13 @@ func (s *slot) standIn(now clock.Instant, lane wire.Lane, u usage) (*conn, error
 // of the dial, or errMoved.
 func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 	dial, limit := s.dialing, stallTime
-	var dialed, tested <-chan struct{}
 	if dial != nil {
-		dialed = dial.done
 		limit -= clock.Now().Sub(s.begunAt) % stallTime
+	} else {
+		s.offered = cmp.Or(s.offered, newTask())
+		dial = s.offered
 	}
+	var tested <-chan struct{}
 	if poolTest != nil {
 		tested = poolTest.done
 	}
@@ -248,7 +257,7 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 	s.node.mu.Unlock()
 	defer s.node.mu.Lock()
 	select {
-	case <-dialed:
+	case <-dial.done:
 		return dial.err
 	case <-timer.C:
 		if s.node.keyHasMoved(key) {
@@ -314,6 +323,10 @@ func (s *slot) offer(c *conn) {
 	} else {
 		s.retireOutdated()
 		s.conn, s.failedAt, s.refusedLate = c, 0, false
+	}
+	if s.offered != nil {
+		s.offered.finish(nil)
+		s.offered = nil
 	}
 	s.finishDial(nil)
 }
