@@ -79,7 +79,7 @@ func TestAssumeStaleConns(t *testing.T) {
 		s := newFakeSentinel(t)
 		h := newHost(s.client)
 		h.watchPrimary(t.Context())
-		redistest.Eventually(t, time.Minute, "the pool has a connection", h.pool().HasIdle)
+		redistest.Eventually(t, time.Minute, "the pool has a connection", func() bool { return h.pool().Idle() > 0 })
 		before := h.epoch()
 		s.primary.Store(new(miniredis.RunT(t).Addr()))
 		require.NoError(t, s.dial(t.Context()))

@@ -163,8 +163,8 @@ type Pool interface {
 	// Dials returns how many connections it has ever made.
 	Dials() uint32
 
-	// HasIdle reports whether it has an idle connection.
-	HasIdle() bool
+	// Idle returns how many idle connections it has.
+	Idle() int
 
 	// Borrow takes one connection out of the pool, until release is called.
 	Borrow() (conn wire.Sender, release func())

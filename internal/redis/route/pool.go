@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -24,12 +25,15 @@ const poolTrust = time.Second
 type pool struct {
 	wire.SenderFunc // sendAll
 	node            *node
-	identified      atomic.Int64 // 1 + the dials of the pool when the Guard last saw it; 0: it has not
+	identified      atomic.Int64  // 1 + the dials of the pool when the Guard last saw it; 0: it has not
+	freed           chan struct{} // It wakes one command when there is room again.
 
 	// What follows is guarded by node.mu.
 	testing   *task // nil: no test is in flight
 	repliedAt clock.Instant
 	failedAt  clock.Instant
+	users     int // It stands in for this many commands, see [slot.queuesForPool].
+	room      int // It had this many idle connections before the first of them.
 }
 
 var errNoPool = errors.New("the client's pool has no idle connection")
@@ -56,13 +60,36 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	} else {
 		now := clock.Early()
 		n.pacer.noteReply(now.Sub(sentAt), now)
+		p.repliedAt = now
 	}
 	return replies
 }
 
-// works reports whether the pool has passed a test lately; node.mu is held.
+// works reports whether the pool has replied lately; node.mu is held.
 func (p *pool) works(now clock.Instant) bool {
 	return p.repliedAt != 0 && now.Sub(p.repliedAt) < poolTrust
+}
+
+// isFull reports whether the pool would dial for one more command; node.mu is held. Our own dial is slow or refused, and
+// further ones would only add to the server's load.
+func (p *pool) isFull(now clock.Instant) bool {
+	n := p.node
+	raw, showsIdle := n.server.Pool().(Pool)
+	if !showsIdle {
+		return p.users > 0 && n.pacer.isOverloaded(now) && !n.Fleet().IsSmall()
+	}
+	if p.users == 0 {
+		p.room = raw.Idle()
+	}
+	return p.users >= max(p.room, raw.Idle(), 1)
+}
+
+// leave follows a command for which the pool has stood in.
+func (p *pool) leave() {
+	p.node.mu.Lock()
+	defer p.node.mu.Unlock()
+	p.users--
+	notify.Wake(p.freed)
 }
 
 // testPause returns how long no test follows one that has failed; node.mu is held. The test of a pool that does not show
@@ -75,9 +102,9 @@ func (p *pool) testPause() time.Duration {
 	return n.pacer.scatter(longGap(n.Fleet()))
 }
 
-// startTest returns the test that is in flight, or nil if one has just failed; node.mu is held.
+// startTest returns the test that is in flight, or nil if one has just passed or failed; node.mu is held.
 func (p *pool) startTest(now clock.Instant) *task {
-	if p.testing != nil || (p.failedAt != 0 && now.Sub(p.failedAt) < p.testPause()) {
+	if p.testing != nil || p.works(now) || (p.failedAt != 0 && now.Sub(p.failedAt) < p.testPause()) {
 		return p.testing
 	}
 	n, test := p.node, newTask()
@@ -89,9 +116,7 @@ func (p *pool) startTest(now clock.Instant) *task {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		p.testing = nil
-		if err == nil {
-			p.repliedAt = clock.Now()
-		} else {
+		if err != nil {
 			p.failedAt = clock.Now()
 		}
 		test.finish(err)
@@ -110,7 +135,7 @@ func (p *pool) test(ctx context.Context) error {
 // mayHaveToDial reports whether the pool is known to have no idle connection.
 func (p *pool) mayHaveToDial() bool {
 	raw, ok := p.node.server.Pool().(Pool)
-	return ok && !raw.HasIdle()
+	return ok && raw.Idle() == 0
 }
 
 // guarded sends the commands that the Guard admits, through a Sender that uses the pool.

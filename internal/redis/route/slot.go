@@ -16,7 +16,7 @@ import (
 // refused, or takes stallTime, the command takes the first of these ways that works:
 //   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
 //   - for renewals, the connection of the other commands of locks. If that is idle, they take it without waiting;
-//   - the client's pool, if that replies;
+//   - the client's pool, if that replies and need not dial;
 //   - another server, if the Cluster now has the key elsewhere;
 //   - the connection of renewals, if the server has refused the login or is full.
 //
@@ -165,7 +165,7 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 		needsDial := failure == nil && s.dialing == nil
 		delayed := needsDial && s.conn == nil && !n.mayDial(s.priority(now), now)
 		var poolTest *task
-		if slow || refused || delayed {
+		if slow || refused || delayed || failure != nil {
 			c, err := s.standIn(now, lane, u)
 			if c != nil || err != nil {
 				s.dialIfDue(ctx, now)
@@ -173,7 +173,9 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 			}
 			poolTest = n.pool.startTest(now)
 		}
-		if failure != nil && (poolTest == nil || now.Sub(s.failedAt) >= stallTime) {
+		// If the pool works and has not stood in, it is full, and the command gets its turn soon.
+		poolMayHelp := n.pool.works(now) || (poolTest != nil && now.Sub(s.failedAt) < stallTime)
+		if failure != nil && !poolMayHelp {
 			if s == &n.locks && RefusesConn(failure) && n.renewals.current(now) != nil {
 				return n.renewals.conn.use(now, u), nil
 			}
@@ -232,14 +234,29 @@ func (s *slot) standIn(now clock.Instant, lane wire.Lane, u usage) (*conn, error
 	if s == &s.node.renewals {
 		return s.node.locks.standIn(now, lane, u)
 	}
-	if s.node.pool.works(now) {
-		return nil, errUsePool
+	p := &s.node.pool
+	if !p.works(now) {
+		return nil, nil
 	}
-	return nil, nil
+	if s.queuesForPool(lane) {
+		if p.isFull(now) {
+			return nil, nil
+		}
+		p.users++
+	}
+	return nil, errUsePool
 }
 
-// wait releases node.mu until the dial or the test of the pool has ended, but at most for stallTime. It returns the error
-// of the dial, or errMoved.
+// queuesForPool reports whether a command waits for room in the pool, and must call [pool.leave] after errUsePool. Renewals
+// must not wait, and pinned commands need a connection each in any case.
+func (s *slot) queuesForPool(lane wire.Lane) bool {
+	n := s.node
+	pinned := s != &n.locks && s != &n.reading
+	return lane != wire.Renewals && !pinned && n.router.adapter.Wrapper == nil
+}
+
+// wait releases node.mu until a dial, the test of the pool or a command there has ended, but at most for stallTime. It
+// returns the error of the dial, or errMoved.
 func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 	dial, limit := s.dialing, stallTime
 	if dial != nil {
@@ -264,6 +281,7 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 			return errMoved
 		}
 	case <-tested:
+	case <-s.node.pool.freed:
 	case <-ctx.Done():
 	}
 	return nil

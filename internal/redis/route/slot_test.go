@@ -1,0 +1,96 @@
+package route_test
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+)
+
+// beforeDials makes each dial call fault with its number, from 1, and fail with its error.
+func (r *rig) beforeDials(fault func(ctx context.Context, number int32) error) {
+	dial, dials := r.options.Dialer, new(atomic.Int32)
+	r.options.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if err := fault(ctx, dials.Add(1)); err != nil {
+			return nil, err
+		}
+		return dial(ctx, network, addr)
+	}
+}
+
+func hang(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestLostFirstDialIsRepeatedWithinASecond(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		r.beforeDials(func(ctx context.Context, number int32) error {
+			if number == 1 {
+				return hang(ctx)
+			}
+			return nil
+		})
+		l, _ := r.connect()
+		began := time.Now()
+		require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+func TestManyCallsShareTheOnlyConnectionOfThePool(t *testing.T) {
+	for name, fault := range map[string]func(context.Context) error{
+		"dials hang":        hang,
+		"dials are refused": func(context.Context) error { return net.ErrClosed },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, r *rig) {
+				r.beforeDials(func(ctx context.Context, number int32) error {
+					if number == 1 {
+						return nil
+					}
+					return fault(ctx)
+				})
+				l, client := r.connect()
+				require.NoError(t, client.Ping(t.Context()).Err())
+				r.Slow(30 * time.Millisecond)
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				defer cancel()
+				concurrently(50, 0, func(int) { assert.NoError(t, send(ctx, l.ordinary, "incr", "n")) })()
+				require.Equal(t, 50, r.Count("incr"))
+				require.EqualValues(t, 1, client.PoolStats().Misses, "dials of the pool")
+			})
+		})
+	}
+}
+
+func TestCallBesideAnotherDialIsPromptInALargeFleet(t *testing.T) {
+	const dialTime = 5 * time.Millisecond
+	for name, other := range map[string]func(context.Context, wire.Link) error{
+		"a listing": func(ctx context.Context, link wire.Link) error { return send(ctx, link, "ping") },
+		"a check":   func(ctx context.Context, link wire.Link) error { return link.Check(ctx, true) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, r *rig) {
+				r.beforeDials(func(context.Context, int32) error {
+					time.Sleep(dialTime)
+					return nil
+				})
+				l, _ := r.connect()
+				link, err := l.ServerOf(t.Context(), "k")
+				require.NoError(t, err)
+				link.SetFleet(wire.Fleet{Size: 500, MaxGap: time.Second})
+				defer concurrently(1, time.Millisecond, func(int) { assert.NoError(t, other(t.Context(), link)) })()
+				began := time.Now()
+				require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+				require.LessOrEqual(t, time.Since(began), dialTime)
+			})
+		})
+	}
+}
