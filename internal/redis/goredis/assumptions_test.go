@@ -257,3 +257,31 @@ func TestAssumeAnnouncedAddrs(t *testing.T) {
 		}
 	}
 }
+
+func TestAssumeReceiveIgnoresCancel(t *testing.T) {
+	for _, protocol := range []int{2, 3} {
+		var dials atomic.Int32
+		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if ctx.Err() == nil {
+				dials.Add(1)
+			}
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		}
+		client, proxy := proxiedClient(t, redis.Options{Protocol: protocol, ContextTimeoutEnabled: true, Dialer: dial})
+		subscription := pubSub{client.Subscribe(t.Context())}
+		require.NoError(t, subscription.Send(t.Context(), "subscribe", "news"))
+		_, err := subscription.Receive(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, client.Publish(t.Context(), "news", "text").Err())
+		message, err := subscription.Receive(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, "text", message.Payload)
+
+		dials.Store(0)
+		proxy.CutAll()
+		_, err = subscription.Receive(t.Context())
+		require.Error(t, err)
+		require.Zero(t, dials.Load(), "go-redis has connected again by itself")
+		require.NoError(t, subscription.Close())
+	}
+}

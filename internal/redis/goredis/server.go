@@ -147,6 +147,10 @@ func (p pubSub) Send(ctx context.Context, command, channel string) error {
 }
 
 func (p pubSub) Receive(ctx context.Context) (wire.Message, error) {
+	// After a failure go-redis would dial at once, for a connection that the Listener then closes. A canceled context prevents
+	// that dial, and does not affect the read.
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
 	received, err := p.conn.Receive(ctx)
 	switch m := received.(type) {
 	case *redis.Message:
