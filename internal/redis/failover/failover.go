@@ -34,7 +34,7 @@ func (t timing) checkEvery() time.Duration { return max(t.grace/3, retryPause) }
 // timerEvery is how often a guard tests whether a check is due.
 func (t timing) timerEvery() time.Duration { return min(t.checkEvery()/2, troubleEvery) }
 
-// redialPeriod is how often a Locker dials a healthy server.
+// redialPeriod is the longest time between two dials to a healthy server.
 func (t timing) redialPeriod() time.Duration { return redialChecks * t.checkEvery() }
 
 // journalTime is how long a write is remembered: until a check has shown that no former primary has taken it.

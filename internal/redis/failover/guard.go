@@ -186,6 +186,7 @@ func (g *guard) identify(ctx context.Context, conn wire.Conn) error {
 		// Only a new connection shows that the address still leads here.
 		if describeConn(conn).isNew() {
 			g.watch.endStraying()
+			g.postponeRedial()
 			g.trust(conn.Dialed())
 		}
 		if s.isSettled() && !g.watch.recordIsDue(s.known) {
@@ -325,6 +326,7 @@ func (g *guard) adopt(conn wire.Conn, p, previous *primary, asked record) error 
 		g.watch.noteReply(p.replication)
 	}
 	g.watch.begin(p.replication, a.suspicion())
+	g.postponeRedial()
 	g.adoptCount(p)
 	if a.countsAsCheck(g.watch.isSuspect()) {
 		g.trust(conn.Dialed())

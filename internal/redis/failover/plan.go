@@ -16,7 +16,7 @@ import (
 //   - for demotionTime after a failover or a restart, and on a primary that is found without its replicas;
 //   - for demotionTime after a connection has led elsewhere, see stray.go;
 //   - during the first grace period of a Sentinel client, which may have come just after a promotion;
-//   - every redialChecks checks, because an address can move at any time.
+//   - at least every redialChecks checks, because an address can move at any time.
 //
 // In a large fleet, the check then waits for its turn to dial, see search.go.
 
@@ -58,7 +58,7 @@ type watchState struct {
 	usedAt        clock.Instant // The Locker has sent a command.
 	confirmedAt   clock.Instant // The known primary has identified itself.
 	checkedAt     clock.Instant // A check has begun.
-	redialedAt    clock.Instant // A check on a new connection has begun.
+	redialedAt    clock.Instant // A new connection has been checked, see [timing.scatterRedial].
 	replicaLeftAt clock.Instant // The primary has reported fewer replicas than before.
 	troubledAt    clock.Instant // There was a sign of an outage or a failover.
 	countedAt     clock.Instant // The Locker has begun to count itself.

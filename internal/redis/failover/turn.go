@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -46,10 +45,7 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	}
 	if allowed {
 		w.previousTurnAt, w.turnAt = w.turnAt, began
-		// Trouble ends for all Lockers at the same time, and their regular dials must not stay in step afterwards.
-		if s.fleet.IsLarge() && began.Sub(w.troubledAt) < s.checkEvery() {
-			w.redialedAt = began.Add(-rand.N(s.redialPeriod()))
-		}
+		w.redialedAt = s.scatterRedial(began)
 		return true
 	}
 	if w.turnAt <= s.noSuccessorAt() {

@@ -59,10 +59,23 @@ func (w *watch) begin(r replication, suspectFor time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := clock.Now()
-	w.health, w.confirmedAt, w.redialedAt, w.stamps = healthy, now, now, nil
+	w.health, w.confirmedAt, w.stamps = healthy, now, nil
 	w.suspectUntil, w.strayingSince = max(w.suspectUntil, now.Add(suspectFor)), 0
 	w.replicas, w.lacksReplica = len(r.replicas), r.hasLostAllReplicas() && !r.wasPromoted()
 	w.granted.Store(true)
+}
+
+// postponeRedial notes that a new connection has led to the primary, which is all that a regular dial would show.
+func (g *guard) postponeRedial() {
+	g.watch.mu.Lock()
+	defer g.watch.mu.Unlock()
+	g.watch.redialedAt = g.t.scatterRedial(clock.Now())
+}
+
+// scatterRedial moves the moment of a dial back by a random time, so that the next regular one comes that much sooner. Lockers
+// that have started or met trouble together would otherwise dial together for good.
+func (t timing) scatterRedial(dialedAt clock.Instant) clock.Instant {
+	return dialedAt.Add(-rand.N(t.redialPeriod() / 4))
 }
 
 // confirm notes that the known primary has replied.
