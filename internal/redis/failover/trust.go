@@ -114,9 +114,23 @@ func (t *Tracker) Vouch(ctx context.Context, l store.Lease) (err error) {
 	if err == nil {
 		return nil
 	}
-	bound.Sleep(ctx, 2*retryPause)                               // the Locker retries at once
-	return fmt.Errorf("%w: %v", contract.ErrPrimaryChanged, err) //nolint:errorlint // for the caller nothing is lost
+	bound.Sleep(ctx, 2*retryPause) // the Locker retries at once
+	return &unconfirmedError{err}
 }
+
+// unconfirmedError refuses a grant like [contract.ErrPrimaryChanged], but does not claim that there was a change. It does not
+// wrap its cause, because the caller has lost no lock.
+type unconfirmedError struct{ cause error }
+
+func (e *unconfirmedError) Error() string {
+	const text = "the Locker could not confirm the primary in time, so this attempt has failed"
+	if e.cause == errFormerPrimary { //nolint:errorlint // A wrapped one has more to say.
+		return text + "; Redis may be overloaded, or a failover may be under way"
+	}
+	return text + ": " + e.cause.Error()
+}
+
+func (*unconfirmedError) Is(target error) bool { return target == contract.ErrPrimaryChanged }
 
 // poolMayStray reports whether a primary is known, and commands go through a pool that may have connections to another.
 func (t *Tracker) poolMayStray() bool {

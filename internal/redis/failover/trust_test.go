@@ -1,11 +1,25 @@
 package failover
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/store"
 )
+
+func TestUnconfirmedGrantClaimsNoChange(t *testing.T) {
+	for _, cause := range []error{errFormerPrimary, fmt.Errorf("%w: timeout", errFormerPrimary), store.ErrLost} {
+		err := &unconfirmedError{cause}
+		assert.ErrorIs(t, err, contract.ErrPrimaryChanged, "the Locker retries")
+		assert.NotErrorIs(t, err, store.ErrLost)
+		assert.ErrorContains(t, err, "could not confirm the primary in time")
+		assert.NotContains(t, err.Error(), "primary changed")
+	}
+}
 
 func TestSuccessorMayGrant(t *testing.T) {
 	for _, c := range []struct {
