@@ -119,15 +119,24 @@ type Server interface {
 	Gone() bool
 }
 
-type largeFleetKey struct{}
+// DialInfo is what a Router and [Server.Connect] tell each other of one dial.
+type DialInfo struct {
+	// InLargeFleet says that Connect should avoid further dials that it can do without.
+	InLargeFleet bool
 
-// withLargeFleet marks the context of [Server.Connect] as that of a Locker in a large fleet.
-func withLargeFleet(ctx context.Context) context.Context {
-	return context.WithValue(ctx, largeFleetKey{}, true)
+	// Reached should be called when the server has accepted the connection, and the login begins.
+	Reached func()
 }
 
-// InLargeFleet reports whether ctx has that mark. Connect should then avoid dials that it can do without.
-func InLargeFleet(ctx context.Context) bool { return ctx.Value(largeFleetKey{}) != nil }
+type dialInfoKey struct{}
+
+// DialInfoOf returns the DialInfo in the context of [Server.Connect].
+func DialInfoOf(ctx context.Context) DialInfo {
+	if info, ok := ctx.Value(dialInfoKey{}).(DialInfo); ok {
+		return info
+	}
+	return DialInfo{Reached: func() {}}
+}
 
 // ErrUnknownServer is the error of [Server.Connect] for a member of a Cluster that the client has not heard of.
 var ErrUnknownServer = errors.New("the client does not know this member of the Cluster; its list of members may be out of date")

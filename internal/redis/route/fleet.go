@@ -89,6 +89,12 @@ func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	return err
 }
 
+func (n *node) noteReached(began clock.Instant) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.pacer.noteReached(began, clock.Now())
+}
+
 // backsOff reports whether even the dials of commands have to wait, because earlier ones have got no reply.
 func (n *node) backsOff() bool {
 	n.mu.Lock()

@@ -58,10 +58,14 @@ type pacer struct {
 	dialedAt     clock.Instant // The latest dial of a connection for commands has begun.
 	subscribedAt clock.Instant // The latest dial of a connection for subscriptions has begun.
 	failedAt     clock.Instant // The latest dial that got no reply has begun.
+	reachedAt    clock.Instant // The latest dial that the server has accepted has begun.
 	refused      bool          // The latest dial has ended, and was refused.
 
 	// unansweredSince is when the first dial began that has neither succeeded nor been refused. It is 0 if the latest has.
 	unansweredSince clock.Instant
+
+	// queuedUntil is until when a further dial would only join the server's queue, see [pacer.noteReached].
+	queuedUntil clock.Instant
 
 	// jitter is between -0.5 and 0.5. It scatters the Lockers that have met the same trouble at the same time.
 	jitter float64
@@ -87,7 +91,14 @@ type dialRequest struct {
 // allows reports whether the dial of a connection for commands may begin now.
 func (p *pacer) allows(r dialRequest) bool {
 	// A refused dial has cost the server nothing, and holders must be the first to reach it after a restart.
-	return p.dialedAt == 0 || p.refused || r.now.Sub(p.dialedAt) >= p.gap(r)
+	if p.dialedAt == 0 || p.refused {
+		return true
+	}
+	canWait := r.priority != wire.Required && !r.holding && !r.fleet.IsSmall()
+	if canWait && r.now < p.queuedUntil {
+		return false
+	}
+	return r.now.Sub(p.dialedAt) >= p.gap(r)
 }
 
 // allowsSubscription reports whether the dial of a connection for subscriptions may begin now. Such a dial does not use up the
@@ -158,7 +169,9 @@ func (p *pacer) isOverloaded(now clock.Instant) bool {
 // mayBeQueued reports whether a reply that has yet to come counts as slow. If a fleet that is too large took it for a dead
 // connection, a short queue on the server would make all Lockers dial, and so become a long one.
 func (p *pacer) mayBeQueued(r dialRequest) bool {
-	return r.fleet.TooLarge && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
+	// If a dial gets no reply either, the server probably stalls, and has that handshake in its queue.
+	hasTriedOnce := p.unansweredSince != 0 && !r.holding
+	return (r.fleet.TooLarge || hasTriedOnce) && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
 }
 
 // longGap returns the average time between two dials of a large fleet to an overloaded server.
@@ -202,6 +215,21 @@ func (p *pacer) beginDial(now clock.Instant, jitter float64) {
 	p.dialedAt, p.refused, p.jitter = now, false, jitter
 }
 
+// noteReached notes that the server has accepted a dial which began at began. If that is late, the server is there, but has a
+// queue of handshakes. Other Lockers have dialed again meanwhile, so that queue takes longer still.
+func (p *pacer) noteReached(began, now clock.Instant) {
+	// A dial that a later one has overtaken was not in a queue.
+	if began <= p.reachedAt {
+		return
+	}
+	p.reachedAt, p.queuedUntil = began, 0
+	if took := now.Sub(began); p.isLate(took) {
+		p.queuedUntil = now.Add(min(2*took, maxQueueTime))
+	}
+}
+
+func (p *pacer) isLate(dialTook time.Duration) bool { return dialTook >= p.usualDial+lateDialDelay }
+
 // dialResult is how a dial has ended.
 type dialResult uint8
 
@@ -220,22 +248,25 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 	case dialRefused:
 		p.failedAt, p.unansweredSince = max(p.failedAt, began), 0
 	case dialAnswered:
-		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
 		took := now.Sub(began)
-		late := p.usualDial != 0 && took >= p.usualDial+lateDialDelay
-		backsOff := fleet.IsLarge() || (!fleet.IsSmall() && p.unansweredFor(now) > crowdPatience)
-		if late && backsOff {
-			p.usualDial += (took - p.usualDial) / usualDialWeight
+		if !p.isLate(took) {
+			p.usualDial, p.unansweredSince = max(took, 1), 0
 			return
 		}
-		p.usualDial, p.unansweredSince = max(took, 1), 0
+		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
+		backsOff := fleet.IsLarge() || (!fleet.IsSmall() && p.unansweredFor(now) > crowdPatience)
+		if !backsOff || p.usualDial == 0 {
+			p.unansweredSince = 0
+		}
+		p.usualDial += (took - p.usualDial) / usualDialWeight
 	}
 }
 
 // noteReply notes how long the reply to a command has taken.
 func (p *pacer) noteReply(took time.Duration, now clock.Instant) {
+	// The first reply may be a slow one too.
 	if p.repliedAt == 0 {
-		p.usualReply = took
+		p.usualReply, p.repliedAt = stallTime, now
 	}
 	p.usualReply = min(took, p.usualReply+now.Sub(p.repliedAt)/usualReplyDrift)
 	p.repliedAt, p.busyUntil, p.replyDelay = now, 0, took-p.usualReply

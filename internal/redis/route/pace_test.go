@@ -157,6 +157,44 @@ func TestMissingReplyCountsAsSlow(t *testing.T) {
 	}
 }
 
+func TestOneDialTestsASilentConnection(t *testing.T) {
+	f := fleetOf(500)
+	p := pacerAfter(f, []event{dialHangs(2 * sec)})
+	r := dialRequest{fleet: f, priority: wire.Preferred, awaitedFor: 2200 * ms, now: present}
+	assert.False(t, p.allows(r), "the server probably stalls")
+	r.holding = true
+	assert.True(t, p.allows(r), "a holder cannot rely on that")
+}
+
+func TestQueueOfHandshakes(t *testing.T) {
+	type after []event
+	// reached says that the server has accepted, after took, a dial which began some time ago.
+	reached := func(d, took time.Duration) event {
+		return func(p *pacer, _ wire.Fleet) { p.noteReached(ago(d), ago(d-took)) }
+	}
+	for _, c := range []struct {
+		name    string
+		size    int
+		holding bool
+		after   after
+		allowed bool
+	}{
+		{"the dial may be lost", unknownSize, false, nil, true},
+		{"a proxy or a frozen server may have accepted it at once", unknownSize, false, after{reached(2*sec, ms)}, true},
+		{"it was in a queue", unknownSize, false, after{reached(2*sec, sec)}, false},
+		{"a pause in that queue does not end it", unknownSize, false, after{reached(2*sec, sec), reply(0, ms)}, false},
+		{"it has had time to drain", unknownSize, false, after{reached(2*sec, 600*ms)}, true},
+		{"a later dial was prompt", unknownSize, false, after{reached(1250*ms, ms), reached(2*sec, sec)}, true},
+		{"a holder does not wait", unknownSize, true, after{reached(2*sec, sec)}, true},
+		{"nor does a small fleet", 49, false, after{reached(2*sec, sec)}, true},
+	} {
+		f := fleetOf(c.size)
+		p := pacerAfter(f, append(after{dialHangs(2 * sec)}, c.after...))
+		assert.Equal(t, c.allowed, p.allows(dialRequest{fleet: f, priority: wire.Optional, holding: c.holding, now: present}), c.name)
+		assert.True(t, p.allows(dialRequest{fleet: f, priority: wire.Required, now: present}), "%s, and a command has no other way", c.name)
+	}
+}
+
 func TestAllows(t *testing.T) {
 	type after []event
 	subscribed := func(p *pacer, _ wire.Fleet) { p.subscribedAt = present }
