@@ -349,6 +349,9 @@ func TestProtectionIsNeverOffInSilence(t *testing.T) {
 		},
 		"INFO is unknown": {onInfo(func(string) any { return errors.New("ERR unknown command 'info'") }), "identity", "without a proxy"},
 		"the ID is zero":  {onInfo(func(string) any { return "role:master\r\nmaster_replid:0000\r\nrun_id:0000\r\n" }), "identity", "without a proxy"},
+		"a provider hides the ID": {
+			onInfo(func(info string) any { return strings.ReplaceAll(info, "master_replid", "hidden") }), "identity", "hosted service",
+		},
 		"locks are evicted": {
 			onInfo(func(info string) any { return info + "maxmemory:1000\r\nmaxmemory_policy:volatile-lru\r\n" }), "eviction", "noeviction",
 		},

@@ -26,6 +26,9 @@ const (
 	withoutIdentity = "After a failover or a restart there is no grace period: a lock that the new primary lacks can have two holders " +
 		"until its next renewal, and a released lock can stay taken until its TTL ends."
 
+	// onHostedService is the advice for users who cannot change what their server reports.
+	onHostedService = "On a hosted service with this limit, use fencing tokens: see docs/hosting.md#services-without-failover-protection."
+
 	// withoutRecord is what a Locker lacks if it notices a new primary, but cannot keep the record there.
 	withoutRecord = "After a failover or a restart there is no grace period: a lock that the new primary lacks is lost, and can " +
 		"have two holders until the first holder notices. Released locks still become free."
@@ -55,8 +58,8 @@ func (s *server) checkGrace(ctx context.Context) {
 	case s.infoForbidden:
 		s.add(checkFailover, Warning, "The user may not run INFO. %s The user needs the permission +info.", withoutIdentity)
 	case !failover.IsID(s.info["master_replid"]) || !failover.IsID(s.info["run_id"]):
-		s.add(checkFailover, Warning, "The server does not report master_replid and run_id in INFO, or only zeros. %s "+
-			"Connect without a proxy, or to a server that reports them.", withoutIdentity)
+		s.add(checkFailover, Warning, "The server does not report master_replid and run_id in INFO, or only zeros. %s %s "+
+			"Otherwise connect without a proxy, or to a server that reports both IDs.", withoutIdentity, onHostedService)
 	case s.x.client.Traits.Inner == wire.Wrapper:
 		s.add(checkFailover, Warning, "With this client %s.", failover.GapUnidentified.Text())
 	case !s.writable || !s.scriptable:
@@ -81,8 +84,8 @@ func (s *server) checkRecord(ctx context.Context) {
 	case err != nil:
 		s.recordFailed("Writing the key "+oneLine(key), err, s.remedy(stepRecord, err))
 	case !identified:
-		s.add(checkFailover, Warning, "Scripts are not allowed to run INFO, or a proxy sends them to another server. %s "+
-			"Allow INFO in scripts, and use the address of one primary.", withoutIdentity)
+		s.add(checkFailover, Warning, "Scripts are not allowed to run INFO, or a proxy sends them to another server. %s %s "+
+			"Otherwise allow INFO in scripts, and use the address of one primary.", withoutIdentity, onHostedService)
 	case s.x.ClientLags:
 		text := fmt.Sprintf("The grace period is on, but %s. %s", failover.GapClientLags.Text(), history)
 		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Takeover: takeover})

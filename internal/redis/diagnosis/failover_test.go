@@ -67,7 +67,7 @@ func TestFailoverProtectionIsLacking(t *testing.T) {
 		rule := p.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: faultproxy.Raw(faultproxy.BulkReply(info))})
 		d = diagnosed(t, s.Client(func(o *redis.Options) { o.Addr = p.Addr() }))
 		rule.Remove()
-		requireFinding(t, d, "failover", holdfast.DiagnosisWarning, part, unnoticed)
+		requireFinding(t, d, "failover", holdfast.DiagnosisWarning, part, unnoticed, "hosted service", "fencing tokens")
 	}
 }
 

@@ -32,7 +32,9 @@ func (gap Gap) Text() string {
 		return "Redis has maxmemory and a maxmemory-policy that evicts locks while they are held: " +
 			"keep locks on a Redis that is not a cache and has noeviction, see docs/hosting.md#eviction"
 	}
-	return "the server does not identify itself, " + noGrace + "connect to it without a proxy, and pass the Redis client itself, not a wrapper around it"
+	return "the server does not identify itself, " + noGrace +
+		"on a hosted service that hides its identity, use fencing tokens, see docs/hosting.md#services-without-failover-protection. " +
+		"Otherwise connect without a proxy, and pass the Redis client itself, not a wrapper around it"
 }
 
 // gapCounts counts the servers that have each gap. It is safe for concurrent use.
