@@ -357,7 +357,7 @@ func Example_acquire() {
 			break
 		}
 	}
-	fmt.Println("error:", errors.Join(err, lock.Release())) // Release reports a loss, too
+	fmt.Println("error:", errors.Join(err, lock.Err(), lock.Release())) // Release alone does not report every loss.
 	// Output:
 	// shipped order 1
 	// shipped order 2
@@ -511,7 +511,7 @@ func ExampleLock_Detach() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println("error:", errors.Join(ship(lock.Context(), "7"), lock.Release()))
+	fmt.Println("error:", errors.Join(ship(lock.Context(), "7"), lock.Err(), lock.Release()))
 	// Output:
 	// shipped order 7
 	// error: <nil>

@@ -37,6 +37,9 @@ const (
 // The key is then deleted in the background as soon as the server allows it, and Release may
 // be called again. After a definite answer further calls, from any goroutine, ask nothing of
 // the server and return ErrNotHeld.
+//
+// A lock counts as lost shortly before its key expires, so Release can return nil although the context was canceled
+// with ErrLost. To learn whether the work was interrupted, call [Lock.Err] before Release.
 func (k *Lock) Release() error {
 	if k == nil || k.l == nil {
 		return ErrNotHeld

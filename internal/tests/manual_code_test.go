@@ -111,7 +111,7 @@ func exportOrders(ctx context.Context, orders []string) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, lock.Release()) }()
+	defer func() { err = errors.Join(err, lock.Err(), lock.Release()) }()
 
 	for _, order := range orders {
 		if err := errors.Join(lock.Err(), ctx.Err()); err != nil {

@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 // This file runs the recipe of docs/kinds.md#a-worker-id.
@@ -31,7 +33,7 @@ func withWorkerID(stop context.Context, client redis.UniversalClient, serve func
 	defer cancel()
 	context.AfterFunc(id.Context(), cancel) // Shut down if the ID is lost.
 	err = serve(stop, id)
-	return errors.Join(err, id.Release())
+	return errors.Join(err, id.Err(), id.Release()) // Release can return nil although the ID was lost.
 }
 
 // withClient runs f in a bubble, with a client of a Redis in memory.
@@ -78,6 +80,25 @@ func TestManualStopsWithoutTheWorkerID(t *testing.T) {
 		err := withWorkerID(t.Context(), client, func(stop context.Context, _ *holdfast.Lock) error {
 			require.NoError(t, client.Del(stop, "lock:billing-workers").Err())
 			require.ErrorIs(t, sleepUnder(stop, time.Minute), context.Canceled)
+			return nil
+		})
+		require.ErrorIs(t, err, holdfast.ErrLost)
+	})
+}
+
+// Redis is back after the ID's validity has ended, but in time for Release to find the key.
+func TestManualReportsAWorkerIDThatHasRunOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, network := memredis.NewMiniredis(t), faultproxy.NewMemory()
+		const addr = "127.0.0.1:1"
+		memredis.Host(network, addr, m)
+		client := redis.NewClient(&redis.Options{Addr: addr, Dialer: network.Dial})
+		defer time.Sleep(time.Minute) // This lets go-redis end its goroutines.
+		defer client.Close()
+		err := withWorkerID(t.Context(), client, func(stop context.Context, _ *holdfast.Lock) error {
+			m.SetError("LOADING Redis is loading the dataset in memory")
+			<-stop.Done()
+			m.SetError("")
 			return nil
 		})
 		require.ErrorIs(t, err, holdfast.ErrLost)

@@ -93,6 +93,20 @@ func TestByNameInAnOutage(t *testing.T) {
 	}
 }
 
+// The server is back after the lock's validity has ended, but in time for Release to find the key.
+func TestByNameReportsALockThatHasRunOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		locks := &locksByName{locker: replica(t, &server)}
+		require.NoError(t, locks.Lock(t.Context(), "k"))
+		held, _ := locks.held.Load("k")
+		server.Hang()
+		<-held.(*holdfast.Lock).Context().Done()
+		server.Answer()
+		require.ErrorIs(t, locks.Unlock(t.Context(), "k"), holdfast.ErrLost)
+	})
+}
+
 func afterLoop(ctx context.Context, locker *holdfast.Locker, ship work) error {
 	return locker.Do(ctx, "order:1", ship, holdfast.WithWait(5*time.Second), holdfast.WithMaxHold(holdfast.Unlimited))
 }

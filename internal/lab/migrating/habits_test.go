@@ -52,7 +52,7 @@ func (n *locksByName) Lock(ctx context.Context, name string) error {
 func (n *locksByName) Unlock(_ context.Context, name string) error {
 	held, _ := n.held.LoadAndDelete(name)
 	lock, _ := held.(*holdfast.Lock)
-	return lock.Release() // ErrNotHeld for nil
+	return errors.Join(lock.Err(), lock.Release()) // ErrNotHeld for nil
 }
 
 func TestByName(t *testing.T) {
