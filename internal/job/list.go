@@ -101,7 +101,7 @@ func (r Records) recordedJobs(ctx context.Context, listTicks func(context.Contex
 // AddLock notes the holder of a lock as that of its job, if it is the lock of a tick.
 func (q *Query) AddLock(key, owner string) {
 	at := strings.LastIndex(key, tickInfix)
-	if at <= 0 || identity.GivenUp(owner) {
+	if at <= 0 || identity.GivenUp(owner) || identity.IsForeign(owner) {
 		return
 	}
 	_, err := time.Parse(time.RFC3339Nano, key[at+len(tickInfix):])
@@ -138,11 +138,13 @@ func (r Records) jobInfo(ctx context.Context, key string) (info Info, recorded b
 	if supports[store.LeaderReader](r.Store) {
 		holder, err := r.Locker.Leader(ctx, key)
 		// A job that locks only its ticks may have the name of the user's data, which has no holder.
-		isData := refusal.Has(err, "WRONGTYPE")
+		isData := refusal.Has(err, "WRONGTYPE") || identity.IsForeign(holder.Owner)
 		if err != nil && !errors.Is(err, store.ErrNotHeld) && !isData {
 			return Info{}, false, err
 		}
-		info.Holder = holder.Holder
+		if !isData {
+			info.Holder = holder.Holder
+		}
 	}
 	return info, !last.IsZero() || !failure.IsZero(), nil
 }

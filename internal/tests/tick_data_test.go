@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -19,10 +21,21 @@ func TestJobsWithTheNamesOfData(t *testing.T) {
 	requireListed := func(t *testing.T, l *Locker, servers ...*miniredis.Miniredis) {
 		for _, m := range servers {
 			m.HSet("leaderboard", "Ada", "1")
+			_, err := m.Push("mails", "Ada")
+			require.NoError(t, err)
+			require.NoError(t, m.Set("report", "the text of the report"))
+			require.NoError(t, m.Set("report:tick:2000-01-01T05:00:00Z", "a note"))
+			require.NoError(t, m.Set("visits", "7"))
+			m.SetTTL("visits", time.Hour)
 		}
-		keys := []string{"backup", "leaderboard"}
+		keys := []string{"backup", "leaderboard", "mails", "report", "visits"}
 		for _, key := range keys {
-			require.NoError(t, l.Do(t.Context(), key, noWork, EachTick(time.Hour)))
+			require.NoError(t, l.Do(t.Context(), key, func(ctx context.Context) error {
+				jobs, err := l.Jobs(ctx, key)
+				require.NoError(t, err)
+				require.Equal(t, identity.Holder(LockFrom(ctx).Owner()), jobs[0].Holder, "the data hides who runs the job")
+				return nil
+			}, EachTick(time.Hour)))
 		}
 		jobs, err := l.Jobs(t.Context())
 		require.NoError(t, err)
