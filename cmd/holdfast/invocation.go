@@ -262,6 +262,10 @@ func (i *invocation) check(dashes bool) error {
 // checkNames looks for a prefix or key that is valid, but names another lock than it seems to. With a likely mistake, run
 // and lead would work beside the real holder, so they refuse it. Other commands only warn: they must reach any key.
 func (i *invocation) checkNames() error {
+	if _, comment := input.CutComment(i.prefix); comment != "" && !i.prefixGiven {
+		return usage("$%s is %q: move the comment to a line of its own, or use --prefix if it is a part of the prefix",
+			prefixVariable, i.prefix)
+	}
 	hasQuote := strings.Trim(i.prefix, `"'`) != i.prefix || input.InQuotes(i.prefix) // some env files keep them
 	if !i.prefixGiven && (hasQuote || input.HasBlankEnd(i.prefix)) {
 		return usage("$%s is %s: remove the quotes, spaces or invisible characters at its ends, such as the CR of a file written on Windows",
@@ -337,6 +341,7 @@ func (i *invocation) resolve() error {
 		if text, err := input.Unquote(urls[0]); err == nil && text == "" {
 			urls[0] = defaultURL
 		}
+		urls[0] = connect.TrimComment(urls[0])
 	}
 	for n, raw := range urls {
 		t, err := connect.ParseTarget(raw, a)

@@ -133,13 +133,25 @@ func TestUnusualKeysAreAccepted(t *testing.T) {
 
 func TestPrefixOfAnEnvFileIsRefused(t *testing.T) {
 	withoutServer(t)
-	for _, prefix := range []string{"lock:\r", "lock:\n", "lock: ", " lock:", "\ufefflock:", "\r", `"lock:"`, `'lock:`, "“lock:”"} {
+	for _, prefix := range []string{
+		"lock:\r", "lock:\n", "lock: ", " lock:", "\ufefflock:", "\r", `"lock:"`, `'lock:`, "“lock:”",
+		"lock: # as in the services", "lock:\t#production", "lock: #", `"lock:" # production`, "# none",
+	} {
 		t.Setenv(prefixVariable, prefix)
 		for _, line := range []string{"run order:7 --wait 0 -- true", "deadlocks --json"} {
 			expect(t, words(line), exitUsage, "$"+prefixVariable)
 		}
 		expect(t, words("deadlocks --prefix lock:"), exitUnavailable)
 	}
+}
+
+func TestNumberSignThatBeginsNoComment(t *testing.T) {
+	withoutServer(t)
+	for _, prefix := range []string{"lock#", "#lock:", "#", "team#1:"} {
+		t.Setenv(prefixVariable, prefix)
+		expect(t, words("deadlocks"), exitUnavailable)
+	}
+	expect(t, []string{"inspect", "order #7", "--prefix", "team #1:"}, exitUnavailable)
 }
 
 // redis-cli takes its host after -h. The help would exit with 0, which a monitor takes for a success.

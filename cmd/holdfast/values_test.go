@@ -32,6 +32,45 @@ func TestURLInEnvironment(t *testing.T) {
 	}
 }
 
+func TestCommentAfterTheURLInEnvironment(t *testing.T) {
+	for url, want := range map[string]struct{ name, password string }{
+		"redis://:pw@host:1 # production":  {"host:1", "pw"},
+		`"redis://host:1"  # Ada's server`: {"host:1", ""},
+		"host:1\t#production\r":            {"host:1", ""},
+		"unix:///redis.sock # local":       {"/redis.sock", ""},
+		"unix://:pw #1@/redis.sock":        {"/redis.sock", "pw #1"},
+	} {
+		t.Setenv("REDIS_URL", url)
+		i := newInvocation(nil, nil, nil)
+		must(t, i.parse(words("inspect k")))
+		if got := i.targets[0]; got.Name != want.name || got.Password != want.password {
+			t.Errorf("%q leads to %q, with the password %q", url, got.Name, got.Password)
+		}
+	}
+	// Without what follows the "#", these would name another server or password.
+	for _, url := range []string{
+		"redis://sesame #1@host", "redis://:1 #2@host", "redis+sentinel://host/main?sentinel_password=pw #1", " # to do", `"" # to do`,
+	} {
+		t.Setenv("REDIS_URL", url)
+		if err := newInvocation(nil, nil, nil).parse(words("inspect k")); err == nil {
+			t.Errorf("%q is accepted", url)
+		}
+	}
+}
+
+// A password may contain what looks like a comment, so only the server can tell.
+func TestCommentAfterThePasswordInEnvironment(t *testing.T) {
+	server := redistest.Start(t)
+	must(t, server.Admin().ConfigSet(t.Context(), "requirepass", "pw #1").Err())
+	inspect := words("inspect k --url " + server.Addr())
+	for _, name := range []string{"VALKEYCLI_AUTH", "REDISCLI_AUTH"} {
+		t.Setenv(name, "pw #1")
+		expect(t, inspect, exitOK, "free")
+		t.Setenv(name, "pw # production")
+		expect(t, inspect, exitUnavailable, "$"+name, "comment")
+	}
+}
+
 // A duration without its unit gets an answer that tells so.
 func TestDurationsAsTyped(t *testing.T) {
 	for _, name := range []string{"--ttl", "--wait", "--grace", "--min-hold", "--longest-ttl", "--node-timeout", "--timeout"} {

@@ -182,6 +182,7 @@ func (t Target) dialer() func(context.Context, string, string) (net.Conn, error)
 // oddity names what is probably not meant as a part of the password, but may be. It returns "" if there is nothing.
 func (l login) oddity() display.Advice {
 	bare, err := input.Unquote(l.Password)
+	_, comment := input.CutComment(l.Password)
 	switch {
 	case strings.Contains(l.Password, "\x00"):
 		return "seems to be UTF-16: save it as UTF-8"
@@ -189,6 +190,8 @@ func (l login) oddity() display.Advice {
 		return "starts or ends with a space or an invisible character, which was sent as a part of it: remove that character"
 	case err == nil && bare != l.Password:
 		return "is in quotes, which were sent as a part of it: remove the quotes"
+	case comment != "" && l.source != fromURL:
+		return "seems to end with a comment, which was sent as a part of it: remove the comment, or else check the user and the password"
 	}
 	return ""
 }

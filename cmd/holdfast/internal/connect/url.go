@@ -152,6 +152,16 @@ func splitScheme(raw string) (scheme, rest string, err error) {
 	return "redis", strings.TrimPrefix(raw, "//"), nil
 }
 
+// TrimComment removes the comment that an env file has left after a URL, unless that may be the rest of a password.
+func TrimComment(raw string) string {
+	bare, comment := input.CutComment(raw)
+	mayCutPassword := strings.Contains(comment, "@") || strings.Contains(bare, "password=")
+	if mayCutPassword {
+		return raw
+	}
+	return bare
+}
+
 // ParseTarget reads a URL, and completes it with a.
 func ParseTarget(raw string, a Access) (Target, error) {
 	t, err := parseURL(raw, a)

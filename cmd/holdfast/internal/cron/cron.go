@@ -35,7 +35,7 @@ func ParseCron(text string, zone *time.Location) (Schedule, error) {
 		return nil, err
 	}
 	fields := strings.Fields(text)
-	switch env := os.Getenv("CRON_TZ"); {
+	switch env, _ := input.CutComment(os.Getenv("CRON_TZ")); {
 	case strings.HasPrefix(text, "CRON_TZ=") || strings.HasPrefix(text, "TZ="):
 		if zone != nil {
 			return nil, errors.New("it names a zone, and so does --tz: give the time zone only once")

@@ -47,13 +47,18 @@ func ParseZone(typed string) (*time.Location, error) {
 	return nil, fmt.Errorf("unknown time zone %q: write it as in the IANA database, such as America/Port-au-Prince", name)
 }
 
-// localZone is [time.Local], except that it reads $TZ with the quotes or the CR of an env file, and with a rule such as
-// JST-9. Package time would use UTC.
+// localZone is [time.Local], except that it reads $TZ with the quotes, the comment or the CR of an env file, and with
+// a rule such as JST-9. Package time would use UTC.
 func localZone() (*time.Location, error) {
-	env := os.Getenv("TZ")
+	env, comment := input.CutComment(os.Getenv("TZ"))
 	name, err := input.Unquote(env)
 	if rule := strings.TrimPrefix(name, ":"); err == nil && isRule(rule) {
 		if zone, ok := zoneOfRule(rule); ok {
+			return zone, nil
+		}
+	}
+	if comment != "" && name != "" {
+		if zone, err := time.LoadLocation(strings.TrimPrefix(name, ":")); err == nil {
 			return zone, nil
 		}
 	}

@@ -40,10 +40,31 @@ func TestOtherValuesOfTZAreLeftToPackageTime(t *testing.T) {
 	for _, value := range []string{
 		"", ":", "EST5EDT", ":EST5EDT", "GMT+0", "Etc/GMT+3", ":/etc/localtime", "Mars/Olympus",
 		"GMT+0800", "JST-9x", "CET-1CEST,M3.5.0", "CET-1CEST,M13.5.0,M10.5.0",
+		"# none", "Mars/Olympus # far away",
 	} {
 		t.Setenv("TZ", value)
 		if zone, err := localZone(); err != nil || zone != time.Local {
 			t.Errorf("TZ=%q: %v, %v", value, zone, err)
+		}
+	}
+}
+
+func TestCommentAfterAZone(t *testing.T) {
+	for _, c := range []struct{ cronTZ, tz string }{
+		{"", "Asia/Tokyo # the office"},
+		{"", `"Asia/Tokyo" # the office`},
+		{"", ":Asia/Tokyo\t#office\r"},
+		{"", "JST-9 # the office"},
+		{"Asia/Tokyo # the office", "UTC"},
+		{"# none", "JST-9"},
+	} {
+		t.Setenv("CRON_TZ", c.cronTZ)
+		t.Setenv("TZ", c.tz)
+		schedule, err := ParseCron("0 10 * * *", nil)
+		must(t, err)
+		midnight := time.Date(2028, 1, 1, 0, 0, 0, 0, time.UTC)
+		if got := schedule.Next(midnight); !got.Equal(midnight.Add(time.Hour)) {
+			t.Errorf("%+v: the job is planned for %v", c, got)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package input
 
 import (
 	"errors"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -64,6 +65,19 @@ func Unquote(text string) (string, error) {
 		}
 	}
 	return text, nil
+}
+
+// commentStart matches a "#" that follows a space, or that is the first word. Any other "#" is a part of the value.
+var commentStart = regexp.MustCompile(`[\s\pZ]+#|^#[\s\pZ]`)
+
+// CutComment splits the value of a variable from the comment at the end of its line, which some env files keep.
+// The comment is empty if there is none.
+func CutComment(text string) (value, comment string) {
+	at := commentStart.FindStringIndex(text)
+	if at == nil {
+		return text, ""
+	}
+	return text[:at[0]], text[at[0]:]
 }
 
 // IsNumber reports whether text is a whole number.
