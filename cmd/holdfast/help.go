@@ -127,6 +127,8 @@ holdfast has permission to kill, and releases the lock.
 On macOS, the BSDs and Linux without /proc, holdfast signals and waits for only the command's process
 group, and on a terminal only the command itself. On Windows it kills only the command, without a grace.
 Other programs of a script can then keep running after the lock is lost or released.
+Programs in that group that outlive an interrupted command get SIGTERM after --grace even if holdfast
+has forwarded one before, because it cannot tell which of them that signal has reached.
 
 On Linux with /proc, a helper process, hold-guard, stops the command if holdfast itself is killed, for
 example by the OOM killer. Only root can stop a process of another user. If the command uses sudo, su or

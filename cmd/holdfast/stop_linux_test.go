@@ -134,22 +134,24 @@ func TestStoppedScriptLetsItsServerFinish(t *testing.T) {
 }
 
 // Without a table of processes, holdfast cannot tell a program that began after the signal from one that has received it.
-func TestLeadSendsSIGTERMToALateProgramThatIsNotListed(t *testing.T) {
+func TestLateProgramThatIsNotListedGetsSIGTERM(t *testing.T) {
 	t.Parallel()
 	const (
 		script  = `trap 'sh -c "$0" & until test -s left; do sleep 0.02; done; exit 143' TERM; echo $$ >script; while :; do sleep 0.02; done`
 		program = `trap 'echo $$ >finished; exit' TERM; echo $$ >left; while :; do sleep 0.02; done`
 	)
 	for name, c := range map[string]struct {
-		grace string
-		then  func(*scriptRun)
+		subcommand, grace string
+		then              func(*scriptRun)
 	}{
-		"after the grace":       {"2s", func(*scriptRun) {}},
-		"when the lock is lost": {"1h", (*scriptRun).breakLock},
+		"lead, after the grace":       {"lead", "2s", func(*scriptRun) {}},
+		"lead, when the lock is lost": {"lead", "1h", (*scriptRun).breakLock},
+		"run, after the grace":        {"run", "2s", func(*scriptRun) {}},
+		"run, when the lock is lost":  {"run", "1h", (*scriptRun).breakLock},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := startUnder(t, emptyProc, "lead", c.grace, script, program)
+			r := startUnder(t, emptyProc, c.subcommand, c.grace, script, program)
 			shell := strconv.Itoa(r.pid("script"))
 			must(t, r.cmd.Process.Signal(syscall.SIGTERM))
 			redistest.Eventually(t, patience, "the script ends", func() bool { return !lives(shell) })

@@ -51,6 +51,8 @@ func (g *group) terminateRemaining() { g.kill() }
 
 func (g *group) terminatedAsWhole() bool { return false }
 
+func (g *group) forgetTerminationAsWhole() {}
+
 func (g *group) kill() (refused []int) {
 	_ = g.cmd.Process.Kill() // it may have ended
 	return nil

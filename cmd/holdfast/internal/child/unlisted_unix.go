@@ -32,6 +32,9 @@ func (g *group) unlistedWorkers() []int {
 // terminatedAsWhole reports whether the command's process group was sent SIGTERM while its members were unknown.
 func (g *group) terminatedAsWhole() bool { return g.terminated[-g.id] }
 
+// forgetTerminationAsWhole lets terminateUnlistedOrphans signal the command's process group once more.
+func (g *group) forgetTerminationAsWhole() { delete(g.terminated, -g.id) }
+
 // terminateUnlistedOrphans sends SIGTERM to the process group of the command, once. It reports whether this call has sent it.
 func (g *group) terminateUnlistedOrphans() bool {
 	if g.terminatedAsWhole() {
