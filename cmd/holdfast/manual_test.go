@@ -43,8 +43,23 @@ func manualLines(t *testing.T, pattern string) (lines []string) {
 	return lines
 }
 
-// commandOn returns a command whose server is that of the test.
+const manualPassword = "open #sesame"
+
+// startWithPassword starts a server that requires the password in the file of commandOn.
+func startWithPassword(t *testing.T) *redistest.Server {
+	server := redistest.Start(t)
+	must(t, server.Admin().ConfigSet(t.Context(), "requirepass", manualPassword).Err())
+	return server
+}
+
+// commandOn returns a command whose server and password file are those of the test.
 func commandOn(t *testing.T, server *redistest.Server, args ...string) *exec.Cmd {
+	passwordFile := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(passwordFile, []byte(manualPassword+"\n"), 0o600))
+	args = slices.Clone(args)
+	for n, arg := range args {
+		args[n] = strings.ReplaceAll(arg, "/etc/holdfast/password", passwordFile)
+	}
 	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "REDIS_URL=redis://"+server.Addr(), "HOLDFAST_PREFIX=lock:")
 	return cmd
@@ -117,7 +132,7 @@ func TestManualCommands(t *testing.T) {
 // The CronJob repeats a run that was killed, and only that. Without --wait it would report a success instead.
 func TestManualCronJob(t *testing.T) {
 	t.Parallel()
-	server := redistest.Start(t)
+	server := startWithPassword(t)
 	var args []string
 	must(t, json.Unmarshal([]byte(manualLines(t, `command: (\[[^\]]*\])`)[0]), &args))
 	args = args[:slices.Index(args, "--")]
@@ -190,7 +205,7 @@ func TestManualBackupScript(t *testing.T) {
 func TestManualUnitStopsCleanly(t *testing.T) {
 	t.Parallel()
 	call := manualLines(t, `ExecStart=/usr/local/bin/(holdfast .* --) `)[0]
-	cmd := commandOn(t, redistest.Start(t), append(strings.Fields(call), "sh", "-c", "echo started; exec sleep 600")...)
+	cmd := commandOn(t, startWithPassword(t), append(strings.Fields(call), "sh", "-c", "echo started; exec sleep 600")...)
 	startAndRead(t, cmd)
 	must(t, cmd.Process.Signal(syscall.SIGTERM))
 	_ = cmd.Wait()
