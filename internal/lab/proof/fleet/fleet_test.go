@@ -78,6 +78,7 @@ func TestLongStall(t *testing.T) {
 		"wrapped":  {pods: capacity, wrapped: true},
 		"redigo":   {pods: tooMany, slow: true, redigo: true},
 		"majority": {pods: capacity, majority: true},
+		"services": {pods: capacity, slow: true, services: 20},
 		"no grace": {pods: capacity, slow: true, options: []holdfast.Option{holdfast.WithGrace(0)}},
 	}, func(f *fleet) {
 		f.primary.Load().enqueue(12 * sec)
@@ -91,6 +92,9 @@ func TestLongStallUnderHolders(t *testing.T) {
 	each(t, map[string]setup{
 		"plain":    {pods: capacity, options: longTTL, slow: true},
 		"too many": {pods: tooMany, options: longTTL, slow: true},
+		"majority": {pods: capacity, options: longTTL, slow: true, majority: true},
+		"no grace": {pods: capacity, options: append(longTTL, holdfast.WithGrace(0)), slow: true},
+		"services": {pods: capacity, options: longTTL, slow: true, services: 20},
 	}, func(f *fleet) {
 		locks := f.hold("worker", 1)
 		time.Sleep(4 * sec)
@@ -109,7 +113,7 @@ func TestEmptyReplacement(t *testing.T) {
 		locks := f.hold("job", 10)
 		time.Sleep(4 * sec)
 		f.primary.Load().vanished.Store(true)
-		replacement := newServer(f.t, f.network, "127.0.0.1:4")
+		replacement := f.newServer("127.0.0.1:4")
 		time.AfterFunc(downtime, func() { f.primary.Store(replacement) })
 		lost := f.contest("job", locks, downtime+sec)
 		if f.isWithinCapacity() {
@@ -118,35 +122,9 @@ func TestEmptyReplacement(t *testing.T) {
 	})
 }
 
-// A few pods take the connections of other applications for a fleet that is too large, and slow down as that would.
-func TestEmptyReplacementAfterALongSilence(t *testing.T) {
-	const downtime = time.Minute
-	longTTL := []holdfast.Option{holdfast.WithTTL(5 * time.Minute)}
-	each(t, map[string]setup{
-		"measured":    {pods: 12, pools: 3000, neighbor: 250, options: longTTL},
-		"upper bound": {pods: 12, pools: 3000, young: true, options: longTTL},
-	}, func(f *fleet) {
-		locks := f.hold("job", 1)
-		time.Sleep(4 * sec)
-		f.primary.Load().vanished.Store(true)
-		time.Sleep(downtime)
-		f.primary.Store(newServer(f.t, f.network, "127.0.0.1:4"))
-		f.contest("job", locks, sec)
-	})
-}
-
-func TestStallBesideLargePools(t *testing.T) {
-	run(t, setup{pods: 12, pools: 3000, young: true}, func(f *fleet) {
-		locks := f.hold("job", 1)
-		f.primary.Load().enqueue(4 * sec)
-		f.awaitCalm()
-		assert.Zero(f.t, countLost(locks))
-	})
-}
-
 // The name moves just before the pods would stop looking for a new primary.
 func TestNameMovesLate(t *testing.T) {
-	run(t, setup{pods: 60, pools: 400, neighbor: 30}, func(f *fleet) {
+	run(t, setup{pods: 300}, func(f *fleet) {
 		assert.Zero(f.t, f.failOver(11500*ms, false))
 	})
 }
@@ -167,7 +145,7 @@ func TestReplicaStopsAfterABreak(t *testing.T) {
 // failOver promotes a replica, to which the name of the primary leads after lag. It returns how many locks are lost that
 // the replica lacks. After a crash, the old primary's machine vanishes.
 func (f *fleet) failOver(lag time.Duration, crash bool) (lost int) {
-	old, successor := f.primary.Load(), newServer(f.t, f.network, "127.0.0.1:4")
+	old, successor := f.primary.Load(), f.newServer("127.0.0.1:4")
 	successor.Succeed(old.Server)
 	successor.SetReplicas(1)
 	locks := f.hold("job", 10)
@@ -180,11 +158,8 @@ func (f *fleet) failOver(lag time.Duration, crash bool) (lost int) {
 	return f.contest("job", locks, lag)
 }
 
-// withNeighbor is a small fleet beside an application that opens a connection for each request.
-var withNeighbor = setup{pods: 20, neighbor: 1000}
-
 func TestPlannedFailover(t *testing.T) {
-	each(t, map[string]setup{"plain": {pods: capacity}, "neighbor": withNeighbor, "too many": {pods: tooMany}}, func(f *fleet) {
+	each(t, map[string]setup{"plain": {pods: capacity}, "crowd": inACrowd, "too many": {pods: tooMany}}, func(f *fleet) {
 		lost := f.failOver(3*sec, false)
 		if f.isWithinCapacity() {
 			assert.Zero(f.t, lost)
@@ -193,7 +168,12 @@ func TestPlannedFailover(t *testing.T) {
 }
 
 func TestCrash(t *testing.T) {
-	each(t, map[string]setup{"plain": {pods: capacity}, "neighbor": withNeighbor, "too many": {pods: tooMany, slow: true}}, func(f *fleet) {
+	each(t, map[string]setup{
+		"plain":    {pods: capacity},
+		"holders":  {pods: capacity, work: 3900 * ms, slow: true},
+		"crowd":    inACrowd,
+		"too many": {pods: tooMany, slow: true},
+	}, func(f *fleet) {
 		lost := f.failOver(8*sec, true)
 		if f.isWithinCapacity() {
 			assert.Zero(f.t, lost)

@@ -61,8 +61,9 @@ type setup struct {
 	redigo   bool          // The client is a pool of redigo, which does not show whether a command will dial.
 	majority bool          // The primary is one of three independent servers.
 	work     time.Duration // Each call holds its lock for this long.
-	neighbor int           // Another application opens this many short connections a second.
-	pools    int           // Other applications keep this many connections open.
+	idle     bool          // The pods make no calls by themselves.
+	services int           // If set, the pods use this many different prefixes.
+	crowd    int           // Other applications keep this many connections open.
 	options  []holdfast.Option
 }
 
@@ -93,23 +94,19 @@ func run(t *testing.T, s setup, test func(f *fleet)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // The timers of connections end.
 		f := &fleet{setup: s, t: t, network: faultproxy.NewMemory()}
-		f.primary.Store(newServer(t, f.network, "127.0.0.1:1"))
-		f.primary.Load().foreign.Store(int64(s.pools))
+		f.primary.Store(f.newServer("127.0.0.1:1"))
 		if s.majority {
-			f.others = []*server{newServer(t, f.network, "127.0.0.1:2"), newServer(t, f.network, "127.0.0.1:3")}
+			f.others = []*server{f.newServer("127.0.0.1:2"), f.newServer("127.0.0.1:3")}
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer f.close()
 		defer stop()
 		for i := range s.pods {
 			l := f.newLocker()
-			f.running.Go(func() { f.serve(ctx, l, i) })
-		}
-		f.running.Go(func() {
-			for bound.Sleep(ctx, sec) {
-				f.primary.Load().accepted.Add(int64(s.neighbor))
+			if !s.idle {
+				f.running.Go(func() { f.serve(ctx, l, i) })
 			}
-		})
+		}
 		time.Sleep(deployTime)
 		if !s.young {
 			time.Sleep(14 * sec)
@@ -156,6 +153,9 @@ func (f *fleet) newLocker() *holdfast.Locker {
 	client := f.newClient(dial)
 	log := slog.New(slog.NewTextHandler(warningCounter{&f.warnings}, nil))
 	options := append([]holdfast.Option{holdfast.WithPrefix("lock:"), holdfast.WithWait(10 * sec), holdfast.WithLogger(log)}, f.options...)
+	if f.services > 0 {
+		options = append(options, holdfast.WithPrefix(fmt.Sprintf("service%d:", len(f.lockers)%f.services)))
+	}
 	if *graceFlag != 0 && !f.majority {
 		options = append(options, holdfast.WithGrace(*graceFlag))
 	}

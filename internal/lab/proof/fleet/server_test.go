@@ -3,18 +3,17 @@ package fleet
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"net"
 	"os"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
-	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
 const (
@@ -29,8 +28,6 @@ const (
 type server struct {
 	*memredis.Server
 	network  *faultproxy.Memory
-	accepted atomic.Int64
-	foreign  atomic.Int64 // Other applications have this many open connections.
 	backlog  atomic.Int64
 	vanished atomic.Bool // Nothing reaches it, and nothing is refused.
 
@@ -38,19 +35,15 @@ type server struct {
 	busyUntil time.Time
 }
 
-// newServer starts a primary with two replicas.
-func newServer(t *testing.T, network *faultproxy.Memory, addr string) *server {
-	s := &server{Server: memredis.Start(t, network, addr), network: network}
+// newServer starts a primary with two replicas, and connects the other applications to it.
+func (f *fleet) newServer(addr string) *server {
+	s := &server{Server: memredis.Start(f.t, f.network, addr), network: f.network}
 	s.SetReplicas(2)
-	s.Intercept(func(name string, args []string, run func() any) any {
-		if name == "INFO" && len(args) == 0 {
-			// The first of two fields with one name counts.
-			info := fmt.Sprint(run())
-			open := int64(wire.OpenConns(info)) + s.foreign.Load()
-			return fmt.Sprintf("connected_clients:%d\r\ntotal_connections_received:%d\r\n%s", open, s.accepted.Load(), info)
-		}
-		return run()
-	})
+	for range f.crowd {
+		conn, err := f.network.Dial(f.t.Context(), "tcp", addr)
+		require.NoError(f.t, err)
+		f.t.Cleanup(func() { _ = conn.Close() }) // Its server may be gone.
+	}
 	return s
 }
 
@@ -77,10 +70,7 @@ func (s *server) dial(ctx context.Context) (net.Conn, error) {
 	}
 	s.backlog.Add(1)
 	wait := s.enqueue(*handshake)
-	time.AfterFunc(wait, func() {
-		s.backlog.Add(-1)
-		s.accepted.Add(1)
-	})
+	time.AfterFunc(wait, func() { s.backlog.Add(-1) })
 	if !bound.Sleep(ctx, wait) || !bound.Sleep(ctx, s.enqueue(commandCost)) {
 		return nil, timeout
 	}
