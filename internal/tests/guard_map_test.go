@@ -39,7 +39,7 @@ func TestMaintainersPagesNameWhatExists(t *testing.T) {
 	// These are a tool, parts of stored values, and fields and settings of servers and clients.
 	foreign := []string{
 		"make", "owner.kept", "owner.detached", ".group", "7fff",
-		"run_id", "cZxid", "total_error_replies", "maxclients", "BlockingPoolSize", "connected_clients", "total_connections_received",
+		"run_id", "cZxid", "total_error_replies", "maxclients", "BlockingPoolSize", "connected_clients", "counted",
 	}
 	files, declared := pathSuffixes(t), declaredNames(t, "")
 	for _, quoted := range regexp.MustCompile("`[^`]+`").FindAllString(text, -1) {
