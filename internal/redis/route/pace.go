@@ -34,6 +34,10 @@ const (
 	// crowdPatience is for how long a Locker in a crowd keeps its pace while the server is silent. It is probably one of a few.
 	crowdPatience = 22 * time.Second
 
+	// crowdHolderGap is how far a holder slows down after that. It still reaches a successor in time, and the holders of many
+	// small fleets would otherwise keep their server down until their locks expire.
+	crowdHolderGap = 1500 * time.Millisecond
+
 	// busyDelay is how much longer than usual a reply must take to show a large fleet that the server has a queue.
 	// In a crowd it takes stallTime.
 	busyDelay = 20 * time.Millisecond
@@ -143,19 +147,21 @@ func (p *pacer) gapInLargeFleet(r dialRequest) time.Duration {
 }
 
 func (p *pacer) gapInCrowd(r dialRequest) time.Duration {
+	unansweredFor := p.unansweredFor(r.now)
+	afterSilence := min(max(unansweredFor-crowdPatience, 0)/2, crowdGap)
+
 	// A Locker that does not identify its server follows no failover, so its locks need only the open connection.
 	looksForSuccessor := r.holding && r.fleet.Size > 0
 	overloadedSinceDialsHang := p.replyDelay >= stallTime && p.busyUntil > p.unansweredSince
-	switch unansweredFor := p.unansweredFor(r.now); {
-	case p.isOverloaded(r.now) && r.priority != wire.Required && !looksForSuccessor:
+	switch {
+	case looksForSuccessor:
+		return min(afterSilence, crowdHolderGap, r.fleet.MaxGap)
+	case p.isOverloaded(r.now) && r.priority != wire.Required:
 		return p.scatter(crowdGap)
-	case r.holding:
-		return 0
-	case overloadedSinceDialsHang:
+	case overloadedSinceDialsHang && !r.holding:
 		return p.scatter(min(unansweredFor/backoff, crowdGap))
-	default:
-		return p.scatter(min(max(unansweredFor-crowdPatience, 0)/2, crowdGap))
 	}
+	return p.scatter(afterSilence)
 }
 
 // isBusy reports whether the latest reply shows that the server has a queue.

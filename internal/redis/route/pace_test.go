@@ -111,9 +111,9 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
 		{"a crowd changes nothing at first", crowd, after{dialHangs(22 * sec)}, 0, 0},
-		{"and never for a holder", crowd, after{dialHangs(55 * sec)}, 0, 5 * sec},
-		{"not even on an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
-		{"nor without a count", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 0, 5 * sec},
+		{"a holder always finds a successor in time", crowd, after{dialHangs(55 * sec)}, 1500 * ms, 5 * sec},
+		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
+		{"it follows no failovers", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 5 * sec, 5 * sec},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
 	} {
 		p := pacerAfter(c.fleet, c.after)

@@ -92,7 +92,7 @@ func TestLongStallUnderHolders(t *testing.T) {
 	each(t, map[string]setup{
 		"plain":    {pods: capacity, options: longTTL, slow: true},
 		"too many": {pods: tooMany, options: longTTL, slow: true},
-		"majority": {pods: capacity, options: longTTL, slow: true, majority: true},
+		"majority": {pods: capacity, slow: true, majority: true},
 		"no grace": {pods: capacity, options: append(longTTL, holdfast.WithGrace(0)), slow: true},
 		"services": {pods: capacity, options: longTTL, slow: true, services: 20},
 	}, func(f *fleet) {
