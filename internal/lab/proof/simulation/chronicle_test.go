@@ -119,6 +119,13 @@ func (c *chronicle) reignOf(s *servers.Server) *reign {
 }
 
 func (h *history) noteScript(s *servers.Server, from *world.Host, text string, keys, args []string, reply any) {
+	// A count touches no lock, so it is no use of the server that could excuse anything.
+	if text == lua.Count {
+		if round := script.Field[int64](reply, 1); round != 0 {
+			h.countPeers(s, keys[0])
+		}
+		return
+	}
 	h.lastCalls.note(text, args, reply)
 	if s.Primary() != nil {
 		h.onReplica[from] = append(h.onReplica[from], world.FromNow(0))
@@ -139,6 +146,7 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}
 	if text == lua.Primary && script.Field[string](reply, 0) != "" {
+		h.countPeers(s, keys[0])
 		before := h.records[use{from, r.shard}]
 		h.records[use{from, r.shard}] = keys[0]
 		if r.arrivals[from].IsZero() && before != "" && before != keys[0] {

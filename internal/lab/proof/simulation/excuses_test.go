@@ -33,6 +33,7 @@ var excuses = []excuse{
 	{"Protection is off", untold, incident.firstCheckMeetsTwoPrimaries},
 	{"The lease ends during the outage", lost, incident.leaseEndsInOutage},
 	{"A holder is late", told, incident.holderIsLate},
+	{"A fleet is too large", lost, incident.fleetGivesUp},
 	{"A new process is first on an empty server", told, incident.newcomerIsFirst},
 	{"A new process is first on an empty server", []judge.Kind{judge.HiddenLoss}, incident.newcomerIsFirstElsewhere},
 	{"A wrapped client waits", told, incident.poolWaits},
@@ -93,6 +94,10 @@ func (h *history) incident(f judge.Finding) incident {
 // excuse returns the entry of the manual that covers a finding, or "".
 func (h *history) excuse(f judge.Finding) string {
 	i := h.incident(f)
+	// A small fleet must never take itself for a large one, even if the lock would have been lost for another reason.
+	if i.blamesFleet() && h.peers == 0 {
+		return ""
+	}
 	for _, e := range excuses {
 		if slices.Contains(e.kinds, f.Kind) && e.applies(i) {
 			return e.entry
@@ -151,6 +156,23 @@ func (i incident) holderIsLate() bool {
 		pausedAtTheEnd := s.lacksLock(s.grace.To) && world.Before(s.grace.To, 100*ms).Meets(s.hold.Host.Pauses...)
 		return i.isLate(s.hold.Host, s.reign) || (pausedAtTheEnd && i.keyIsInTheWay())
 	})
+}
+
+// blamesFleet reports whether a Locker says that it has given up a lock because of the size of its fleet.
+func (i incident) blamesFleet() bool {
+	return i.Kind == judge.Lost && strings.Contains(i.Detail, "cannot find out within the grace period")
+}
+
+// fleetGivesUp holds if a holder in a large fleet has given up its lock after a change of the primary. A fleet that is too
+// large cannot tell that from any other fault that delays its dials.
+func (i incident) fleetGivesUp() bool {
+	if i.peers < minLargeFleet || !i.blamesFleet() {
+		return false
+	}
+	// A Locker looks for a successor for this long after a replica has left.
+	lately := world.Before(i.At, 12*sec+grace)
+	dialsWereDelayed := lately.Meets(slices.Concat(i.obstacles(i.Holds[0].Host), i.stoppedSentinels, i.slow)...)
+	return i.changedWithin(lately) || (i.peers > maxLargeFleet && dialsWereDelayed)
 }
 
 // isCutOffOnArrival holds if a holder was away from a few round trips after it had found a primary until the end of the grace.

@@ -16,11 +16,18 @@ import (
 
 const port = 23000
 
+// Crowd is the connections that others have to each server. They only show in INFO.
+type Crowd struct {
+	Open      int // It is how many are open at any time.
+	PerSecond int // It is how many are replaced by new ones in each second.
+}
+
 // Site is the servers of one history. Its hooks may be nil.
 type Site struct {
 	Commands int    // how many clients have sent
 	Unknown  string // a command that was sent and is not simulated; "": none
 	DenyInfo bool   // the clients' user may not run INFO
+	Crowd    Crowd
 
 	// Rewrite returns the text that runs in place of a script.
 	Rewrite func(script string) string
@@ -55,6 +62,7 @@ type Server struct {
 	startedAt time.Time
 	scripts   map[string]string // by digest
 	sessions  []*session
+	accepted  int // It counts the connections since startedAt, without those of the crowd.
 
 	data    Dataset
 	dirty   bool    // the running command has written
@@ -133,6 +141,7 @@ func (s *Server) Boot(d Dataset) {
 	s.site.w.Logf("%v starts", s)
 	s.data, s.state, s.runID, s.startedAt, s.scripts = d, world.Running, s.site.newID(), time.Now(), make(map[string]string)
 	s.data.id, s.data.former, s.primary = s.site.newID(), "", nil
+	s.accepted = 0
 	if d.backlog {
 		s.data.former = d.id
 	}
@@ -242,7 +251,11 @@ func (s *Server) info(sections []string) string {
 	}
 	if all {
 		fmt.Fprintf(&b, "maxmemory:0\r\nmaxmemory_policy:noeviction\r\nloading:%d\r\ncluster_enabled:%d\r\n", bit(s.Loading), bit(s.member != nil))
-		fmt.Fprintf(&b, "connected_clients:%d\r\n", len(s.sessions))
+		ofCrowd := s.site.Crowd.Open + int(time.Since(s.startedAt).Seconds())*s.site.Crowd.PerSecond
+		fmt.Fprintf(&b, "total_connections_received:%d\r\n", s.accepted+ofCrowd)
+	}
+	if all || slices.Contains(sections, "clients") {
+		fmt.Fprintf(&b, "# Clients\r\nconnected_clients:%d\r\n", s.openConns())
 	}
 	if all || slices.Contains(sections, "replication") {
 		role, replicas := "master", s.Replicas()
@@ -257,6 +270,14 @@ func (s *Server) info(sections []string) string {
 			s.data.id, cmp.Or(s.data.former, strings.Repeat("0", 40)), s.data.offset, bit(s.data.backlog))
 	}
 	return b.String()
+}
+
+func (s *Server) openConns() int {
+	open := s.site.Crowd.Open
+	for _, c := range s.sessions {
+		open += bit(c.conn.Open())
+	}
+	return open
 }
 
 func bit(b bool) int {
