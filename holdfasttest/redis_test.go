@@ -149,22 +149,27 @@ func TestMiniredis(t *testing.T) {
 
 // A majority of servers in memory, in virtual time.
 func TestRedlockInMemory(t *testing.T) {
-	nodes := perCheck(func(t *testing.T) (nodes []node) {
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time, in which go-redis ends what it has begun
-		network := faultproxy.NewMemory()
-		for i := range 3 {
-			s := memredis.Start(t, network, fmt.Sprint("127.0.0.1:", i+1))
-			nodes = append(nodes, node{s, network.NewProxy(t, s.Addr())})
-		}
-		return nodes
-	})
-	f := foundation(nodes, redlock.WithLongestTTL(4*time.Second))
-	f.Virtual = true
+	holdfasttest.TestStore(t, virtualMajority(perCheck(nodesInMemory), time.Second))
+}
+
+func nodesInMemory(t *testing.T) (nodes []node) {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // virtual time, in which go-redis ends what it has begun
+	network := faultproxy.NewMemory()
+	for i := range 3 {
+		s := memredis.Start(t, network, fmt.Sprint("127.0.0.1:", i+1))
+		nodes = append(nodes, node{s, network.NewProxy(t, s.Addr())})
+	}
+	return nodes
+}
+
+func virtualMajority(nodes func(*testing.T) []node, ttl time.Duration) holdfasttest.Foundation {
+	f := foundation(nodes, redlock.WithLongestTTL(4*ttl))
+	f.Virtual, f.TTL = true, ttl
 	f.Failover = func(t *testing.T) {
 		synctest.Wait() // until all have the lock that a majority has
 		nodes(t)[0].Restart()
 	}
-	holdfasttest.TestStore(t, f)
+	return f
 }
 
 // isCounter reports whether a key is to stay.
