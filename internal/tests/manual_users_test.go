@@ -9,10 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// This file creates the ACL users of docs/hosting.md on the topologies that need more permissions than one server.
+// This file creates the ACL users of docs/hosting.md where they might lack a permission: on other topologies than one
+// server, and for work in the background.
 
 var usersInManual = []string{"For a service", "For an operator"}
 
@@ -53,5 +55,36 @@ func TestManualUsersOnARing(t *testing.T) {
 	for _, heading := range usersInManual {
 		rules, _ := rulesInManual(t, heading)
 		require.NoError(t, aclUser(t, s, rules...).Ping(t.Context()).Err(), heading)
+	}
+}
+
+// A Locker ignores a count that fails, so only the record and the server's log would show a missing permission.
+func TestManualUsersCountThemselves(t *testing.T) {
+	redistest.Long(t)
+	redistest.NeedVersion(t, 6, 2)
+	t.Parallel()
+	for _, heading := range usersInManual {
+		for _, maxMemory := range []string{"0", "1"} {
+			t.Run(heading+", maxmemory "+maxMemory, func(t *testing.T) {
+				s := parallelServer(t)
+				ctx, admin, record := t.Context(), s.Admin(), keyspace.Record("lock:")
+				rules, _ := rulesInManual(t, heading)
+				aclUser(t, s, rules...)
+				// Without DisableIdentity, go-redis itself would leave an entry for CLIENT SETINFO.
+				client := s.Client(func(o *redis.Options) { o.Username, o.Password, o.DisableIdentity = "app", "secret", true })
+				k := hold(t, newTestLocker(t, client, WithPrefix("lock:")), "k")
+				require.NoError(t, admin.ConfigSet(ctx, "maxmemory", maxMemory).Err())
+				// On a slow machine, the Locker may have counted itself before the server was full.
+				require.NoError(t, admin.HDel(ctx, record, "round", "counted", "fleet").Err())
+
+				redistest.Eventually(t, patience, "the Locker has counted itself", func() bool {
+					return admin.HGet(ctx, record, "counted").Val() == "1"
+				})
+				require.NoError(t, k.Release())
+				refusals, err := admin.Do(ctx, "acl", "log").Result()
+				require.NoError(t, err)
+				require.Empty(t, refusals)
+			})
+		}
 	}
 }
