@@ -62,6 +62,7 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"Deadlock", deadlock, 6, []int{3}},
 		{"Break", broken, 7, []int{1, 3}},
 		{"ExpiringCounter", expiringCounter, 8, []int{3}},
+		{"FleetCount", fleetCount, 4, []int{1}},
 	} {
 		for _, release := range compat.Since(scene.since) {
 			for _, servers := range scene.servers {
@@ -440,6 +441,30 @@ func expiringCounter(t *testing.T, a, b *process) {
 	must(t, next.release())
 	above(t, a.take(writer), next)
 	until(t, "the counters are permanent", func() bool { return !mostCountersExpire() })
+}
+
+// The primary's record has a count of the Lockers. A release that does not know those fields shares its locks as before, and
+// leaves the fields alone, even when it rewrites the record for a new primary.
+func fleetCount(t *testing.T, a, b *process) {
+	ctx, record := t.Context(), keyspace.Record("lock:")
+	client := redis.NewClient(&redis.Options{Network: "unix", Addr: a.sockets[0], ReadTimeout: patience})
+	defer client.Close()
+	first := a.take(writer)
+	round := time.Now().Add(2 * time.Minute).UnixMilli()
+	must(t, client.HSet(ctx, record, "round", round, "counted", 700, "fleet", 900).Err())
+
+	b.refused(writer)
+	next := b.ask(writer)
+	must(t, errors.Join(first.release(), next.wait(), next.release()))
+	above(t, next, first)
+
+	must(t, client.HSet(ctx, record, "id", "former ").Err())
+	start(t, b.workers, b.name, b.sockets).refusedInGrace(writer)
+	until(t, "the record is rewritten", func() bool { return client.HGet(ctx, record, "id").Val() != "former " })
+	fields := client.HGetAll(ctx, record).Val()
+	equal(t, "round", fields["round"], round)
+	equal(t, "fleet", fields["fleet"], 900)
+	require.Contains(t, []string{"700", "701", "702", "703"}, fields["counted"], "each of the three processes may count itself once")
 }
 
 func (p *process) refusedInGrace(c Call) {
