@@ -177,7 +177,9 @@ func (p *pacer) isOverloaded(now clock.Instant) bool {
 func (p *pacer) mayBeQueued(r dialRequest) bool {
 	// If a dial gets no reply either, the server probably stalls, and has that handshake in its queue.
 	hasTriedOnce := p.unansweredSince != 0 && !r.holding
-	return (r.fleet.TooLarge || hasTriedOnce) && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
+	// A command is in no queue if the server has replied on a connection that was dialed after it was sent.
+	overtaken := p.reachedAt > r.now.Add(-r.awaitedFor) && p.unansweredSince == 0
+	return (r.fleet.TooLarge || hasTriedOnce) && !overtaken && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
 }
 
 // longGap returns the average time between two dials of a large fleet to an overloaded server.

@@ -157,6 +157,13 @@ func TestMissingReplyCountsAsSlow(t *testing.T) {
 	}
 }
 
+func TestOvertakenReplyIsInNoQueue(t *testing.T) {
+	f := wire.Fleet{Size: 2000, TooLarge: true}
+	p := pacerAfter(f, []event{dialEnds(sec, 3*ms, dialAnswered)})
+	p.noteReached(ago(sec), ago(sec-ms))
+	assert.True(t, p.allows(dialRequest{fleet: f, priority: wire.Preferred, awaitedFor: 2 * sec, now: present}))
+}
+
 func TestOneDialTestsASilentConnection(t *testing.T) {
 	f := fleetOf(500)
 	p := pacerAfter(f, []event{dialHangs(2 * sec)})
