@@ -38,7 +38,7 @@ func (t timing) fleetOf(size, conns int) wire.Fleet {
 // searchState is what the dials of a guard's checks have shown. Each field says when its event last happened, or is 0.
 type searchState struct {
 	searchingSince clock.Instant // The first check since [search.noSuccessorAt] has wanted to dial.
-	delayedAt      clock.Instant // A check was not allowed to dial, and none had dialed since that moment.
+	delayedAt      clock.Instant // A check was not allowed to dial, and none had dialed since [search.noSuccessorAt].
 	turnAt         clock.Instant // A check was allowed to dial.
 	previousTurnAt clock.Instant // The one before it was.
 	noPrimaryAt    clock.Instant // A dial has begun that was refused, or has led to a server that takes no locks.
@@ -137,6 +137,12 @@ func (s *search) isTooLateForGrants() bool { return s.isHindered() && s.timeLeft
 // dialIsOverdue reports whether the holder of a lock at risk must dial now. maxGap is rounded to the nearest firing of the timer.
 func (s *search) dialIsOverdue() bool {
 	return s.now.Sub(max(s.turnAt, s.trustedAt)) >= s.maxGap()-s.timerEvery()/2
+}
+
+// mustDialForGrants reports whether a Locker in a crowd dials out of turn. Its server replies, and is only suspect, so a wait
+// would make it refuse locks for no good reason.
+func (s *search) mustDialForGrants() bool {
+	return !s.fleet.IsLarge() && s.health == healthy && s.now < s.suspectUntil && s.dialIsOverdue()
 }
 
 // isExhausted reports whether the holders of a fleet that is too large have dialed a silent server for as long as they may.

@@ -81,6 +81,25 @@ func TestHolderDialsTwiceInAGracePeriod(t *testing.T) {
 	}
 }
 
+func TestCrowdKeepsNoSuspectServerFromGranting(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		size       int
+		health     health
+		suspectFor time.Duration
+		dials      bool
+	}{
+		{"a replica has left, and the server replies", 12, healthy, sec, true},
+		{"it is too slow for that", 12, failing, sec, false},
+		{"the open connection is proof enough", 12, healthy, 0, false},
+		{"a large fleet waits for its turn", 500, healthy, sec, false},
+	} {
+		s := &search{timing: defaultTiming, fleet: defaultTiming.fleetOf(c.size, manyConns), trustedAt: ago(1500 * ms), now: present}
+		s.health, s.suspectUntil = c.health, present.Add(c.suspectFor)
+		assert.Equal(t, c.dials, s.mustDialForGrants(), c.name)
+	}
+}
+
 func TestExhaustion(t *testing.T) {
 	for _, c := range []struct {
 		name                string

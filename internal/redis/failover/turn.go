@@ -35,7 +35,7 @@ func (g *guard) search() *search {
 func (g *guard) takeTurn(began clock.Instant) bool {
 	defer g.enforceDeadline()
 	s := g.search()
-	allowed := g.link.MayDial(wire.Optional) || (g.holderMayDial(s) && len(g.locksAtRisk(s, s.maxGap())) > 0)
+	allowed := g.link.MayDial(wire.Optional) || s.mustDialForGrants() || (g.holderMayDial(s) && len(g.locksAtRisk(s, s.maxGap())) > 0)
 
 	w := &g.watch
 	w.mu.Lock()
@@ -56,7 +56,7 @@ func (g *guard) takeTurn(began clock.Instant) bool {
 	if began < w.suspectUntil && !s.fleet.TooLarge {
 		w.suspectUntil = max(w.suspectUntil, began.Add(s.timerEvery()*3/2))
 	}
-	// The regular dial stays due.
+	// A refused turn does not count as the regular dial.
 	w.redialedAt = min(w.redialedAt, w.turnAt)
 	return false
 }

@@ -15,7 +15,7 @@ import (
 //   - If the server replies slowly, a handshake would only add to its queue.
 //   - If dials get no reply, the server may be too busy to finish any. The longer that lasts, the longer the wait.
 //
-// In a crowd (see [wire.Fleet]) the last two reasons count as well, but they need stronger signs, and must not cost a lock.
+// In a crowd (see [wire.Fleet]) the last two reasons count as well, but they need stronger signs, and holders keep their pace.
 
 const (
 	// With this wait for each Locker, all of them together open 200 connections a second.
@@ -34,13 +34,17 @@ const (
 	// crowdPatience is for how long a Locker in a crowd keeps its pace while the server is silent. It is probably one of a few.
 	crowdPatience = 22 * time.Second
 
-	// crowdHolderGap is how far a holder slows down after that. It still reaches a successor in time, and the holders of many
-	// small fleets would otherwise keep their server down until their locks expire.
-	crowdHolderGap = 1500 * time.Millisecond
+	// holderPatience is that time for a holder. A lock with the default TTL has expired by then.
+	holderPatience = 30 * time.Second
 
-	// busyDelay is how much longer than usual a reply must take to show a large fleet that the server has a queue.
-	// In a crowd it takes stallTime.
-	busyDelay = 20 * time.Millisecond
+	// After that, a holder waits this long for each Locker of its own fleet, so the fleet as a whole still dials often.
+	// Otherwise the holders of many fleets would keep their server down until their locks expire.
+	holderGapPerLocker = 100 * time.Millisecond
+
+	// busyDelay is how much longer than usual a reply must take to show a large fleet that the server has a queue. In a crowd
+	// it takes overloadDelay, because the network or a neighbor may be the cause.
+	busyDelay     = 20 * time.Millisecond
+	overloadDelay = time.Second
 
 	// maxQueueTime is for how long a missing reply may count as a slow one, see [pacer.mayBeQueued].
 	maxQueueTime = 3 * time.Second
@@ -125,6 +129,8 @@ func (p *pacer) gap(r dialRequest) time.Duration {
 		return 0
 	case r.fleet.IsLarge():
 		return p.gapInLargeFleet(r)
+	case r.holding:
+		return p.holderGapInCrowd(r)
 	}
 	return p.gapInCrowd(r)
 }
@@ -146,22 +152,28 @@ func (p *pacer) gapInLargeFleet(r dialRequest) time.Duration {
 	return 0
 }
 
+// gapInCrowd is for a Locker without locks.
 func (p *pacer) gapInCrowd(r dialRequest) time.Duration {
 	unansweredFor := p.unansweredFor(r.now)
-	afterSilence := min(max(unansweredFor-crowdPatience, 0)/2, crowdGap)
-
-	// A Locker that does not identify its server follows no failover, so its locks need only the open connection.
-	looksForSuccessor := r.holding && r.fleet.Size > 0
-	overloadedSinceDialsHang := p.replyDelay >= stallTime && p.busyUntil > p.unansweredSince
+	overloadedSinceDialsHang := p.replyDelay >= overloadDelay && p.busyUntil > p.unansweredSince
 	switch {
-	case looksForSuccessor:
-		return min(afterSilence, crowdHolderGap, r.fleet.MaxGap)
 	case p.isOverloaded(r.now) && r.priority != wire.Required:
 		return p.scatter(crowdGap)
-	case overloadedSinceDialsHang && !r.holding:
+	case overloadedSinceDialsHang:
 		return p.scatter(min(unansweredFor/backoff, crowdGap))
 	}
-	return p.scatter(afterSilence)
+	return p.scatter(min(max(unansweredFor-crowdPatience, 0)/2, crowdGap))
+}
+
+func (p *pacer) holderGapInCrowd(r dialRequest) time.Duration {
+	switch {
+	case p.unansweredFor(r.now) < holderPatience:
+		return 0
+	case r.fleet.Size == 0:
+		// A Locker that does not identify its server has no successor to find in time.
+		return p.scatter(crowdGap)
+	}
+	return gapFor(r.fleet, holderGapPerLocker, r.fleet.MaxGap)
 }
 
 // isBusy reports whether the latest reply shows that the server has a queue.
@@ -169,7 +181,7 @@ func (p *pacer) isBusy(now clock.Instant) bool { return now < p.busyUntil }
 
 // isOverloaded reports whether that queue is long.
 func (p *pacer) isOverloaded(now clock.Instant) bool {
-	return p.isBusy(now) && p.replyDelay >= stallTime
+	return p.isBusy(now) && p.replyDelay >= overloadDelay
 }
 
 // mayBeQueued reports whether a reply that has yet to come counts as slow. If a fleet that is too large took it for a dead
@@ -272,9 +284,8 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 
 // noteReply notes how long the reply to a command has taken.
 func (p *pacer) noteReply(took time.Duration, now clock.Instant) {
-	// The first reply may be a slow one too.
 	if p.repliedAt == 0 {
-		p.usualReply, p.repliedAt = stallTime, now
+		p.usualReply = took
 	}
 	p.usualReply = min(took, p.usualReply+now.Sub(p.repliedAt)/usualReplyDrift)
 	p.repliedAt, p.busyUntil, p.replyDelay = now, 0, took-p.usualReply

@@ -111,7 +111,8 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
 		{"a crowd changes nothing at first", crowd, after{dialHangs(22 * sec)}, 0, 0},
-		{"a holder always finds a successor in time", crowd, after{dialHangs(55 * sec)}, 1500 * ms, 5 * sec},
+		{"nor for a lock with the default TTL", crowd, after{dialHangs(29 * sec)}, 0, 3500 * ms},
+		{"later a holder goes by the size of its own fleet", crowd, after{dialHangs(55 * sec)}, 1200 * ms, 5 * sec},
 		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
 		{"it follows no failovers", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 5 * sec, 5 * sec},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
@@ -129,10 +130,10 @@ func TestSlowReplyInACrowd(t *testing.T) {
 		holding   bool
 		took, gap time.Duration
 	}{
-		{"a short queue may be a neighbor's", 12, false, 150 * ms, 0},
-		{"the server is overloaded", 12, false, 300 * ms, 5 * sec},
+		{"a short queue may be a neighbor's", 12, false, 900 * ms, 0},
+		{"the server is overloaded", 12, false, 1100 * ms, 5 * sec},
 		{"a holder still looks for a successor", 12, true, 3 * sec, 0},
-		{"unless it follows no failovers", unknownSize, true, 3 * sec, 5 * sec},
+		{"or replaces a dead connection", unknownSize, true, 3 * sec, 0},
 	} {
 		f := wire.Fleet{Size: c.size, Conns: 3000}
 		r := dialRequest{fleet: f, priority: wire.Optional, holding: c.holding, now: present}

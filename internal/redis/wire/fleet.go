@@ -18,7 +18,7 @@ const (
 	largeFleet = 50
 )
 
-// Fleet is what a Locker knows of all the Lockers that use a server. They dial for the same reasons at the same time, so
+// Fleet is what a Locker knows of the Lockers that share its server. They dial for the same reasons at the same time, so
 // in a large fleet each has to wait between its dials.
 //
 // A fleet that is neither large nor small is in a crowd: the server may have many connections, and those may belong to other
