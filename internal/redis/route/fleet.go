@@ -95,17 +95,17 @@ func (n *node) noteReached(began clock.Instant) {
 	n.pacer.noteReached(began, clock.Now())
 }
 
-// backsOff reports whether even the dials of commands have to wait, because earlier ones have got no reply.
-func (n *node) backsOff() bool {
+// sparesPool reports whether the client's pool must get no command, see [pacer.sparesPool].
+func (n *node) sparesPool() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.pacer.gap(n.dialRequest(wire.Required, clock.Now())) > 0
+	return n.pacer.sparesPool(n.dialRequest(wire.Required, clock.Now())) && n.pool.mayHaveToDial()
 }
 
-// awaitPool keeps commands out of a Wrapper's pool, while that would dial and the Locker backs off. The pool
+// awaitPool keeps commands out of a Wrapper's pool, while that would dial and dials hang. The pool
 // retries a dial for long after its caller has given up. So we dial by ourselves, in turn, until the server replies.
 func (n *node) awaitPool(ctx context.Context, cmd wire.Command) error {
-	for n.backsOff() && n.pool.mayHaveToDial() && !n.keyHasMoved(cmd.FirstKey()) {
+	for n.sparesPool() && !n.keyHasMoved(cmd.FirstKey()) {
 		if n.MayDial(wire.Required) && !n.pinging.Swap(true) {
 			n.router.owner.Group.Start(n.pingOnNewConn) // ends within the timeout of a dial
 		}

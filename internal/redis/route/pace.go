@@ -122,6 +122,13 @@ func (p *pacer) allowsSubscription(r dialRequest) bool {
 	return previous == 0 || r.now.Sub(previous) >= gap
 }
 
+// sparesPool reports whether dials have hung for so long that a pool without an idle connection must not add its own. Its busy
+// connections may well work, so in a crowd that takes a silent server, and a Locker without locks.
+func (p *pacer) sparesPool(r dialRequest) bool {
+	silent := r.now.Sub(p.repliedAt) >= crowdPatience
+	return p.gap(r) > 0 && (r.fleet.IsLarge() || (silent && !r.holding))
+}
+
 // gap returns the minimum time between two dials.
 func (p *pacer) gap(r dialRequest) time.Duration {
 	switch {

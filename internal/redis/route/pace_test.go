@@ -203,6 +203,26 @@ func TestQueueOfHandshakes(t *testing.T) {
 	}
 }
 
+func TestSparesPool(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		size            int
+		hung, replied   time.Duration
+		holding, spares bool
+	}{
+		{"the dials of a large fleet hang", 500, sec, sec, false, true},
+		{"a crowded server has long been silent", 12, time.Minute, time.Minute, false, true},
+		{"a lock may depend on the pool", 12, time.Minute, time.Minute, true, false},
+		{"only dials hang", 12, time.Minute, sec, false, false},
+	} {
+		f := wire.Fleet{Size: c.size, Conns: 3000, MaxGap: sec}
+		p := new(pacer)
+		p.beginDial(ago(c.hung), 0)
+		p.noteReply(ms, ago(c.replied))
+		assert.Equal(t, c.spares, p.sparesPool(dialRequest{fleet: f, holding: c.holding, now: present}), c.name)
+	}
+}
+
 func TestAllows(t *testing.T) {
 	type after []event
 	subscribed := func(p *pacer, _ wire.Fleet) { p.subscribedAt = present }
