@@ -175,6 +175,9 @@ type Pool interface {
 	// Idle returns how many idle connections it has.
 	Idle() int
 
+	// MayGrow reports whether it dials for a command that finds no idle connection. If not, the command waits for one.
+	MayGrow() bool
+
 	// Borrow takes one connection out of the pool, until release is called.
 	Borrow() (conn wire.Sender, release func())
 }

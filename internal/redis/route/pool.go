@@ -55,9 +55,12 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if failed {
+	switch {
+	case failed && ctx.Err() != nil && n.locks.waiters > 0:
+		// One caller's deadline must not fail the others.
+	case failed:
 		p.repliedAt = 0
-	} else {
+	default:
 		now := clock.Early()
 		n.pacer.noteReply(now.Sub(sentAt), now)
 		p.repliedAt = now
@@ -81,7 +84,7 @@ func (p *pool) isFull(now clock.Instant) bool {
 	if p.users == 0 {
 		p.room = raw.Idle()
 	}
-	return p.users >= max(p.room, raw.Idle(), 1)
+	return raw.MayGrow() && p.users >= max(p.room, raw.Idle(), 1)
 }
 
 // leave follows a command for which the pool has stood in.
@@ -90,6 +93,18 @@ func (p *pool) leave() {
 	defer p.node.mu.Unlock()
 	p.users--
 	notify.Wake(p.freed)
+}
+
+// nextChance returns what a command can wait for if the pool has not stood in for it, or nil; node.mu is held.
+func (p *pool) nextChance(now clock.Instant) <-chan struct{} {
+	if p.works(now) {
+		return p.freed
+	}
+	test := p.startTest(now)
+	if test == nil {
+		return nil
+	}
+	return test.done
 }
 
 // testPause returns how long no test follows one that has failed; node.mu is held. The test of a pool that does not show
@@ -102,9 +117,9 @@ func (p *pool) testPause() time.Duration {
 	return n.pacer.scatter(longGap(n.Fleet()))
 }
 
-// startTest returns the test that is in flight, or nil if one has just passed or failed; node.mu is held.
+// startTest returns the test that is in flight, or nil if one has just failed; node.mu is held.
 func (p *pool) startTest(now clock.Instant) *task {
-	if p.testing != nil || p.works(now) || (p.failedAt != 0 && now.Sub(p.failedAt) < p.testPause()) {
+	if p.testing != nil || (p.failedAt != 0 && now.Sub(p.failedAt) < p.testPause()) {
 		return p.testing
 	}
 	n, test := p.node, newTask()

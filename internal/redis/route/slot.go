@@ -16,7 +16,7 @@ import (
 // refused, or takes stallTime, the command takes the first of these ways that works:
 //   - for renewals, the connection that the new one is to replace. It may lead to a former primary, so it takes no locks;
 //   - for renewals, the connection of the other commands of locks. If that is idle, they take it without waiting;
-//   - the client's pool, if that replies and need not dial;
+//   - the client's pool, if that replies and has room;
 //   - another server, if the Cluster now has the key elsewhere;
 //   - the connection of renewals, if the server has refused the login or is full.
 //
@@ -164,17 +164,18 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 		refused := s.failedAt != 0 && now.Sub(s.failedAt) < poolTrust
 		needsDial := failure == nil && s.dialing == nil
 		delayed := needsDial && s.conn == nil && !n.mayDial(s.priority(now), now)
-		var poolTest *task
+		// poolChanged is ready when the pool is worth another try.
+		var poolChanged <-chan struct{}
 		if slow || refused || delayed || failure != nil {
 			c, err := s.standIn(now, lane, u)
 			if c != nil || err != nil {
 				s.dialIfDue(ctx, now)
 				return c, err
 			}
-			poolTest = n.pool.startTest(now)
+			poolChanged = n.pool.nextChance(now)
 		}
 		// If the pool works and has not stood in, it is full, and the command gets its turn soon.
-		poolMayHelp := n.pool.works(now) || (poolTest != nil && now.Sub(s.failedAt) < stallTime)
+		poolMayHelp := n.pool.works(now) || (poolChanged != nil && now.Sub(s.failedAt) < stallTime)
 		if failure != nil && !poolMayHelp {
 			if s == &n.locks && RefusesConn(failure) && n.renewals.current(now) != nil {
 				return n.renewals.conn.use(now, u), nil
@@ -186,7 +187,7 @@ func (s *slot) await(ctx context.Context, lane wire.Lane, u usage) (*conn, error
 		} else if failure == nil {
 			s.dialIfDue(ctx, now)
 		}
-		failure = cmp.Or(failure, s.wait(ctx, poolTest, u.key))
+		failure = cmp.Or(failure, s.wait(ctx, poolChanged, u.key))
 		if errors.Is(failure, errMoved) || refusal.IsFinal(failure) {
 			return nil, failure
 		}
@@ -255,19 +256,15 @@ func (s *slot) queuesForPool(lane wire.Lane) bool {
 	return lane != wire.Renewals && !pinned && n.router.adapter.Wrapper == nil
 }
 
-// wait releases node.mu until a dial, the test of the pool or a command there has ended, but at most for stallTime. It
+// wait releases node.mu until a dial has ended or poolChanged is ready, but at most for stallTime. It
 // returns the error of the dial, or errMoved.
-func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
+func (s *slot) wait(ctx context.Context, poolChanged <-chan struct{}, key string) error {
 	dial, limit := s.dialing, stallTime
 	if dial != nil {
 		limit -= clock.Now().Sub(s.begunAt) % stallTime
 	} else {
 		s.offered = cmp.Or(s.offered, newTask())
 		dial = s.offered
-	}
-	var tested <-chan struct{}
-	if poolTest != nil {
-		tested = poolTest.done
 	}
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
@@ -280,8 +277,7 @@ func (s *slot) wait(ctx context.Context, poolTest *task, key string) error {
 		if s.node.keyHasMoved(key) {
 			return errMoved
 		}
-	case <-tested:
-	case <-s.node.pool.freed:
+	case <-poolChanged:
 	case <-ctx.Done():
 	}
 	return nil

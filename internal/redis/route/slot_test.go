@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -68,6 +69,37 @@ func TestManyCallsShareTheOnlyConnectionOfThePool(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestPoolThatCannotGrowGetsAllCommands(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		const size, roundTrip = 10, 30 * time.Millisecond
+		r.options.PoolSize = size
+		r.beforeDials(func(_ context.Context, number int32) error {
+			if number > size {
+				return net.ErrClosed
+			}
+			return nil
+		})
+		l, client := r.connect()
+		// The application has all connections but one, and gives them back to whoever waits.
+		var busy []*redis.Conn
+		for range size - 1 {
+			conn := client.Conn()
+			require.NoError(t, conn.Ping(t.Context()).Err())
+			busy = append(busy, conn)
+		}
+		require.NoError(t, client.Ping(t.Context()).Err())
+		r.Slow(roundTrip)
+		began := time.Now()
+		wait := concurrently(5*size, 0, func(int) { assert.NoError(t, send(t.Context(), l.ordinary, "incr", "n")) })
+		time.Sleep(2 * roundTrip)
+		for _, conn := range busy {
+			require.NoError(t, conn.Close())
+		}
+		wait()
+		require.LessOrEqual(t, time.Since(began), 7*roundTrip)
+	})
 }
 
 func TestCallBesideAnotherDialIsPromptInALargeFleet(t *testing.T) {
