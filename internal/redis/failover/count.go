@@ -46,11 +46,12 @@ func (s *situation) countIsDue(activeSince clock.Instant) bool {
 
 // sizeAfter returns the size of the fleet after a count.
 func (s *situation) sizeAfter(count headcount) int {
-	calmFor := s.now.Sub(max(s.startedAt, s.troubledAt))
-	if calmFor >= 2*s.countEvery() {
+	othersAreAwake := s.now.Sub(s.startedAt) >= s.countEvery()/2
+	othersHaveRecovered := s.now.Sub(s.troubledAt) >= 2*s.countEvery()
+	if othersAreAwake && othersHaveRecovered {
 		return count.size()
 	}
-	// Others may still be idle, or unable to reach the server. So the size falls by at most a tenth in each round.
+	// The count may be incomplete, so the size falls by at most a tenth in each round.
 	if count.round == s.round {
 		return max(count.size(), s.fleet.Size)
 	}
@@ -64,7 +65,8 @@ func (g *guard) adoptCount(p *primary) {
 	g.link.SetFleet(g.t.fleetOf(max(count.size(), g.link.Fleet().Size), count.conns))
 }
 
-// countIfDue follows a successful check. That must not wait for the count, which blocks while the server pauses writes.
+// countIfDue follows a successful check. That does not wait for the count, which blocks while the server pauses writes. The
+// Router then replaces the connection, and the count is not repeated there, so the checks go on.
 func (g *guard) countIfDue() {
 	t, w, p, now := g.t, &g.watch, g.primary.Load(), clock.Now()
 	if !g.hasRecord(p, now) || !t.active() {

@@ -51,6 +51,7 @@ func TestSizeAfterACount(t *testing.T) {
 		{"the server does not show its connections", time.Hour, time.Hour, headcount{900, nextRound, 0}, 900},
 		{"the others may be unable to count themselves", time.Hour, 20 * sec, headcount{12, nextRound, 12}, 450},
 		{"or be about to wake up", sec, time.Hour, headcount{1, nextRound, 1}, 450},
+		{"they would have by now", 8 * sec, time.Hour, headcount{1, sameRound, 1}, 1},
 		{"the size falls only once in a round", sec, time.Hour, headcount{1, sameRound, 1}, 500},
 	} {
 		s := &situation{timing: defaultTiming, fleet: defaultTiming.fleetOf(500, manyConns), now: present}
