@@ -142,7 +142,7 @@ func (s *search) dialIsOverdue() bool {
 // mustDialForGrants reports whether a Locker in a crowd dials out of turn. Its server replies, and is only suspect, so a wait
 // would make it refuse locks for no good reason.
 func (s *search) mustDialForGrants() bool {
-	return !s.fleet.IsLarge() && s.health == healthy && s.now < s.suspectUntil && s.dialIsOverdue()
+	return s.fleet.InCrowd() && s.health == healthy && s.now < s.suspectUntil && s.dialIsOverdue()
 }
 
 // isExhausted reports whether the holders of a fleet that is too large have dialed a silent server for as long as they may.

@@ -15,7 +15,7 @@ import (
 //   - If the server replies slowly, a handshake would only add to its queue.
 //   - If dials get no reply, the server may be too busy to finish any. The longer that lasts, the longer the wait.
 //
-// In a crowd (see [wire.Fleet]) the last two reasons count as well, but they need stronger signs, and holders keep their pace.
+// In a crowd (see [wire.Fleet.InCrowd]) the last two reasons count as well, but they need stronger signs, and holders keep their pace.
 
 const (
 	// With this wait for each Locker, all of them together open 200 connections a second.
@@ -102,7 +102,8 @@ func (p *pacer) allows(r dialRequest) bool {
 	if p.dialedAt == 0 || p.refused {
 		return true
 	}
-	canWait := r.priority != wire.Required && !r.holding && !r.fleet.IsSmall()
+	// Lockers that start together do not know their fleet yet, and have no other sign of it than this queue.
+	canWait := r.priority != wire.Required && !r.holding && r.fleet.InCrowd()
 	if canWait && r.now < p.queuedUntil {
 		return false
 	}
@@ -281,7 +282,7 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 			return
 		}
 		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
-		backsOff := fleet.IsLarge() || (!fleet.IsSmall() && p.unansweredFor(now) > crowdPatience)
+		backsOff := fleet.IsLarge() || (fleet.InCrowd() && p.unansweredFor(now) > crowdPatience)
 		if !backsOff || p.usualDial == 0 {
 			p.unansweredSince = 0
 		}

@@ -20,9 +20,6 @@ const (
 
 // Fleet is what a Locker knows of the Lockers that share its server. They dial for the same reasons at the same time, so
 // in a large fleet each has to wait between its dials.
-//
-// A fleet that is neither large nor small is in a crowd: the server may have many connections, and those may belong to other
-// applications, or to Lockers that were not counted. That holds for the zero value too.
 type Fleet struct {
 	Size  int // It is how many Lockers have counted themselves, or 0 if the server is not identified.
 	Conns int // It is how many connections the server has, or 0 if that is not known.
@@ -39,6 +36,10 @@ func (f Fleet) IsLarge() bool { return f.Size >= largeFleet }
 
 // IsSmall reports whether the server has too few connections for a large fleet, so that no dial has to wait.
 func (f Fleet) IsSmall() bool { return !f.IsLarge() && f.Conns > 0 && f.Conns < largeFleet }
+
+// InCrowd reports whether the fleet is not large, but the server may have many connections. Those may belong to other
+// applications, or to Lockers that were not counted. That holds for the zero value too.
+func (f Fleet) InCrowd() bool { return !f.IsLarge() && !f.IsSmall() }
 
 // ErrDialDelayed is the error of a check that would make the client's pool dial out of turn.
 var ErrDialDelayed = errors.New("many clients are connecting to Redis, so the check has to wait for a connection")
