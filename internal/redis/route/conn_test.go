@@ -145,6 +145,23 @@ func TestDeadConnectionOrSlowServer(t *testing.T) {
 	})
 }
 
+func TestLargeFleetTestsASilentConnectionLate(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		l, _ := r.connect()
+		link, err := l.ServerOf(t.Context(), "k")
+		require.NoError(t, err)
+		link.SetFleet(wire.Fleet{Size: 500, MaxGap: time.Second})
+		require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+
+		r.Inject(faultproxy.Rule{Match: faultproxy.Command("echo"), Times: 1, Do: faultproxy.Hang()})
+		began := time.Now()
+		wait := concurrently(1, 700*time.Millisecond, func(int) { assert.NoError(t, send(t.Context(), l.ordinary, "echo", "x")) })
+		require.Equal(t, 1, r.Count("hello"), "it may be a short stall")
+		wait()
+		require.Less(t, time.Since(began), 1100*time.Millisecond, "the connection was dead")
+	})
+}
+
 func TestRepetition(t *testing.T) {
 	for name, c := range map[string]struct {
 		action       faultproxy.Action

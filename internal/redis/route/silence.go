@@ -144,13 +144,20 @@ func (c *conn) watch() {
 		c.watchAfter(stall - silent)
 	default:
 		// The commands on the connection depend on this dial, so it does not wait for those of the checks.
-		due := clock.Early().Sub(c.probedAt) >= redialEvery && n.mayDial(wire.Preferred, clock.Now())
+		due := clock.Early().Sub(c.probedAt) >= redialEvery && n.mayDial(wire.Preferred, clock.Now()) && !c.probeCanWait(silent)
 		if due && c.slot.guarded && r.owner.Context.Err() == nil { // for inspection, a large batch looks like silence
 			c.probedAt = clock.Early()
 			r.owner.Group.Start(c.probe) // ends within the timeout of a dial
 		}
 		c.watchAfter(stallTime)
 	}
+}
+
+// probeCanWait reports whether a large fleet spares its server the dial for now. The commands would wait for the rest of their
+// patience in any case, and by then a short stall is over.
+func (c *conn) probeCanWait(silent time.Duration) bool {
+	r := c.slot.node.dialRequest(wire.Preferred, clock.Now())
+	return r.fleet.IsLarge() && !r.holding && silent < c.patience()-stallTime
 }
 
 // keyHasMoved is for a server that is silent, and reports whether key belongs to another by now. node.mu is not held.
