@@ -98,14 +98,20 @@ func (t *trial) usage() (u usage) {
 				u.commands += calls
 			}
 		}
-		info := s.Admin().InfoMap(t.Context(), "cpu")
-		for _, name := range []string{"used_cpu_sys", "used_cpu_user"} {
-			used, err := time.ParseDuration(info.Item("CPU", name) + "s")
-			harness.Must(t, cmp.Or(info.Err(), err))
-			u.cpu += used
-		}
+		u.cpu += serverCPUTime(t, s)
 	}
 	return u
+}
+
+// serverCPUTime returns the processor time that a server has used so far.
+func serverCPUTime(t testing.TB, s *redistest.Server) (total time.Duration) {
+	info := s.Admin().InfoMap(t.Context(), "cpu")
+	for _, name := range []string{"used_cpu_sys", "used_cpu_user"} {
+		used, err := time.ParseDuration(info.Item("CPU", name) + "s")
+		harness.Must(t, cmp.Or(info.Err(), err))
+		total += used
+	}
+	return total
 }
 
 // keys returns how many keys the servers have that were not killed.
