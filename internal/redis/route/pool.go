@@ -79,7 +79,8 @@ func (p *pool) isFull(now clock.Instant) bool {
 	n := p.node
 	raw, showsIdle := n.server.Pool().(Pool)
 	if !showsIdle {
-		return p.users > 0 && n.pacer.isOverloaded(now) && !n.Fleet().IsSmall()
+		mayAddToOverload := n.pacer.isOverloaded(now) && !n.Fleet().IsSmall() && !n.router.adapter.KeepsConns
+		return p.users > 0 && mayAddToOverload
 	}
 	if p.users == 0 {
 		p.room = raw.Idle()
@@ -133,6 +134,9 @@ func (p *pool) startTest(now clock.Instant) *task {
 		p.testing = nil
 		if err != nil {
 			p.failedAt = clock.Now()
+		} else {
+			// The test has found an idle connection, even if the commands in the pool hang.
+			p.room = max(p.room, p.users+1)
 		}
 		test.finish(err)
 	})

@@ -71,6 +71,29 @@ func TestManyCallsShareTheOnlyConnectionOfThePool(t *testing.T) {
 	}
 }
 
+func TestCommandThatHangsInThePoolBlocksNoOther(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		r.beforeDials(func(ctx context.Context, number int32) error {
+			if number == 1 {
+				return nil
+			}
+			return hang(ctx)
+		})
+		l, client := r.connect()
+		require.NoError(t, client.Ping(t.Context()).Err())
+		require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+
+		// While the application has the only connection, the pool dials for the next command.
+		borrowed := client.Conn()
+		require.NoError(t, borrowed.Ping(t.Context()).Err())
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		defer concurrently(1, time.Millisecond, func(int) { assert.Error(t, send(ctx, l.ordinary, "ping")) })()
+		require.NoError(t, borrowed.Close())
+		require.NoError(t, send(ctx, l.ordinary, "ping"))
+	})
+}
+
 func TestPoolThatCannotGrowGetsAllCommands(t *testing.T) {
 	bubble(t, func(t *testing.T, r *rig) {
 		const size, roundTrip = 10, 30 * time.Millisecond
