@@ -72,7 +72,7 @@ func (n *node) dialRequest(priority wire.Priority, now clock.Instant) dialReques
 func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	began := clock.Now()
 	n.mu.Lock()
-	n.pacer.beginDial(began, rand.Float64()-0.5)
+	n.pacer.beginDial(n.Fleet(), began, rand.Float64()-0.5)
 	n.mu.Unlock()
 
 	err := dial()

@@ -234,10 +234,12 @@ func (p *pacer) scatter(d time.Duration) time.Duration {
 }
 
 // beginDial notes a dial of a connection for commands.
-func (p *pacer) beginDial(now clock.Instant, jitter float64) {
+func (p *pacer) beginDial(fleet wire.Fleet, now clock.Instant, jitter float64) {
 	// A Locker that has not wanted to dial for longer than any gap knows nothing of the server's state.
 	outdated := now.Sub(p.dialedAt) > 2*maxLongGap
-	if p.unansweredSince == 0 || outdated {
+	// In a crowd no gap is this long, so the server has replied when the earlier trouble was over.
+	troubleWasOver := fleet.InCrowd() && p.repliedAt.Sub(p.dialedAt) > 3*crowdGap/2
+	if p.unansweredSince == 0 || outdated || troubleWasOver {
 		p.unansweredSince = now
 	}
 	p.dialedAt, p.refused, p.jitter = now, false, jitter

@@ -31,13 +31,13 @@ type event func(*pacer, wire.Fleet)
 
 // dialHangs is a dial that began some time ago, and has not ended.
 func dialHangs(d time.Duration) event {
-	return func(p *pacer, _ wire.Fleet) { p.beginDial(ago(d), 0) }
+	return func(p *pacer, f wire.Fleet) { p.beginDial(f, ago(d), 0) }
 }
 
 // dialEnds is a dial that began some time ago, and has ended with result after took.
 func dialEnds(d, took time.Duration, result dialResult) event {
 	return func(p *pacer, f wire.Fleet) {
-		p.beginDial(ago(d), 0)
+		p.beginDial(f, ago(d), 0)
 		p.endDial(f, ago(d), ago(d-took), result)
 	}
 }
@@ -83,7 +83,7 @@ func TestGap(t *testing.T) {
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
 		{"an unknown fleet keeps its pace", unknownSize, after{dialHangs(22 * sec)}, 0, 0, 0},
 		{"unless the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 2 * sec, 5 * sec, 5 * sec},
-		{"a late success does not restart its patience", unknownSize, after{dialHangs(26 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 2 * sec, 2 * sec, 2 * sec},
+		{"a late success does not restart its patience", unknownSize, after{dialHangs(26 * sec), reply(26*sec, ms), dialEnds(3*sec, 2*sec, dialAnswered)}, 2 * sec, 2 * sec, 2 * sec},
 		{"later it backs off too", unknownSize, after{dialHangs(26 * sec)}, 2 * sec, 2 * sec, 2 * sec},
 		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
@@ -113,6 +113,7 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"a crowd changes nothing at first", crowd, after{dialHangs(22 * sec)}, 0, 0},
 		{"nor for a lock with the default TTL", crowd, after{dialHangs(29 * sec)}, 0, 3500 * ms},
 		{"later a holder goes by the size of its own fleet", crowd, after{dialHangs(55 * sec)}, 1200 * ms, 5 * sec},
+		{"an earlier lost dial does not count", crowd, after{dialHangs(40 * sec), reply(2*sec, ms), dialHangs(sec)}, 0, 0},
 		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
 		{"it follows no failovers", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 5 * sec, 5 * sec},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
@@ -217,7 +218,7 @@ func TestSparesPool(t *testing.T) {
 	} {
 		f := wire.Fleet{Size: c.size, Conns: 3000, MaxGap: sec}
 		p := new(pacer)
-		p.beginDial(ago(c.hung), 0)
+		p.beginDial(f, ago(c.hung), 0)
 		p.noteReply(ms, ago(c.replied))
 		assert.Equal(t, c.spares, p.sparesPool(dialRequest{fleet: f, holding: c.holding, now: present}), c.name)
 	}
@@ -255,7 +256,7 @@ func TestLastingDelayBecomesUsual(t *testing.T) {
 	p := pacerAfter(f, nil)
 	now := present
 	for range 60 {
-		p.beginDial(now, 0)
+		p.beginDial(f, now, 0)
 		p.endDial(f, now, now.Add(sec), dialAnswered)
 		now = now.Add(sec)
 		p.noteReply(70*ms, now)
@@ -267,7 +268,7 @@ func TestLongGapsAreScattered(t *testing.T) {
 	f := fleetOf(500)
 	for jitter, gap := range map[float64]time.Duration{-0.5: 2500 * ms, 0.5: 7500 * ms} {
 		p := pacerAfter(f, nil)
-		p.beginDial(ago(45*sec), jitter)
+		p.beginDial(f, ago(45*sec), jitter)
 		assert.Equal(t, gap, p.gap(dialRequest{fleet: f, now: present}))
 	}
 }
