@@ -47,7 +47,7 @@ func (s *situation) countIsDue(activeSince clock.Instant) bool {
 // sizeAfter returns the size of the fleet after a count.
 func (s *situation) sizeAfter(count headcount) int {
 	othersAreAwake := s.now.Sub(s.startedAt) >= s.countEvery()/2
-	othersHaveRecovered := s.now.Sub(s.troubledAt) >= 2*s.countEvery()
+	othersHaveRecovered := s.troubledAt == 0 || s.now.Sub(s.troubledAt) >= 2*s.countEvery()
 	if othersAreAwake && othersHaveRecovered {
 		return count.size()
 	}
@@ -58,8 +58,8 @@ func (s *situation) sizeAfter(count headcount) int {
 	return max(count.size(), s.fleet.Size*9/10)
 }
 
-// adoptCount takes in the count that the record of a new primary has. The fleet may still be on its way there, so an
-// earlier size stays if it is larger.
+// adoptCount takes in the count that came with a primary's record. The fleet may still be on its way to a new primary,
+// so an earlier size stays if it is larger.
 func (g *guard) adoptCount(p *primary) {
 	count := headcount{lockers: p.lockers, conns: p.conns}
 	g.link.SetFleet(g.t.fleetOf(max(count.size(), g.link.Fleet().Size), count.conns))

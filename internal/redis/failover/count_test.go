@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 func TestCountIsDue(t *testing.T) {
@@ -34,6 +36,16 @@ func TestCountIsDue(t *testing.T) {
 		s.startedAt, s.usedAt, s.countedAt = ago(c.started), ago(c.used), ago(c.counted)
 		assert.Equal(t, c.due, s.countIsDue(s.startedAt), c.name)
 	}
+}
+
+// The real clock begins with the process, so an event that has never happened does not look long ago.
+func TestCountOfAYoungProcess(t *testing.T) {
+	const start = clock.Instant(1)
+	s := &situation{timing: defaultTiming, fleet: defaultTiming.fleetOf(1, 1), holding: true, now: start.Add(8 * sec)}
+	s.startedAt = start
+	assert.True(t, s.countIsDue(start))
+	s.fleet = s.fleetOf(700, manyConns)
+	assert.Equal(t, 5, s.sizeAfter(headcount{lockers: 5, round: 1}))
 }
 
 func TestSizeAfterACount(t *testing.T) {

@@ -257,6 +257,7 @@ func (g *guard) refresh(ctx context.Context, conn wire.Conn, known, p *primary) 
 		p.name, p.sequence, p.recorded = known.name, known.sequence, known.recorded
 	}
 	g.primary.CompareAndSwap(known, p)
+	g.adoptCount(p)
 	g.noteSettings(p)
 	g.confirm(p.replication)
 }

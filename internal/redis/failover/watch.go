@@ -224,6 +224,9 @@ func (g *guard) onTimer() {
 	g.enforceDeadline()
 	if next != stepSkip {
 		g.check(next)
+	} else if t.client.hidesConns {
+		// The commands of such a client confirm the primary, so it runs no checks while it is busy.
+		g.countIfDue()
 	}
 }
 
