@@ -153,8 +153,8 @@ func (c *conn) watch() {
 	}
 }
 
-// probeCanWait reports whether a large fleet spares its server the dial for now. The commands would wait for the rest of their
-// patience in any case, and by then a short stall is over.
+// probeCanWait reports whether a large fleet spares its server the dial for now. The commands in flight would wait for the
+// rest of their patience in any case, and by then a short stall is over.
 func (c *conn) probeCanWait(silent time.Duration) bool {
 	r := c.slot.node.dialRequest(wire.Preferred, clock.Now())
 	return r.fleet.IsLarge() && !r.holding && silent < c.patience()-stallTime
