@@ -38,6 +38,8 @@ func (w *plainWorld) check() {
 func (w *plainWorld) checkHold(h *hold, err error, value string, left time.Duration) {
 	told := 2 * w.ttl / 3 // by the next renewal, also of a lease that Extend has made twice as long
 	switch {
+	case h.fixed && h.extended: // Without renewals, only the end of the lease tells.
+		told = 2 * w.ttl
 	case w.restarted: // the first renewal may fail with the old connection, and the next waits for a new one
 		told = w.ttl + redialling
 	case h.fixed:

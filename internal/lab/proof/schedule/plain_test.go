@@ -40,9 +40,10 @@ type plainWorld struct {
 // hold is a lock that was granted.
 type hold struct {
 	*holdfast.Lock
-	fixed   bool      // it is not renewed
-	spoiled time.Time // when its key was taken from it; zero: it was not
-	over    bool      // it was released
+	fixed    bool      // it is not renewed
+	spoiled  time.Time // when its key was taken from it; zero: it was not
+	over     bool      // it was released
+	extended bool      // Extend has doubled its lease.
 }
 
 // wait is an Acquire under way.
@@ -265,6 +266,7 @@ func (w *plainWorld) release(h *hold) {
 func (w *plainWorld) extend(h *hold) {
 	before, left := w.look()
 	valid, err := h.Err() == nil, h.Extend(context.Background(), 2*w.ttl)
+	h.extended = h.extended || err == nil
 	switch now, after := w.look(); {
 	case err == nil && w.virtual && (before != h.Owner() || now != before || after < 2*w.ttl-slack):
 		w.fail("extended, while %q had it, and %q has it for %v", before, now, after)
