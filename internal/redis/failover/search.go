@@ -51,6 +51,7 @@ type search struct {
 	timing
 	fleet     wire.Fleet
 	trustedAt clock.Instant // See [guard.trust].
+	movedAt   clock.Instant // The Locker has moved to a promoted replica. It is 0 if it has not.
 	now       clock.Instant
 }
 
@@ -85,7 +86,7 @@ type sign uint8
 const (
 	noSign sign = iota
 
-	// weakSign says that the server may have restarted, has long lacked a replica, or is silent and has replicas.
+	// weakSign says that the server may have restarted, is new, has long lacked a replica, or is silent and has replicas.
 	weakSign
 
 	// promotionSign says that a replica has left so lately that its grace period as the new primary may be yet to end.
@@ -95,10 +96,12 @@ const (
 func (s *search) sign() sign {
 	leftBeforeWeCame := s.lacksReplica && s.now < s.suspectUntil
 	silent := s.now.Sub(s.confirmedAt) >= s.checkEvery()
+	leftLately := s.replicaLeftWithin(demotionTime+s.grace, s.now)
 	switch {
-	case leftBeforeWeCame, s.replicaLeftWithin(demotionTime+s.grace, s.now):
+	// A replica that left the former primary has probably become the present one.
+	case leftBeforeWeCame, leftLately && s.replicaLeftAt > s.movedAt:
 		return promotionSign
-	case s.mayHaveRestarted(), s.lacksReplica, silent && s.replicas > 0:
+	case leftLately, s.mayHaveRestarted(), s.lacksReplica, silent && s.replicas > 0:
 		return weakSign
 	}
 	return noSign

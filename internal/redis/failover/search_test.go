@@ -22,6 +22,7 @@ func TestDeadline(t *testing.T) {
 		standalone  fact = func(s *search) { s.replicas = 0 }
 		refused     fact = func(s *search) { s.noPrimaryAt = ago(1500 * ms) }
 		cameLate    fact = func(s *search) { s.lacksReplica, s.suspectUntil = true, present.Add(sec) }
+		moved       fact = func(s *search) { s.movedAt = ago(5 * sec) }
 		longerGrace fact = func(s *search) { s.grace = 6 * sec }
 	)
 	replicaLeft := func(d time.Duration) fact { return func(s *search) { s.replicaLeftAt = ago(d) } }
@@ -40,6 +41,8 @@ func TestDeadline(t *testing.T) {
 		{"the search for a promoted replica had to wait", 500, given{delayed, replicaLeft(sec)}, 850 * ms},
 		{"the Locker has come after the replica left", 500, given{delayed, cameLate}, 850 * ms},
 		{"it began at once, and is slow for another reason", 500, given{dialing, replicaLeft(sec)}, none},
+		{"the Locker has already moved to that replica", 500, given{delayed, replicaLeft(6 * sec), moved}, none},
+		{"another has left since", 500, given{delayed, moved, replicaLeft(sec)}, 850 * ms},
 		{"the replica left long ago", 500, given{delayed, replicaLeft(time.Minute)}, none},
 		{"this fleet reaches a successor in time", 600, given{delayed, dialing, silent}, none},
 

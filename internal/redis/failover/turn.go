@@ -24,10 +24,14 @@ func (g *guard) search() *search {
 	w := &g.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return &search{
+	s := &search{
 		watchState: w.watchState, timing: g.t.timing, fleet: g.link.Fleet(),
 		trustedAt: clock.Instant(g.trustedAt.Load()), now: clock.Now(),
 	}
+	if p := g.primary.Load(); p != nil && p.predecessor != nil && p.wasPromoted() {
+		s.movedAt = p.foundAt
+	}
+	return s
 }
 
 // takeTurn reports whether a check that began at began may dial. It reserves nothing, so the dials of commands may take
