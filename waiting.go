@@ -161,7 +161,7 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 		a.queued = !supports[store.SelfCleaner](l)
 		return l.roles.Queue.Join(contract.Waiter{
 			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, End: a.givesUpAt(),
-			RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0,
+			RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0, MayHold: a.unknown,
 		})
 	case leaderFeed:
 		return a.place

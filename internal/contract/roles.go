@@ -94,6 +94,7 @@ type Waiter struct {
 	End   clock.Instant // when it will give up; 0: not known
 
 	RenewsAfterHandOver bool // so a short lease will do
+	MayHold             bool // An earlier attempt may have taken the lock.
 }
 
 // QueuePlace is a place in a [Queue]. Its methods are for the waiter's goroutine.

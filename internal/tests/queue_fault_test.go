@@ -313,6 +313,28 @@ func TestQueueReleaseReplyLost(t *testing.T) {
 	}
 }
 
+// An attempt takes the lock, but its reply is lost. Meanwhile another call of the process has joined the queue.
+func TestQueueWaiterFindsItsOwnLockBehindAnother(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		client, failures := memClient(t, m), make(chan error, 1)
+		failures <- context.DeadlineExceeded
+		client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			err := next(ctx, cmd)
+			if cmd.Name() == "set" && len(failures) > 0 {
+				err = <-failures
+				time.Sleep(2 * time.Second)
+			}
+			return err
+		}))
+		l := newTestLocker(t, client)
+		first := acquiring(t.Context(), l, "k")
+		time.Sleep(time.Second)
+		second := acquiring(t.Context(), l, "k")
+		require.NoError(t, granted(t, first, 3*time.Second).Release())
+		require.NoError(t, granted(t, second, time.Second).Release())
+	})
+}
+
 // isRelease matches releases.
 func isRelease(cmd []string) bool {
 	return len(cmd) > 2 && isScript(cmd) && cmd[1] == digestOf(lua.Release)

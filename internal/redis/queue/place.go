@@ -25,6 +25,7 @@ type Waiter struct {
 	Terms      lease.Terms
 
 	RenewsAfterHandOver bool // so the short lease will do
+	MayHold             bool // An earlier attempt may have taken the lock, so the first call has to read it.
 }
 
 // Place is one wait. Its methods are for the waiter's goroutine.
@@ -117,7 +118,7 @@ func (p *Place) Call(ctx context.Context) (store.Grant, error) {
 		c.MaxWaiters = p.MaxWaiters
 	}
 	c.Ticket = p.ticket
-	if c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil {
+	if c.N == 1 && c.MaxWaiters == 0 && kq.queued > 0 && kq.lastSeen.Failure == nil && !p.MayHold {
 		c.Mode = Following
 	}
 	q.mu.Unlock()
