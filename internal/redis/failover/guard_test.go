@@ -55,3 +55,30 @@ func TestOneCommandThroughAPoolStartsTheChecks(t *testing.T) {
 		assert.Positive(t, link.checks.Load())
 	})
 }
+
+// restartingPool is a pool whose server "b" restarts after INFO, so that the script runs on another.
+type restartingPool struct{ wire.Conn }
+
+func (restartingPool) WasIdentified() bool   { return false }
+func (restartingPool) IsPool() bool          { return true }
+func (restartingPool) Addr() string          { return "b" }
+func (restartingPool) Dialed() clock.Instant { return clock.Now() }
+
+func (restartingPool) Query(context.Context, wire.Command) wire.Reply {
+	return wire.Reply{Value: "# Server\r\nrun_id:b\r\nmaster_replid:b\r\nmaster_replid2:a\r\n"}
+}
+
+func (restartingPool) Send(context.Context, wire.Command) wire.Reply {
+	return wire.Reply{Value: []any{}}
+}
+
+func TestRestartDuringTheFirstFailoverLeavesProtectionOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tracker := newTracker(t, describeClient(wire.Traits{Kind: wire.Wrapper, Inner: wire.Sentinel}), new(fakeStore))
+		g := &guard{t: tracker, link: new(fakeLink)}
+		g.primary.Store(server("a"))
+		tracker.only.Store(g)
+		assert.ErrorIs(t, g.Identify(t.Context(), restartingPool{}), wire.ErrStray)
+		assert.False(t, g.isUnidentified(clock.Now()))
+	})
+}
