@@ -70,8 +70,10 @@ func TestManualUsersCountThemselves(t *testing.T) {
 				ctx, admin, record := t.Context(), s.Admin(), keyspace.Record("lock:")
 				rules, _ := rulesInManual(t, heading)
 				aclUser(t, s, rules...)
-				// Without DisableIdentity, go-redis itself would leave an entry for CLIENT SETINFO.
-				client := s.Client(func(o *redis.Options) { o.Username, o.Password, o.DisableIdentity = "app", "secret", true })
+				// By default, go-redis itself would leave entries for CLIENT SETINFO and CLIENT MAINT_NOTIFICATIONS.
+				client := s.Client(func(o *redis.Options) {
+					o.Username, o.Password, o.DisableIdentity, o.Protocol = "app", "secret", true, 2
+				})
 				k := hold(t, newTestLocker(t, client, WithPrefix("lock:")), "k")
 				require.NoError(t, admin.ConfigSet(ctx, "maxmemory", maxMemory).Err())
 				// On a slow machine, the Locker may have counted itself before the server was full.
