@@ -92,10 +92,14 @@ func startServers(t testing.TB, n int, opts ...redistest.Option) []*redistest.Se
 
 // proxy starts one more way to a server.
 func (x *fleet) proxy(s instance) *faultproxy.Proxy {
-	if x.network != nil {
-		return x.network.NewProxy(x.t, s.Addr())
+	if x.network == nil {
+		return faultproxy.New(x.t, s.Addr())
 	}
-	return faultproxy.New(x.t, s.Addr())
+	// Virtual time passes only when all goroutines wait. So with any delay at all, each server is sent its request before the
+	// first reply arrives. Without one, the scheduler would decide whether a quorum ends the call before that.
+	p := x.network.NewProxy(x.t, s.Addr())
+	p.Slow(time.Nanosecond)
+	return p
 }
 
 // mature waits until all servers that answer have been up for long enough.

@@ -601,7 +601,7 @@ func TestNoHandOverBeforeVetting(t *testing.T) {
 		for _, got := range []chan *holdfast.Lock{first, second} {
 			require.NoError(t, k.Release())
 			k = <-got
-			synctest.Wait()
+			time.Sleep(time.Millisecond) // The first server needs more round trips for the release.
 			require.Equal(t, []int{1, 2}, x.having("k", k.Owner()))
 			require.Nil(t, x.servers[0].(*memredis.Server).Do("GET", "k"))
 		}
