@@ -35,6 +35,11 @@ func (s *situation) countIsDue(activeSince clock.Instant) bool {
 	if s.now < earliest {
 		return false
 	}
+	// The record of a deposed primary has no future. And beside the frequent checks, a count would make a wrapper's pool dial the
+	// successor. With connections to both servers, that pool could confirm no release.
+	if s.deposed {
+		return false
+	}
 	// A Locker that has nothing to do need not find out yet whether its small fleet has grown.
 	if s.fleet.IsSmall() {
 		usedLately := s.usedAt >= earliest && s.now.Sub(s.usedAt) < s.countEvery()/2

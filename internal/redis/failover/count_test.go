@@ -38,6 +38,14 @@ func TestCountIsDue(t *testing.T) {
 	}
 }
 
+func TestDeposedPrimaryGetsNoCount(t *testing.T) {
+	s := &situation{timing: defaultTiming, fleet: defaultTiming.fleetOf(3, manyConns), holding: true, now: present}
+	s.startedAt = ago(time.Hour)
+	assert.True(t, s.countIsDue(s.startedAt))
+	s.deposed = true
+	assert.False(t, s.countIsDue(s.startedAt))
+}
+
 // The real clock begins with the process, so an event that has never happened does not look long ago.
 func TestCountOfAYoungProcess(t *testing.T) {
 	const start = clock.Instant(1)
