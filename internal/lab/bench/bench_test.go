@@ -35,6 +35,9 @@ var smokeScale = scale{
 	heldLocks: 200, heapLocks: 1000, waiters: 50, heldTTL: 6 * time.Second, held: 2500 * time.Millisecond, waiting: 300 * time.Millisecond,
 	silentTTL: time.Second, silentWait: 1200 * time.Millisecond, callLimit: 5 * time.Second,
 	largeLimit: 16, followers: 5, leaderTTL: 3 * time.Second, following: 200 * time.Millisecond,
+
+	// The key can serve a third of these requests. At the full rate, all subjects together need more than a busy machine has left.
+	maxSaleRate: 40,
 }
 
 // checkNoFilesLeft fails t if temporary files are left at its end.

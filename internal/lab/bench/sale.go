@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -64,12 +65,13 @@ func saleTargets() (all []target) {
 func (sc scale) selling() (all []workload) {
 	const instances = 2
 	for _, s := range sales {
+		rate := min(s.rate, cmp.Or(sc.maxSaleRate, s.rate))
 		all = append(all, workload{
-			id: s.id(), title: fmt.Sprintf("%d requests a second for one key, a round trip of %v, work of %v", s.rate, s.roundTrip, s.work),
+			id: s.id(), title: fmt.Sprintf("%d requests a second for one key, a round trip of %v, work of %v", rate, s.roundTrip, s.work),
 			rows: []figure{figServed}, subjects: saleSubjects(), rounds: 1, measure: rush{servers: 1}.measure,
 			job: job{
 				Kind: "sale", processes: instances, roundTrip: s.roundTrip, Keys: 1, Hold: s.work,
-				Interval: instances * time.Second / time.Duration(s.rate), WarmUp: sc.serving / 2, Duration: sc.serving/2 + sc.serving,
+				Interval: instances * time.Second / time.Duration(rate), WarmUp: sc.serving / 2, Duration: sc.serving/2 + sc.serving,
 			},
 		})
 	}

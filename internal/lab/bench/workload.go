@@ -17,6 +17,7 @@ type scale struct {
 	serving             time.Duration // the same, of a service
 	processes           int           // that contend
 	wakeKeys, wakeSlots int
+	maxSaleRate         int // It limits the requests of a sale in a second, unless it is 0.
 
 	heldLocks, heapLocks, waiters int
 	heldTTL, held, waiting        time.Duration
