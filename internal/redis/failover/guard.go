@@ -90,7 +90,7 @@ func (g *guard) Identify(ctx context.Context, conn wire.Conn) error {
 		g.spreads.Store(0)
 	}
 	// If a pool has led to one primary before, a restart or a failover between two commands is more likely than a proxy.
-	poolMayBeMoving := g.t.client.wrapped && g.t.only.Load() != nil && g.spreads.Load() < maxSpreads
+	poolMayBeMoving := conn.IsPool() && g.t.only.Load() != nil && g.spreads.Load() < maxSpreads
 	if errors.Is(err, errSpread) && poolMayBeMoving {
 		g.spreads.Add(1)
 		g.watch.suspect()

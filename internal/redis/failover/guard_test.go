@@ -72,13 +72,16 @@ func (restartingPool) Send(context.Context, wire.Command) wire.Reply {
 	return wire.Reply{Value: []any{}}
 }
 
+// The pool of a plain client is used too, while the Locker's own dials are slow.
 func TestRestartDuringTheFirstFailoverLeavesProtectionOn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		tracker := newTracker(t, describeClient(wire.Traits{Kind: wire.Wrapper, Inner: wire.Sentinel}), new(fakeStore))
-		g := &guard{t: tracker, link: new(fakeLink)}
-		g.primary.Store(server("a"))
-		tracker.only.Store(g)
-		assert.ErrorIs(t, g.Identify(t.Context(), restartingPool{}), wire.ErrStray)
-		assert.False(t, g.isUnidentified(clock.Now()))
-	})
+	for name, kind := range map[string]wire.Kind{"wrapped": wire.Wrapper, "plain": wire.Sentinel} {
+		synctest.Test(t, func(t *testing.T) {
+			tracker := newTracker(t, describeClient(wire.Traits{Kind: kind, Inner: wire.Sentinel}), new(fakeStore))
+			g := &guard{t: tracker, link: new(fakeLink)}
+			g.primary.Store(server("a"))
+			tracker.only.Store(g)
+			assert.ErrorIs(t, g.Identify(t.Context(), restartingPool{}), wire.ErrStray, name)
+			assert.False(t, g.isUnidentified(clock.Now()), name)
+		})
+	}
 }
