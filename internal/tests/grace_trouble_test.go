@@ -10,7 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/lua"
 	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
@@ -27,6 +29,24 @@ func refuseOwner(s *memredis.Server, k *Lock, text string) {
 }
 
 const busyReply = "BUSY Redis is busy running a script"
+
+// During CLIENT PAUSE WRITE, a script that writes blocks its connection, but INFO works on another.
+func TestChecksGoOnWhileTheCountIsPaused(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		proxy := e.network.NewProxy(t, e.server().Addr())
+		l := newTestLocker(t, memredis.Client(t, e.network, proxy.Addr()))
+		isCount := func(cmd []string) bool { return len(cmd) > 1 && cmd[1] == lua.Count }
+		count := proxy.Inject(faultproxy.Rule{Match: isCount, Do: faultproxy.DelayRequest(time.Minute)})
+		warm(t, l)
+		time.Sleep(3 * time.Second)
+		warm(t, l) // A Locker that is used again counts itself at its next check.
+		require.NoError(t, count.WaitTimeout(2*checkEvery))
+		for range 4 {
+			require.Positive(t, e.commandsDuring(func() { time.Sleep(2 * checkEvery) })["info"])
+		}
+		require.Equal(t, 1, proxy.CountMatch(isCount))
+	})
+}
 
 // No renewal is due that would find the new primary, and there is no subscription.
 func TestLongLeaseOutlastsALongOutage(t *testing.T) {
