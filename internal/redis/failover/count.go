@@ -35,7 +35,7 @@ func (s *situation) countIsDue(activeSince clock.Instant) bool {
 	if s.now < earliest {
 		return false
 	}
-	// The record of a deposed primary has no future. And beside the frequent checks, a count would make a wrapper's pool dial the
+	// A count on a deposed primary is useless. It would also run beside a check, and so make a wrapper's pool dial the
 	// successor. With connections to both servers, that pool could confirm no release.
 	if s.deposed {
 		return false
@@ -70,8 +70,8 @@ func (g *guard) adoptCount(p *primary) {
 	g.link.SetFleet(g.t.fleetOf(max(count.size(), g.link.Fleet().Size), count.conns))
 }
 
-// countIfDue follows a successful check. That does not wait for the count, which blocks while the server pauses writes. The
-// Router then replaces the connection, and the count is not repeated there, so the checks go on.
+// countIfDue follows a successful check. The count runs in the background, because it blocks while the server pauses writes.
+// The Router then replaces the connection, and does not repeat the count, so the checks go on.
 func (g *guard) countIfDue() {
 	t, w, p, now := g.t, &g.watch, g.primary.Load(), clock.Now()
 	if !g.hasRecord(p, now) || !t.active() {

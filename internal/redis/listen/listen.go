@@ -22,10 +22,10 @@ const (
 	sweepEvery = 100 * time.Millisecond
 	maxUnused  = 1000
 
-	// connLinger is how long the last channel of a connection stays without users, once maxNeedlessCloses connections in a row
+	// connLinger is how long the last channel of a connection stays without users, once lingerAfterCloses connections in a row
 	// were needed again within that time. Otherwise each wait and each longer hold would cost the server a handshake.
 	connLinger        = 15 * time.Second
-	maxNeedlessCloses = 2
+	lingerAfterCloses = 2
 
 	// After maxMisses messages in a row were missed, at most missesLast apart, their connection is
 	// replaced if nothing comes on it for resubscribeAfter. Not sooner: with many waiters some are always missed while a new
@@ -100,7 +100,7 @@ func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 
 // savesDial reports whether a channel without users stays, to keep its connection open for the next one.
 func (l *Listener) savesDial(ch *channel, now clock.Instant) bool {
 	mustGo := l.config.MustNotLinger != nil && l.config.MustNotLinger(ch.name)
-	return l.needlessCloses >= maxNeedlessCloses && ch.isLast() && now < ch.unused.Add(connLinger) && !mustGo
+	return l.needlessCloses >= lingerAfterCloses && ch.isLast() && now < ch.unused.Add(connLinger) && !mustGo
 }
 
 // New returns a Listener. It connects when a channel is first used.

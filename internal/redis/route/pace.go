@@ -15,7 +15,8 @@ import (
 //   - If the server replies slowly, a handshake would only add to its queue.
 //   - If dials get no reply, the server may be too busy to finish any. The longer that lasts, the longer the wait.
 //
-// In a crowd (see [wire.Fleet.InCrowd]) the last two reasons count as well, but they need stronger signs, and holders keep their pace.
+// In a crowd (see [wire.Fleet.InCrowd]) the last two reasons count as well, but they need stronger signs. Holders keep
+// their pace there for holderPatience.
 
 const (
 	// With this wait for each Locker, all of them together open 200 connections a second.
@@ -30,6 +31,9 @@ const (
 
 	// crowdGap is the long wait in a crowd. The pool of go-redis dials about as often while its dials hang.
 	crowdGap = 5 * time.Second
+
+	// maxCrowdGap is the most that [pacer.scatter] makes of it.
+	maxCrowdGap = crowdGap * 3 / 2
 
 	// crowdPatience is for how long a Locker in a crowd keeps its pace while the server is silent. It is probably one of a few.
 	crowdPatience = 22 * time.Second
@@ -113,8 +117,10 @@ func (p *pacer) allows(r dialRequest) bool {
 // allowsSubscription reports whether the dial of a connection for subscriptions may begin now. Such a dial does not use up the
 // turn of the others, which matter more.
 func (p *pacer) allowsSubscription(r dialRequest) bool {
-	// In a large fleet, holders come first only with the dials that may restore their locks.
-	r.holding = r.holding && !r.fleet.IsLarge()
+	// A subscription restores no lock, so in a large fleet a holder waits for it like any other Locker.
+	if r.fleet.IsLarge() {
+		r.holding = false
+	}
 	previous, gap := max(p.dialedAt, p.subscribedAt), p.gap(r)
 	// After an outage the whole fleet reconnects. Only a prompt reply shows that the server has got through that.
 	if r.fleet.IsLarge() && p.repliedAt < p.failedAt {
@@ -163,6 +169,7 @@ func (p *pacer) gapInLargeFleet(r dialRequest) time.Duration {
 // gapInCrowd is for a Locker without locks.
 func (p *pacer) gapInCrowd(r dialRequest) time.Duration {
 	unansweredFor := p.unansweredFor(r.now)
+	// A very slow reply from about the time when the dials began to hang shows that the server is overloaded, and not gone.
 	overloadedSinceDialsHang := p.replyDelay >= overloadDelay && p.busyUntil > p.unansweredSince
 	switch {
 	case p.isOverloaded(r.now) && r.priority != wire.Required:
@@ -196,10 +203,10 @@ func (p *pacer) isOverloaded(now clock.Instant) bool {
 // connection, a short queue on the server would make all Lockers dial, and so become a long one.
 func (p *pacer) mayBeQueued(r dialRequest) bool {
 	// If a dial gets no reply either, the server probably stalls, and has that handshake in its queue.
-	hasTriedOnce := p.unansweredSince != 0 && !r.holding
+	dialIsUnanswered := p.unansweredSince != 0 && !r.holding
 	// A command is in no queue if the server has replied on a connection that was dialed after it was sent.
 	overtaken := p.reachedAt > r.now.Add(-r.awaitedFor) && p.unansweredSince == 0
-	return (r.fleet.TooLarge || hasTriedOnce) && !overtaken && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
+	return (r.fleet.TooLarge || dialIsUnanswered) && !overtaken && r.awaitedFor >= p.usualReply+busyDelay && r.awaitedFor < maxQueueTime
 }
 
 // longGap returns the average time between two dials of a large fleet to an overloaded server.
@@ -237,8 +244,8 @@ func (p *pacer) scatter(d time.Duration) time.Duration {
 func (p *pacer) beginDial(fleet wire.Fleet, now clock.Instant, jitter float64) {
 	// A Locker that has not wanted to dial for longer than any gap knows nothing of the server's state.
 	outdated := now.Sub(p.dialedAt) > 2*maxLongGap
-	// In a crowd no gap is this long, so the server has replied when the earlier trouble was over.
-	troubleWasOver := fleet.InCrowd() && p.repliedAt.Sub(p.dialedAt) > 3*crowdGap/2
+	// During an outage the Locker would have dialed again. So a reply long after the latest dial shows that the outage has ended.
+	troubleWasOver := fleet.InCrowd() && p.repliedAt.Sub(p.dialedAt) > maxCrowdGap
 	if p.unansweredSince == 0 || outdated || troubleWasOver {
 		p.unansweredSince = now
 	}

@@ -57,7 +57,7 @@ func (p *pool) sendAll(ctx context.Context, cmds []wire.Command) []wire.Reply {
 	defer n.mu.Unlock()
 	switch {
 	case failed && ctx.Err() != nil && n.locks.waiters > 0:
-		// One caller's deadline must not fail the others.
+		// Only this caller's time has run out. The commands that wait for the pool must still find it working.
 	case failed:
 		p.repliedAt = 0
 	default:
