@@ -1,7 +1,9 @@
 package tests
 
 import (
+	"context"
 	"errors"
+	"net"
 	"slices"
 	"testing"
 	"time"
@@ -29,6 +31,28 @@ func refuseOwner(s *memredis.Server, k *Lock, text string) {
 }
 
 const busyReply = "BUSY Redis is busy running a script"
+
+// After so slow a dial the checks are overdue, and only another dial can confirm the grant.
+func TestSlowFirstDialInACrowdFailsNoCall(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		for range 80 {
+			conn, err := e.network.Dial(t.Context(), "tcp", e.server().Addr())
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = conn.Close() }) // Nothing was sent on it.
+		}
+		const dialTime = 2800 * time.Millisecond
+		slowUntil := time.Now().Add(dialTime)
+		client := memredis.Client(t, e.network, e.server().Addr(), func(o *redis.Options) {
+			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if time.Now().Before(slowUntil) {
+					time.Sleep(dialTime)
+				}
+				return e.network.Dial(ctx, network, addr)
+			}
+		})
+		releaseHeld(t, tryAcquire(t.Context(), newTestLocker(t, client), "k").lock(t))
+	})
+}
 
 // During CLIENT PAUSE WRITE, a script that writes blocks its connection, but INFO works on another.
 func TestChecksGoOnWhileTheCountIsPaused(t *testing.T) {

@@ -142,10 +142,10 @@ func (s *search) dialIsOverdue() bool {
 	return s.now.Sub(max(s.turnAt, s.trustedAt)) >= s.maxGap()-s.timerEvery()/2
 }
 
-// mustDialForGrants reports whether a Locker in a crowd dials out of turn. Its server replies, and is only suspect, so a wait
-// would make it refuse locks for no good reason.
+// mustDialForGrants reports whether a Locker in a crowd dials out of turn. Its server replies, so a wait would make it
+// refuse locks for no good reason.
 func (s *search) mustDialForGrants() bool {
-	return s.fleet.InCrowd() && s.health == healthy && s.now < s.suspectUntil && s.dialIsOverdue()
+	return s.fleet.InCrowd() && s.health == healthy && s.dialIsOverdue()
 }
 
 // isExhausted reports whether the holders of a fleet that is too large have dialed a silent server for as long as they may.

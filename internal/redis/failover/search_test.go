@@ -84,21 +84,21 @@ func TestHolderDialsTwiceInAGracePeriod(t *testing.T) {
 	}
 }
 
-func TestCrowdKeepsNoSuspectServerFromGranting(t *testing.T) {
+func TestCrowdKeepsNoHealthyServerFromGranting(t *testing.T) {
 	for _, c := range []struct {
-		name       string
-		size       int
-		health     health
-		suspectFor time.Duration
-		dials      bool
+		name    string
+		size    int
+		health  health
+		trusted time.Duration
+		dials   bool
 	}{
-		{"a replica has left, and the server replies", 12, healthy, sec, true},
-		{"it is too slow for that", 12, failing, sec, false},
-		{"the open connection is proof enough", 12, healthy, 0, false},
-		{"a large fleet waits for its turn", 500, healthy, sec, false},
+		{"the server replies, but no check has ruled out a successor", 12, healthy, 1500 * ms, true},
+		{"it is too slow to reply", 12, failing, 1500 * ms, false},
+		{"a check has just done that", 12, healthy, 500 * ms, false},
+		{"a large fleet waits for its turn", 500, healthy, 1500 * ms, false},
 	} {
-		s := &search{timing: defaultTiming, fleet: defaultTiming.fleetOf(c.size, manyConns), trustedAt: ago(1500 * ms), now: present}
-		s.health, s.suspectUntil = c.health, present.Add(c.suspectFor)
+		s := &search{timing: defaultTiming, fleet: defaultTiming.fleetOf(c.size, manyConns), trustedAt: ago(c.trusted), now: present}
+		s.health = c.health
 		assert.Equal(t, c.dials, s.mustDialForGrants(), c.name)
 	}
 }
