@@ -10,11 +10,23 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
-// These tests are about subscriptions that linger without users, as they do once a Locker has needed three within seconds.
-// They run on virtual time.
+// These tests are about subscriptions that linger without users. They do that on a server with many connections, once a
+// Locker has needed three within seconds. The tests run on virtual time.
+
+// addCrowd lets other applications keep many connections to each server.
+func (x *fleet) addCrowd() {
+	for _, s := range x.servers {
+		for range 60 {
+			conn, err := x.network.Dial(x.t.Context(), "tcp", s.Addr())
+			require.NoError(x.t, err)
+			x.t.Cleanup(func() { _ = conn.Close() }) // Nothing was sent on it.
+		}
+	}
+}
 
 func TestEarlyBreakIsHeardWhileTheSubscriptionLingers(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.addCrowd()
 		worker, operator := x.locker(), x.locker()
 		for range 3 {
 			earlier := acquire(t, worker, "earlier")
@@ -44,6 +56,7 @@ func waitInVain(t *testing.T, l *holdfast.Locker, times int) {
 func TestFormerWaiterIsNoSubscriberOfItsKey(t *testing.T) {
 	for name, opts := range waysToWait {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			x.addCrowd()
 			acquire(t, x.locker(), "k")
 			waitInVain(t, x.locker(opts...), 3)
 			for _, s := range x.servers {
@@ -58,6 +71,7 @@ func TestFormerWaiterIsNoSubscriberOfItsKey(t *testing.T) {
 func TestFrequentWaitsShareAConnection(t *testing.T) {
 	for name, opts := range waysToWait {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			x.addCrowd()
 			acquire(t, x.direct(), "k")
 			waiter := x.locker(opts...)
 			waitInVain(t, waiter, 3)
@@ -66,4 +80,16 @@ func TestFrequentWaitsShareAConnection(t *testing.T) {
 			require.Zero(t, x.proxies.maxCount(faultproxy.Command("hello")))
 		})
 	}
+}
+
+// An idle connection may die unnoticed, and a server with few clients can afford a new one.
+func TestSubscriptionDoesNotLingerOnASmallServer(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		acquire(t, x.direct(), "k")
+		waiter := x.locker()
+		waitInVain(t, waiter, 8) // That is long enough for the Locker to ask how many connections there are.
+		x.proxies.resetLog()
+		waitInVain(t, waiter, 5)
+		require.Equal(t, 5, x.proxies.maxCount(faultproxy.Command("hello")))
+	})
 }

@@ -99,8 +99,14 @@ func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 
 
 // savesDial reports whether a channel without users stays, to keep its connection open for the next one.
 func (l *Listener) savesDial(ch *channel, now clock.Instant) bool {
+	if l.needlessCloses < lingerAfterCloses || !ch.isLast() || now >= ch.unused.Add(connLinger) {
+		return false
+	}
+	// An idle connection may die unnoticed, and a server with few clients can afford a new one.
+	link, isLink := ch.conn.server.(wire.Link)
+	dialIsCheap := isLink && link.Fleet().IsSmall()
 	mustGo := l.config.MustNotLinger != nil && l.config.MustNotLinger(ch.name)
-	return l.needlessCloses >= lingerAfterCloses && ch.isLast() && now < ch.unused.Add(connLinger) && !mustGo
+	return !dialIsCheap && !mustGo
 }
 
 // New returns a Listener. It connects when a channel is first used.
