@@ -35,6 +35,9 @@ const (
 	// maxCrowdGap is the most that [pacer.scatter] makes of it.
 	maxCrowdGap = crowdGap * 3 / 2
 
+	// maxUncountedGap limits the wait of [uncountedGap]. It lets 500 Lockers get through a stall of some seconds.
+	maxUncountedGap = 1400 * time.Millisecond
+
 	// crowdPatience is for how long a Locker in a crowd keeps its pace while the server is silent. It is probably one of a few.
 	crowdPatience = 22 * time.Second
 
@@ -177,7 +180,20 @@ func (p *pacer) gapInCrowd(r dialRequest) time.Duration {
 	case overloadedSinceDialsHang:
 		return p.scatter(min(unansweredFor/backoff, crowdGap))
 	}
-	return p.scatter(min(max(unansweredFor-crowdPatience, 0)/2, crowdGap))
+	gap := p.scatter(min(max(unansweredFor-crowdPatience, 0)/2, crowdGap))
+	if unansweredFor > 0 && r.priority != wire.Required {
+		return max(gap, uncountedGap(r.fleet))
+	}
+	return gap
+}
+
+// uncountedGap returns the minimum time until a dial that hangs is repeated. The Lockers on a majority cannot count themselves,
+// so each of the server's connections may belong to one, and their dials would pile up during a stall.
+func uncountedGap(fleet wire.Fleet) time.Duration {
+	if fleet.Size > 0 {
+		return 0
+	}
+	return gapFor(wire.Fleet{Size: fleet.Conns}, usualGapPerLocker, maxUncountedGap)
 }
 
 func (p *pacer) holderGapInCrowd(r dialRequest) time.Duration {

@@ -124,6 +124,29 @@ func TestGapWhileDialsHang(t *testing.T) {
 	}
 }
 
+// A Locker on a majority knows the server's connections, but no size.
+func TestUncountedFleetRepeatsAHangingDialLater(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		conns    int
+		holding  bool
+		priority wire.Priority
+		after    event
+		gap      time.Duration
+	}{
+		{"a dial hangs", 1000, false, wire.Preferred, dialHangs(ms), 1400 * ms},
+		{"fewer connections belong to fewer Lockers", 100, false, wire.Preferred, dialHangs(ms), 500 * ms},
+		{"the dial has succeeded", 1000, false, wire.Preferred, dialEnds(sec, 3*ms, dialAnswered), 0},
+		{"a command has neither a connection nor a dial", 1000, false, wire.Required, dialHangs(sec), 0},
+		{"a holder keeps its pace", 1000, true, wire.Preferred, dialHangs(sec), 0},
+		{"a long silence counts as in any crowd", 1000, false, wire.Preferred, dialHangs(45 * sec), 5 * sec},
+	} {
+		f := wire.Fleet{Conns: c.conns}
+		r := dialRequest{fleet: f, priority: c.priority, holding: c.holding, now: present}
+		assert.Equal(t, c.gap, pacerAfter(f, []event{c.after}).gap(r), c.name)
+	}
+}
+
 func TestSlowReplyInACrowd(t *testing.T) {
 	for _, c := range []struct {
 		name      string

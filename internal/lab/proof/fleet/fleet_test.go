@@ -71,6 +71,19 @@ func TestShortStall(t *testing.T) {
 	})
 }
 
+// The Lockers on a majority do not count themselves. A stall of one server would fail no call in any case.
+func TestWholeMajorityStalls(t *testing.T) {
+	run(t, setup{pods: capacity, majority: true, slow: true}, func(f *fleet) {
+		for _, s := range append(f.others, f.primary.Load()) {
+			s.enqueue(4 * sec)
+		}
+		failures := f.awaitCalm()
+		if f.isWithinCapacity() {
+			assert.Zero(f.t, failures)
+		}
+	})
+}
+
 // In a long stall all connections time out, so commands need new ones.
 func TestLongStall(t *testing.T) {
 	each(t, map[string]setup{
