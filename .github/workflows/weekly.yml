@@ -36,7 +36,7 @@ jobs:
             run: make redis fuzz FUZZTIME=1m
           - name: simulation with fresh seeds
             go: "1.26" # it changes the runtime
-            # Each violation is printed. The job fails above twice the rate that docs/benchmarks.md states.
+            # Each violation is printed. The job fails only if there are many, because a few are to be expected.
             run: make simulate FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
           - name: all fleets
             run: go test -C internal/lab/proof ./fleet -all -timeout 30m
