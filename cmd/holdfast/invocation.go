@@ -259,10 +259,18 @@ func (i *invocation) check(dashes bool) error {
 	return i.checkNames()
 }
 
+// prefixHasComment reports whether an env file seems to have left a comment after a prefix. A single word that ends in a
+// colon, as in "team #1:", is more likely the end of the prefix.
+func prefixHasComment(prefix string) bool {
+	_, comment := input.CutComment(prefix)
+	endsLikePrefix := len(strings.Fields(comment)) == 1 && strings.HasSuffix(comment, ":")
+	return comment != "" && !endsLikePrefix
+}
+
 // checkNames looks for a prefix or key that is valid, but names another lock than it seems to. With a likely mistake, run
 // and lead would work beside the real holder, so they refuse it. Other commands only warn: they must reach any key.
 func (i *invocation) checkNames() error {
-	if _, comment := input.CutComment(i.prefix); comment != "" && !i.prefixGiven {
+	if !i.prefixGiven && prefixHasComment(i.prefix) {
 		return usage("$%s is %q: move the comment to a line of its own, or use --prefix if it is a part of the prefix",
 			prefixVariable, i.prefix)
 	}

@@ -136,6 +136,8 @@ func TestPrefixOfAnEnvFileIsRefused(t *testing.T) {
 	for _, prefix := range []string{
 		"lock:\r", "lock:\n", "lock: ", " lock:", "\ufefflock:", "\r", `"lock:"`, `'lock:`, "“lock:”",
 		"lock: # as in the services", "lock:\t#production", "lock: #", `"lock:" # production`, "# none",
+		"lock: # old:", "lock: #\told:", "lock: #\u00a0old:", "lock: #was old:", "# lock:", `"lock:" #old:`,
+		"team #1", "team #1:\r", "team #1: # production", "team #1: #old:",
 	} {
 		t.Setenv(prefixVariable, prefix)
 		for _, line := range []string{"run order:7 --wait 0 -- true", "deadlocks --json"} {
@@ -147,11 +149,16 @@ func TestPrefixOfAnEnvFileIsRefused(t *testing.T) {
 
 func TestNumberSignThatBeginsNoComment(t *testing.T) {
 	withoutServer(t)
-	for _, prefix := range []string{"lock#", "#lock:", "#", "team#1:"} {
+	for _, prefix := range []string{"lock#", "#lock:", "#", "team#1:", "team #1:", "team\t#1:", "my team ##1:lock#2:", "team #:"} {
 		t.Setenv(prefixVariable, prefix)
-		expect(t, words("deadlocks"), exitUnavailable)
+		i := newInvocation(nil, nil, io.Discard)
+		must(t, i.parse(words("run order:7 -- true")))
+		i.messages.flush()
+		if i.prefix != prefix {
+			t.Errorf("the prefix is %q, want %q", i.prefix, prefix)
+		}
 	}
-	expect(t, []string{"inspect", "order #7", "--prefix", "team #1:"}, exitUnavailable)
+	expect(t, []string{"inspect", "order #7", "--prefix", "team # 1"}, exitUnavailable)
 }
 
 // redis-cli takes its host after -h. The help would exit with 0, which a monitor takes for a success.
