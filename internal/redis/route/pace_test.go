@@ -81,11 +81,13 @@ func TestGap(t *testing.T) {
 		{"it hangs", 500, after{dialHangs(200 * ms)}, 1500 * ms, 1500 * ms, 1500 * ms},
 		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
-		{"an unknown fleet keeps its pace", unknownSize, after{dialHangs(22 * sec)}, 0, 0, 0},
-		{"unless the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 2 * sec, 5 * sec, 5 * sec},
-		{"a late success does not restart its patience", unknownSize, after{dialHangs(26 * sec), reply(26*sec, ms), dialEnds(3*sec, 2*sec, dialAnswered)}, 2 * sec, 2 * sec, 2 * sec},
-		{"later it backs off too", unknownSize, after{dialHangs(26 * sec)}, 2 * sec, 2 * sec, 2 * sec},
-		{"until it dials as a pool does", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
+		{"a low count does not shorten the wait", 60, after{dialHangs(9 * sec)}, 600 * ms, 1400 * ms, 1400 * ms},
+		{"a large fleet keeps that pace for long", 60, after{dialHangs(119 * sec)}, 600 * ms, 1400 * ms, 1400 * ms},
+		{"and then slows down", 60, after{dialHangs(120 * sec)}, 5 * sec, 5 * sec, 5 * sec},
+		{"an unknown fleet does not wait for a new dial", unknownSize, after{dialHangs(100 * ms)}, 0, 0, 0},
+		{"it keeps the same pace", unknownSize, after{dialHangs(44 * sec)}, 0, 1400 * ms, 1400 * ms},
+		{"even if the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 0, 1400 * ms, 1400 * ms},
+		{"but it slows down sooner", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
 		{"one succeeds late", 500, after{dialHangs(9 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 3 * sec, 3 * sec, 3 * sec},
 		{"an old timeout is forgotten", 500, after{dialEnds(30*time.Minute, 5*sec, dialUnanswered), dialHangs(ms)}, 0, 0, 1500 * ms},
@@ -110,59 +112,27 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"holders keep their pace if the server can bear it", fleetOf(600), after{dialHangs(45 * sec)}, 1500 * ms, 6 * sec},
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
-		{"a crowd changes nothing at first", crowd, after{dialHangs(22 * sec)}, 0, 0},
-		{"nor for a lock with the default TTL", crowd, after{dialHangs(29 * sec)}, 0, 3500 * ms},
+		{"the minimum is not for holders", fleetOf(60), after{dialHangs(9 * sec)}, 300 * ms, 1400 * ms},
+		{"nor is the last resort", fleetOf(60), after{dialHangs(150 * sec)}, 300 * ms, 5 * sec},
+		{"a crowd changes nothing for a lock with the default TTL", crowd, after{dialHangs(29 * sec)}, 0, 1400 * ms},
 		{"later a holder goes by the size of its own fleet", crowd, after{dialHangs(55 * sec)}, 1200 * ms, 5 * sec},
-		{"an earlier lost dial does not count", crowd, after{dialHangs(40 * sec), reply(2*sec, ms), dialHangs(sec)}, 0, 0},
-		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 4 * sec},
+		{"an earlier lost dial does not count", crowd, after{dialHangs(40 * sec), reply(2*sec, ms), dialHangs(ms)}, 0, 0},
+		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 1400 * ms},
 		{"it follows no failovers", fleetOf(unknownSize), after{dialHangs(55 * sec)}, 5 * sec, 5 * sec},
 		{"the server replies on an open connection", fleetOf(3000), after{dialHangs(15 * sec), reply(0, ms)}, 5 * sec, 5 * sec},
 	} {
 		p := pacerAfter(c.fleet, c.after)
-		assert.Equal(t, c.holder, p.gap(dialRequest{fleet: c.fleet, holding: true, now: present}), c.name)
-		assert.Equal(t, c.other, p.gap(dialRequest{fleet: c.fleet, now: present}), c.name)
+		assert.Equal(t, c.holder, p.gap(dialRequest{fleet: c.fleet, priority: wire.Optional, holding: true, now: present}), c.name)
+		assert.Equal(t, c.other, p.gap(dialRequest{fleet: c.fleet, priority: wire.Optional, now: present}), c.name)
 	}
 }
 
-// A Locker on a majority knows the server's connections, but no size.
-func TestUncountedFleetRepeatsAHangingDialLater(t *testing.T) {
-	for _, c := range []struct {
-		name     string
-		conns    int
-		holding  bool
-		priority wire.Priority
-		after    event
-		gap      time.Duration
-	}{
-		{"a dial hangs", 1000, false, wire.Preferred, dialHangs(ms), 1400 * ms},
-		{"fewer connections belong to fewer Lockers", 100, false, wire.Preferred, dialHangs(ms), 500 * ms},
-		{"the dial has succeeded", 1000, false, wire.Preferred, dialEnds(sec, 3*ms, dialAnswered), 0},
-		{"a command has neither a connection nor a dial", 1000, false, wire.Required, dialHangs(sec), 0},
-		{"a holder keeps its pace", 1000, true, wire.Preferred, dialHangs(sec), 0},
-		{"a long silence counts as in any crowd", 1000, false, wire.Preferred, dialHangs(45 * sec), 5 * sec},
-	} {
-		f := wire.Fleet{Conns: c.conns}
-		r := dialRequest{fleet: f, priority: c.priority, holding: c.holding, now: present}
-		assert.Equal(t, c.gap, pacerAfter(f, []event{c.after}).gap(r), c.name)
-	}
-}
-
-func TestSlowReplyInACrowd(t *testing.T) {
-	for _, c := range []struct {
-		name      string
-		size      int
-		holding   bool
-		took, gap time.Duration
-	}{
-		{"a short queue may be a neighbor's", 12, false, 900 * ms, 0},
-		{"the server is overloaded", 12, false, 1100 * ms, 5 * sec},
-		{"a holder still looks for a successor", 12, true, 3 * sec, 0},
-		{"or replaces a dead connection", unknownSize, true, 3 * sec, 0},
-	} {
-		f := wire.Fleet{Size: c.size, Conns: 3000}
-		r := dialRequest{fleet: f, priority: wire.Optional, holding: c.holding, now: present}
-		assert.Equal(t, c.gap, pacerAfter(f, []event{reply(0, c.took)}).gap(r), c.name)
-	}
+// The first dial may only have lost a packet.
+func TestFirstRetryInACrowdDoesNotWait(t *testing.T) {
+	f := wire.Fleet{Conns: 1000}
+	r := dialRequest{fleet: f, priority: wire.Optional, now: present}
+	assert.True(t, pacerAfter(f, []event{dialHangs(300 * ms)}).allows(r))
+	assert.False(t, pacerAfter(f, []event{dialHangs(sec), dialHangs(700 * ms)}).allows(r))
 }
 
 func TestMissingReplyCountsAsSlow(t *testing.T) {
