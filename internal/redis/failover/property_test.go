@@ -298,3 +298,13 @@ func TestPropertyStampVouchesForNoLaterWrite(t *testing.T) {
 		}
 	}
 }
+
+// Package route relies on this for its promises.
+func TestPropertyMaxGapIsBelowHalfOfTheGrace(t *testing.T) {
+	for r := range randtest.Cases(1000) {
+		timing := randomTiming(r)
+		fleet := timing.fleetOf(r.IntN(3001), manyConns)
+		require.Less(t, fleet.MaxGap, timing.grace/2)
+		require.Greater(t, fleet.MaxGap, timing.grace/3)
+	}
+}
