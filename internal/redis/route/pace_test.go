@@ -17,6 +17,9 @@ const (
 	// present is the moment at which the tables of this file decide.
 	present = clock.Instant(24 * time.Hour)
 
+	// processStart is so early that no wait has passed since the zero Instant.
+	processStart = clock.Instant(1)
+
 	unknownSize = 0
 )
 
@@ -157,6 +160,46 @@ func TestOvertakenReplyIsInNoQueue(t *testing.T) {
 	p := pacerAfter(f, []event{dialEnds(sec, 3*ms, dialAnswered)})
 	p.noteReached(ago(sec), ago(sec-ms))
 	assert.True(t, p.allows(dialRequest{fleet: f, priority: wire.Preferred, awaitedFor: 2 * sec, now: present}))
+
+	p.beginDial(f, ago(100*ms), 0)
+	assert.False(t, p.allows(dialRequest{fleet: f, priority: wire.Preferred, awaitedFor: 2 * sec, now: present}),
+		"a later dial has no reply yet, so a queue may have formed since")
+}
+
+// The replies of an overloaded server are seconds apart. Its holders must not dial as if it were gone.
+func TestSlowServerIsNotSilent(t *testing.T) {
+	f := fleetOf(3000)
+	p := pacerAfter(f, []event{dialHangs(15 * sec), reply(2*sec, 3*sec)})
+	assert.Equal(t, 5*sec, p.gap(dialRequest{fleet: f, priority: wire.Required, holding: true, now: present}))
+}
+
+// A new member of a Cluster gets the size of the fleet from the others, before its first dial.
+func TestFirstDialDoesNotWait(t *testing.T) {
+	p, r := new(pacer), dialRequest{fleet: fleetOf(500), priority: wire.Optional, now: processStart}
+	assert.True(t, p.allows(r))
+	assert.True(t, p.allowsSubscription(r))
+}
+
+func TestSubscriptionWhileDialsHang(t *testing.T) {
+	type after []event
+	crowd := wire.Fleet{Size: 12, Conns: 3000, MaxGap: 1500 * ms}
+	for _, c := range []struct {
+		name          string
+		fleet         wire.Fleet
+		after         after
+		holder, other bool
+	}{
+		{"only a holder dials in a crowd", crowd, after{dialHangs(2 * sec)}, true, false},
+		{"nobody does in a large fleet", fleetOf(60), after{dialHangs(2 * sec)}, false, false},
+		{"the server has replied since", fleetOf(60), after{dialHangs(2 * sec), reply(0, ms)}, true, true},
+		{"no command wants to dial any more", crowd, after{reply(9*sec, ms), dialHangs(8 * sec)}, true, true},
+	} {
+		p := pacerAfter(c.fleet, c.after)
+		r := dialRequest{fleet: c.fleet, priority: wire.Preferred, now: present}
+		assert.Equal(t, c.other, p.allowsSubscription(r), c.name)
+		r.holding = true
+		assert.Equal(t, c.holder, p.allowsSubscription(r), c.name)
+	}
 }
 
 func TestOneDialTestsASilentConnection(t *testing.T) {
