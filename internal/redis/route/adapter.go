@@ -5,7 +5,7 @@
 // Renewals, the other commands of locks, and those for inspection each share one connection to it (node.go). That is made on
 // demand, and no command depends on it: while it is slow or refused, the client's pool stands in (slot.go, pool.go).
 // A connection that has gone silent is replaced (silence.go). A [wire.Guard] is shown each connection (conn.go).
-// If many Lockers use a server, each waits between its dials (pace.go, fleet.go).
+// If many Lockers use a server, each waits between its dials (history.go, pace.go, fleet.go).
 package route
 
 import (
