@@ -10,9 +10,10 @@ import (
 // This file records what the dials to a server, and its replies, have shown. pace.go decides from that how long a dial waits.
 
 const (
-	// busyDelay is how much longer than usual a reply must take to show a large fleet that the server has a queue. In a crowd
-	// it takes overloadDelay, because the network or a neighbor may be the cause.
-	busyDelay     = 20 * time.Millisecond
+	// busyDelay is how much longer than usual a reply must take to show that the server has a queue.
+	busyDelay = 20 * time.Millisecond
+
+	// overloadDelay is that time for a long queue, see [pool.isFull].
 	overloadDelay = time.Second
 
 	// maxQueueTime is for how long a missing reply may count as a slow one, see [pacer.mayBeQueued].
@@ -28,6 +29,9 @@ const (
 	// time then grows by a fraction of the difference, because the cause may be a lasting one.
 	lateDialDelay   = 500 * time.Millisecond
 	usualDialWeight = 4
+
+	// In a crowd, a late dial counts as unanswered only if dials have hung for this long. The Locker is probably one of a few.
+	distrustLateDialsAfter = 22 * time.Second
 )
 
 // pacer is what the dials to one server, and its replies, have shown so far.
@@ -69,12 +73,15 @@ func (p *pacer) unansweredFor(now clock.Instant) time.Duration {
 	return now.Sub(p.unansweredSince)
 }
 
+// dialsHang reports whether dials have gone unanswered for longer than a healthy server takes.
+func (p *pacer) dialsHang(now clock.Instant) bool { return p.unansweredFor(now) >= stallTime }
+
 // beginDial notes a dial of a connection for commands.
 func (p *pacer) beginDial(fleet wire.Fleet, now clock.Instant, jitter float64) {
 	// A Locker that has not wanted to dial for longer than any gap knows nothing of the server's state.
 	outdated := now.Sub(p.dialedAt) > 2*maxLongGap
 	// During an outage the Locker would have dialed again. So a reply long after the latest dial shows that the outage has ended.
-	troubleWasOver := fleet.InCrowd() && p.repliedAt.Sub(p.dialedAt) > maxCrowdGap
+	troubleWasOver := fleet.InCrowd() && p.repliedAt.Sub(p.dialedAt) > maxLastResortGap
 	if p.unansweredSince == 0 || outdated || troubleWasOver {
 		p.unansweredSince = now
 	}
@@ -120,7 +127,7 @@ func (p *pacer) endDial(fleet wire.Fleet, began, now clock.Instant, result dialR
 			return
 		}
 		// An overloaded server finishes some dials too. If each of those ended the wait, it would stay overloaded.
-		backsOff := fleet.IsLarge() || (fleet.InCrowd() && p.unansweredFor(now) > crowdPatience)
+		backsOff := fleet.IsLarge() || (fleet.InCrowd() && p.unansweredFor(now) > distrustLateDialsAfter)
 		if !backsOff || p.usualDial == 0 {
 			p.unansweredSince = 0
 		}
