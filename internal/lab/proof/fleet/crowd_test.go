@@ -2,7 +2,9 @@ package fleet
 
 import (
 	"context"
+	"fmt"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,6 +48,45 @@ func TestEmptyReplacementAfterALongSilence(t *testing.T) {
 		f.primary.Store(f.newServer("127.0.0.1:4"))
 		assert.Zero(f.t, f.contest("job", locks, sec))
 	})
+}
+
+// The replica has missed that the jobs have run. The pods hold no locks, and must still repeat those writes in time.
+func TestTicksRunOnceAfterASlowFailover(t *testing.T) {
+	for name, c := range map[string]struct {
+		setup
+		downtime time.Duration
+	}{
+		"Sentinel's default":     {inACrowd, 32 * sec},
+		"before the last resort": {inACrowd, 42 * sec},
+		"large fleet":            {setup{pods: 60}, 110 * sec},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, c.setup, func(f *fleet) {
+				old, successor := f.primary.Load(), f.newServer("127.0.0.1:4")
+				successor.Succeed(old.Server)
+				var runs atomic.Int64
+				tick := holdfast.ForTick(time.Now())
+				runJob := func(l *holdfast.Locker, job int) error {
+					return l.Do(f.t.Context(), fmt.Sprint("job:", job), func(context.Context) error {
+						runs.Add(1)
+						return nil
+					}, tick)
+				}
+				for job, l := range f.lockers {
+					require.NoError(f.t, runJob(l, job))
+				}
+				old.vanished.Store(true)
+				time.Sleep(c.downtime)
+				f.primary.Store(successor)
+
+				rival := f.newLocker()
+				for job := range f.pods {
+					assert.ErrorIs(f.t, runJob(rival, job), holdfast.ErrTickSkipped)
+				}
+				assert.EqualValues(f.t, f.pods, runs.Load())
+			})
+		})
+	}
 }
 
 func TestEachRoundCountsAllPods(t *testing.T) {

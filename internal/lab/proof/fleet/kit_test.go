@@ -64,6 +64,7 @@ type setup struct {
 	idle     bool          // The pods make no calls by themselves.
 	services int           // If set, the pods use this many different prefixes.
 	crowd    int           // Other applications keep this many connections open.
+	recovery time.Duration // The server must be calm this long after an event has begun. The default is a minute.
 	options  []holdfast.Option
 }
 
@@ -74,7 +75,7 @@ type fleet struct {
 	network *faultproxy.Memory
 	primary atomic.Pointer[server] // The name of the primary leads here.
 	others  []*server              // These are the rest of a majority.
-	lockers []*holdfast.Locker     // There is one for each pod, and then those of rivals.
+	lockers []*holdfast.Locker     // There is one for each pod, and then those of standbys and rivals.
 	running sync.WaitGroup
 
 	breakEnd atomic.Pointer[time.Time] // The pods make no calls until then.
@@ -229,10 +230,11 @@ func (f *fleet) watch(d time.Duration) period {
 	return period{f.calls.Load(), f.failures.Load(), float64(f.dials.Load()) / float64(f.pods), waits[len(waits)*9/10]}
 }
 
-// awaitCalm returns how many calls fail from now on, until the server is calm. The test fails if that takes over a minute.
+// awaitCalm returns how many calls fail from now on, until the server is calm. The test fails if that takes too long.
 func (f *fleet) awaitCalm() (failures int64) {
 	const first, later = 15 * sec, 5 * sec
-	for step, end := first, first; end <= time.Minute; step, end = later, end+later {
+	limit := cmp.Or(f.recovery, time.Minute)
+	for step, end := first, first; end <= limit; step, end = later, end+later {
 		p := f.watch(step)
 		f.t.Logf("%d pods, until %v: %.1f dials a pod, %d of %d calls fail, the server's queue is %v (p90)",
 			f.pods, end, p.dialsPerPod, p.failures, p.calls, p.queue.Round(ms))
@@ -241,7 +243,7 @@ func (f *fleet) awaitCalm() (failures int64) {
 			return failures
 		}
 	}
-	f.t.Error("the server is not calm after a minute")
+	f.t.Errorf("the server is not calm after %v", limit)
 	return failures
 }
 
