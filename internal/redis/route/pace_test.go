@@ -249,6 +249,8 @@ func TestSparesPool(t *testing.T) {
 	}{
 		{"the dials of a large fleet hang", 500, sec, sec, false, true},
 		{"a crowded server has long been silent", 12, time.Minute, time.Minute, false, true},
+		{"that begins long before the last resort", 12, 20 * sec, 20 * sec, false, true},
+		{"the Locker was only idle before its dials began to hang", 12, 19 * sec, time.Minute, false, false},
 		{"a lock may depend on the pool", 12, time.Minute, time.Minute, true, false},
 		{"only dials hang", 12, time.Minute, sec, false, false},
 	} {
