@@ -176,9 +176,7 @@ func TestPropertyNobodyWaitsOnASmallServer(t *testing.T) {
 }
 
 func TestPropertyNoCountShortensTheWaitWhileDialsHang(t *testing.T) {
-	hasRetried := func(s *scene) bool {
-		return s.mustBackOff() && len(s.hanging) > 1 && s.request.priority != wire.Required
-	}
+	hasRetried := func(s *scene) bool { return s.mustBackOff() && len(s.hanging) > 1 }
 	for s := range scenes(t, hasRetried) {
 		wait := 1400 * ms
 		if s.grace > 0 {

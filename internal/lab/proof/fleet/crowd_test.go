@@ -58,7 +58,10 @@ func TestTicksRunOnceAfterASlowFailover(t *testing.T) {
 	}{
 		"Sentinel's default":     {inACrowd, 32 * sec},
 		"before the last resort": {inACrowd, 42 * sec},
-		"large fleet":            {setup{pods: 60}, 110 * sec},
+		"large fleet":            {setup{pods: 60, slow: true}, 110 * sec},
+		"wrapped":                {setup{pods: 12, crowd: tooMany, wrapped: true}, 32 * sec},
+		"redigo":                 {setup{pods: 12, crowd: tooMany, redigo: true}, 32 * sec},
+		"short dial timeout":     {setup{pods: 12, crowd: tooMany, dialTimeout: 500 * ms}, 32 * sec},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, c.setup, func(f *fleet) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -66,6 +67,8 @@ type setup struct {
 	crowd    int           // Other applications keep this many connections open.
 	recovery time.Duration // The server must be calm this long after an event has begun. The default is a minute.
 	options  []holdfast.Option
+
+	dialTimeout time.Duration // If set, it replaces the default of go-redis.
 }
 
 // fleet is the pods of a service, each of which takes a lock of its own now and then.
@@ -92,6 +95,9 @@ func run(t *testing.T, s setup, test func(f *fleet)) {
 		t.Skip("this fleet runs only with -all")
 	}
 	s.pods = cmp.Or(*podsFlag, s.pods)
+	// go-redis keeps timers in a sync.Pool, and those of an earlier fleet must not get into this bubble. Two collections empty it.
+	runtime.GC()
+	runtime.GC()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // The timers of connections end.
 		f := &fleet{setup: s, t: t, network: faultproxy.NewMemory()}
@@ -183,6 +189,7 @@ func (f *fleet) newClient(dial func(context.Context) (net.Conn, error)) *redis.C
 	// A majority refuses two clients with the same address.
 	addr := fmt.Sprint("127.0.0.1:", 1000+nextPort.Add(1)%1000)
 	return memredis.Client(f.t, f.network, addr, func(o *redis.Options) {
+		o.DialTimeout = cmp.Or(f.dialTimeout, o.DialTimeout)
 		o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }
 	})
 }
