@@ -30,7 +30,8 @@ const (
 	lateDialDelay   = 500 * time.Millisecond
 	usualDialWeight = 4
 
-	// In a crowd, a late dial counts as unanswered only if dials have hung for this long. The Locker is probably one of a few.
+	// In a crowd, a late dial counts as unanswered only if dials have hung for this long. Until then, a neighbor or the
+	// network is the likelier cause.
 	distrustLateDialsAfter = 22 * time.Second
 )
 
@@ -75,6 +76,9 @@ func (p *pacer) unansweredFor(now clock.Instant) time.Duration {
 
 // dialsHang reports whether dials have gone unanswered for longer than a healthy server takes.
 func (p *pacer) dialsHang(now clock.Instant) bool { return p.unansweredFor(now) >= stallTime }
+
+// repliedSinceDial reports whether the server has replied to a command since the latest dial began.
+func (p *pacer) repliedSinceDial() bool { return p.repliedAt >= p.dialedAt }
 
 // beginDial notes a dial of a connection for commands.
 func (p *pacer) beginDial(fleet wire.Fleet, now clock.Instant, jitter float64) {

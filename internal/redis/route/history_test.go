@@ -21,13 +21,13 @@ func TestUnansweredFor(t *testing.T) {
 	}{
 		{"a large fleet does not trust a late success", large, after{dialHangs(9 * sec), lateSuccess}, 9 * sec},
 		{"a crowd does at first", crowd, after{dialHangs(9 * sec), lateSuccess}, 0},
-		{"but not after long trouble", crowd, after{dialHangs(26 * sec), dialHangs(4 * sec), lateSuccess}, 26 * sec},
+		{"but not after long trouble", crowd, after{fellSilent(26 * sec), lateSuccess}, 26 * sec},
 		{"a small fleet always does", small, after{dialHangs(26 * sec), lateSuccess}, 0},
 
 		{"a crowd would have dialed before this reply", crowd, after{dialHangs(20 * sec), reply(2*sec, ms), dialHangs(sec)}, sec},
 		{"a large fleet may have been waiting", large, after{dialHangs(20 * sec), reply(2*sec, ms), dialHangs(sec)}, 20 * sec},
 	} {
-		p := pacerAfter(c.fleet, append(after{reply(time.Minute, ms)}, c.after...))
+		p := pacerAfter(c.fleet, c.after)
 		assert.Equal(t, c.want, p.unansweredFor(present), c.name)
 	}
 }

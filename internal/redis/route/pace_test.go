@@ -37,6 +37,14 @@ func dialHangs(d time.Duration) event {
 	return func(p *pacer, f wire.Fleet) { p.beginDial(f, ago(d), 0) }
 }
 
+// fellSilent is a dial that began some time ago, just after the latest reply, and has not ended.
+func fellSilent(d time.Duration) event {
+	return func(p *pacer, f wire.Fleet) {
+		p.repliedAt = ago(d + ms)
+		p.beginDial(f, ago(d), 0)
+	}
+}
+
 // dialEnds is a dial that began some time ago, and has ended with result after took.
 func dialEnds(d, took time.Duration, result dialResult) event {
 	return func(p *pacer, f wire.Fleet) {
@@ -84,11 +92,12 @@ func TestGap(t *testing.T) {
 		{"it hangs", 500, after{dialHangs(200 * ms)}, 1500 * ms, 1500 * ms, 1500 * ms},
 		{"dials have hung for long", 500, after{dialHangs(9 * sec), dialHangs(sec)}, 3 * sec, 3 * sec, 3 * sec},
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
-		{"a low count does not shorten the wait", 60, after{dialHangs(9 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
-		{"a large fleet keeps that pace for long", 60, after{dialHangs(119 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
+		{"a low count does not shorten the wait", 60, after{fellSilent(9 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
+		{"unless the server is evidently idle", 60, after{dialHangs(9 * sec), reply(0, ms)}, 600 * ms, 600 * ms, 600 * ms},
+		{"a large fleet keeps that pace for long", 60, after{fellSilent(119 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"and then slows down", 60, after{dialHangs(120 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"an unknown fleet does not wait for a new dial", unknownSize, after{dialHangs(100 * ms)}, 0, 0, 0},
-		{"it keeps the same pace", unknownSize, after{dialHangs(44 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
+		{"it keeps the same pace", unknownSize, after{fellSilent(44 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"even if the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"but it slows down sooner", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
@@ -115,9 +124,9 @@ func TestGapWhileDialsHang(t *testing.T) {
 		{"holders keep their pace if the server can bear it", fleetOf(600), after{dialHangs(45 * sec)}, 1500 * ms, 6 * sec},
 		{"if not, they do so for some time", fleetOf(3000), after{dialHangs(15 * sec)}, 1500 * ms, 5 * sec},
 		{"and then slow down", fleetOf(3000), after{dialHangs(45 * sec)}, 4500 * ms, 15 * sec},
-		{"the minimum is not for holders", fleetOf(60), after{dialHangs(9 * sec)}, 300 * ms, 1400 * ms},
+		{"the minimum is not for holders", fleetOf(60), after{fellSilent(9 * sec)}, 300 * ms, 1400 * ms},
 		{"nor is the last resort", fleetOf(60), after{dialHangs(150 * sec)}, 300 * ms, 5 * sec},
-		{"a crowd changes nothing for a lock with the default TTL", crowd, after{dialHangs(29 * sec)}, 0, 1400 * ms},
+		{"a crowd changes nothing for a lock with the default TTL", crowd, after{fellSilent(29 * sec)}, 0, 1400 * ms},
 		{"later a holder goes by the size of its own fleet", crowd, after{dialHangs(55 * sec)}, 1200 * ms, 5 * sec},
 		{"an earlier lost dial does not count", crowd, after{dialHangs(40 * sec), reply(2*sec, ms), dialHangs(ms)}, 0, 0},
 		{"it does not spare an overloaded server", crowd, after{dialHangs(12 * sec), reply(sec, 3*sec)}, 0, 1400 * ms},
@@ -192,7 +201,7 @@ func TestSubscriptionWhileDialsHang(t *testing.T) {
 		{"only a holder dials in a crowd", crowd, after{dialHangs(2 * sec)}, true, false},
 		{"nobody does in a large fleet", fleetOf(60), after{dialHangs(2 * sec)}, false, false},
 		{"the server has replied since", fleetOf(60), after{dialHangs(2 * sec), reply(0, ms)}, true, true},
-		{"no command wants to dial any more", crowd, after{reply(9*sec, ms), dialHangs(8 * sec)}, true, true},
+		{"no command wants to dial any more", crowd, after{fellSilent(8 * sec)}, true, true},
 	} {
 		p := pacerAfter(c.fleet, c.after)
 		r := dialRequest{fleet: c.fleet, priority: wire.Preferred, now: present}

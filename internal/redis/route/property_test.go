@@ -160,16 +160,15 @@ func (s *scene) lastResortAfter() time.Duration {
 	return 45 * sec
 }
 
-// allowsAfter reports whether the pacer allows the request when wait has passed since the latest dial.
-func (s *scene) allowsAfter(wait time.Duration) bool {
-	p := s.pacer
-	p.dialedAt = s.request.now.Add(-wait)
-	return p.allows(s.request)
+// waitsAtMost reports whether the pacer asks for no longer a wait than limit, and allows the dial if that has passed.
+func (s *scene) waitsAtMost(limit time.Duration) bool {
+	hasWaited := s.request.now.Sub(s.pacer.dialedAt) >= limit
+	return s.pacer.gap(s.request) <= limit && (!hasWaited || s.pacer.allows(s.request))
 }
 
 func TestPropertyNobodyWaitsOnASmallServer(t *testing.T) {
 	for s := range scenes(t, func(s *scene) bool { return s.request.fleet.IsSmall() }) {
-		require.True(t, s.allowsAfter(0), "%+v", s)
+		require.True(t, s.waitsAtMost(0), "%+v", s)
 		require.True(t, s.pacer.allowsSubscription(s.request), "%+v", s)
 		require.False(t, s.pacer.sparesPool(s.request), "%+v", s)
 	}
@@ -203,13 +202,22 @@ func TestPropertyWaitIsBelowHalfOfTheGracePeriodUntilTheLastResort(t *testing.T)
 		return s.grace > 0 && s.troubledFor() < s.lastResortAfter() && !countLengthens && !handshakesQueue
 	}
 	for s := range scenes(t, mustKeepPace) {
-		require.True(t, s.allowsAfter(s.grace/2-1), "%+v", s)
+		require.True(t, s.waitsAtMost(s.grace/2-1), "%+v", s)
+	}
+}
+
+// The previous test cannot see the minimum where the count asks for more.
+func TestPropertyMinimumIsBelowHalfOfTheGracePeriodForEachCount(t *testing.T) {
+	for s := range scenes(t, func(s *scene) bool { return s.grace > 0 && s.troubledFor() < s.lastResortAfter() }) {
+		require.Less(t, s.pacer.minGap(s.request, s.lastResortAfter()), s.grace/2, "%+v", s)
 	}
 }
 
 func TestPropertyLastResortSlowsEveryDial(t *testing.T) {
 	for s := range scenes(t, func(s *scene) bool { return s.mustBackOff() && s.hungFor() >= s.lastResortAfter() }) {
-		require.False(t, s.allowsAfter(2500*ms-1), "%+v", s)
+		if s.pacer.allows(s.request) {
+			require.GreaterOrEqual(t, s.sinceHangingDial(), 2500*ms, "%+v", s)
+		}
 	}
 }
 
@@ -218,7 +226,7 @@ func TestPropertyHolderInACrowdDoesNotWaitForADefaultTTL(t *testing.T) {
 		return s.request.holding && s.request.fleet.InCrowd() && s.troubledFor() < 30*sec
 	}
 	for s := range scenes(t, isEarlyHolder) {
-		require.True(t, s.allowsAfter(0), "%+v", s)
+		require.True(t, s.waitsAtMost(0), "%+v", s)
 		require.True(t, s.pacer.allowsSubscription(s.request), "%+v", s)
 	}
 }
@@ -230,13 +238,13 @@ func TestPropertyHolderDialsASilentServerTwiceInAGracePeriod(t *testing.T) {
 		return s.request.holding && s.grace > 0 && !s.request.fleet.TooLarge && silent
 	}
 	for s := range scenes(t, mayHaveToRestore) {
-		require.True(t, s.allowsAfter(s.grace/2), "%+v", s)
+		require.True(t, s.waitsAtMost(s.grace/2), "%+v", s)
 	}
 }
 
 func TestPropertyCommandWaitsOnlyWhileDialsHang(t *testing.T) {
 	for s := range scenes(t, func(s *scene) bool { return s.request.priority == wire.Required && s.troubledFor() < 200*ms }) {
-		require.True(t, s.allowsAfter(0), "%+v", s)
+		require.True(t, s.waitsAtMost(0), "%+v", s)
 	}
 }
 
