@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/bound"
@@ -76,11 +77,13 @@ func (n *node) trackDial(ctx context.Context, dial func() error) error {
 	n.mu.Unlock()
 
 	err := dial()
+	// Not every system or proxy reports a refusal as such, so any other error counts too if it comes at once.
+	seemsRefused := errors.Is(err, syscall.ECONNREFUSED) || clock.Now().Sub(began) < stallTime
 	result := dialUnanswered
 	switch {
 	case gotReply(err), errors.Is(err, wire.ErrReplica), errors.Is(err, wire.ErrStray), isHandshakeFailure(err):
 		result = dialAnswered
-	case ctx.Err() == nil && !refusal.IsTimeout(err) && clock.Now().Sub(began) < stallTime:
+	case ctx.Err() == nil && !refusal.IsTimeout(err) && seemsRefused:
 		result = dialRefused
 	}
 	n.mu.Lock()

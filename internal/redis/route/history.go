@@ -113,7 +113,7 @@ type dialResult uint8
 const (
 	dialUnanswered dialResult = iota // It was canceled, or has failed after some time.
 	dialAnswered                     // The server has replied, if only with an error.
-	dialRefused                      // It has failed at once without a reply, because nothing listens there.
+	dialRefused                      // It has failed without a reply, because nothing listens there.
 )
 
 // endDial notes the result of a dial that began at began.

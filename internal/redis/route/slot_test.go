@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -148,4 +149,24 @@ func TestCallBesideAnotherDialIsPromptInALargeFleet(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A refusal takes this long if the server is far away, or its name is slow to resolve.
+func TestSlowRefusalDelaysNoDial(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		var restarted atomic.Bool
+		r.beforeDials(func(context.Context, int32) error {
+			if restarted.Load() {
+				return nil
+			}
+			time.Sleep(300 * time.Millisecond)
+			return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+		})
+		l, _ := r.connect()
+		require.ErrorIs(t, send(t.Context(), l.ordinary, "ping"), syscall.ECONNREFUSED)
+		restarted.Store(true)
+		began := time.Now()
+		require.NoError(t, send(t.Context(), l.ordinary, "ping"))
+		require.Less(t, time.Since(began), 100*time.Millisecond)
+	})
 }
