@@ -94,12 +94,14 @@ func TestGap(t *testing.T) {
 		{"the fleet limits the wait", 500, after{dialEnds(45*sec, 5*sec, dialUnanswered)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a low count does not shorten the wait", 60, after{fellSilent(9 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"unless the server is evidently idle", 60, after{dialHangs(9 * sec), reply(0, ms)}, 600 * ms, 600 * ms, 600 * ms},
+		{"a short queue is enough for the wait", 60, after{dialHangs(9 * sec), reply(0, 50*ms)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"a large fleet keeps that pace for long", 60, after{fellSilent(119 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"and then slows down", 60, after{dialHangs(120 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"an unknown fleet does not wait for a new dial", unknownSize, after{dialHangs(100 * ms)}, 0, 0, 0},
 		{"it keeps the same pace", unknownSize, after{fellSilent(44 * sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
 		{"even if the server is overloaded", unknownSize, after{dialHangs(6 * sec), reply(sec, 3*sec)}, 1400 * ms, 1400 * ms, 1400 * ms},
-		{"but it slows down sooner", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
+		{"but not if it is idle", unknownSize, after{dialHangs(6 * sec), reply(0, ms)}, 0, 0, 0},
+		{"it slows down sooner", unknownSize, after{dialHangs(45 * sec)}, 5 * sec, 5 * sec, 5 * sec},
 		{"a dial succeeds", 500, after{dialHangs(9 * sec), dialEnds(sec, 3*ms, dialAnswered)}, 0, 0, 1500 * ms},
 		{"one succeeds late", 500, after{dialHangs(9 * sec), dialEnds(3*sec, 2*sec, dialAnswered)}, 3 * sec, 3 * sec, 3 * sec},
 		{"an old timeout is forgotten", 500, after{dialEnds(30*time.Minute, 5*sec, dialUnanswered), dialHangs(ms)}, 0, 0, 1500 * ms},
@@ -257,6 +259,7 @@ func TestSparesPool(t *testing.T) {
 		holding, spares bool
 	}{
 		{"the dials of a large fleet hang", 500, sec, sec, false, true},
+		{"its dial has only just begun", 500, ms, sec, false, false},
 		{"a crowded server has long been silent", 12, time.Minute, time.Minute, false, true},
 		{"that begins long before the last resort", 12, 20 * sec, 20 * sec, false, true},
 		{"the Locker was only idle before its dials began to hang", 12, 19 * sec, time.Minute, false, false},
