@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/rueidis
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270102035600-eed9a4624cda
+	github.com/holdfast-go/holdfast v0.0.0-20270102101916-b5ced0d65ab0
 	github.com/redis/rueidis v1.0.80
 	github.com/stretchr/testify v1.12.1
 )
