@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/randtest"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -32,7 +33,11 @@ type semaphores struct {
 	notes map[string][]string
 }
 
-func (s semaphores) NotedWaits(_ context.Context, key string) ([]store.Holder, []string, error) {
+// NotedWaits omits the holders whenever it may, as the built-in stores do.
+func (s semaphores) NotedWaits(ctx context.Context, key string) ([]store.Holder, []string, error) {
+	if contract.NotesFirst(ctx) && len(s.notes[key]) == 0 {
+		return nil, nil, nil
+	}
 	return s.locks[key].Holders, s.notes[key], nil
 }
 

@@ -1,0 +1,71 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/internal/deadlock"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/group"
+)
+
+const noteOfReader = `{"id":"wait","owner":"reader/1","key":"k","for":"other"}`
+
+// notedBackend is a oneQueue that has notes.
+type notedBackend struct {
+	oneQueue
+	notes []string
+	err   error
+}
+
+func (b *notedBackend) Notes(context.Context, string) ([]string, error) { return b.notes, b.err }
+
+// storeWithOwnNotes is a user's store that keeps a note outside its Backend.
+type storeWithOwnNotes struct{ *operatedStore }
+
+func (s storeWithOwnNotes) NotedWaits(ctx context.Context, key string) ([]store.Holder, []string, error) {
+	holders, _, err := s.Operator.NotedWaits(ctx, key)
+	return holders, []string{noteOfReader}, err
+}
+
+func TestDeadlockCheckReadsHoldersOnlyIfOneWaits(t *testing.T) {
+	readers := []string{"reader/1", "reader/2"}
+	for name, c := range map[string]struct {
+		notes, own    []string
+		notesErr      error
+		storeHasNotes bool
+		wantOwners    []string
+		wantRecords   int
+	}{
+		"no holder waits":           {},
+		"a holder waits":            {notes: []string{noteOfReader}, wantOwners: readers, wantRecords: 1},
+		"the caller is a holder":    {own: readers[:1], wantOwners: readers},
+		"the store keeps the notes": {storeHasNotes: true, wantOwners: readers, wantRecords: 1},
+		"the notes cannot be read":  {notesErr: errors.New("no permission")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				shared := store.Kind{Shared: true}
+				backend := &notedBackend{notes: c.notes, err: c.notesErr}
+				backend.queue = Queue{{Owner: readers[0], Kind: shared}, {Owner: readers[1], Kind: shared}, {Owner: "writer/1"}}
+				operated := &operatedStore{Operator: NewOperator(backend, store.Settings{}, new(group.Group))}
+				var s store.Store = operated
+				if c.storeHasNotes {
+					s = storeWithOwnNotes{operated}
+				}
+				graph, ok := deadlock.StoreOf(s)
+				require.True(t, ok)
+
+				state, records, err := graph.Look(t.Context(), "k", c.own)
+				require.ErrorIs(t, err, c.notesErr)
+				require.Equal(t, c.wantOwners, state.Owners)
+				require.Len(t, records, c.wantRecords)
+				require.Equal(t, len(c.wantOwners), backend.entriesRead)
+			})
+		})
+	}
+}
