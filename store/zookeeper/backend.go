@@ -85,7 +85,7 @@ func (b backend) Keys(ctx context.Context, prefix, _ string) (keys []string, nex
 		if err != nil {
 			return nil, err
 		}
-		names, err := c.children(b.root)
+		names, _, err := c.children(b.root)
 		if err != nil {
 			return nil, ignoreMissing(err)
 		}

@@ -80,13 +80,18 @@ type ticket struct {
 	name  string
 	owner string // as of ticketOf
 	n     int64  // its place in the queue
+
+	// A name can recur: an owner whose node was deleted joins again, and may get the same number. With these fields, equal
+	// results of [place.queue] stand for the same node. After an overflow that holds too, because n is then the node's cZxid.
+	parentCzxid int64 // The numbers restart when the lock's node is created again.
+	session     int64 // The zxids restart when the servers lose their data, which no session survives.
 }
 
 // readTicket reads the name of a node; false: it is none of ours.
 func readTicket(name string) (ticket, bool) {
 	i := strings.LastIndexByte(name, ',') + 1
 	n, err := strconv.ParseInt(name[i:], 10, 32)
-	return ticket{name, strings.Replace(name[:i], besideMark, ",", 1), n}, i > 0 && err == nil
+	return ticket{name: name, owner: strings.Replace(name[:i], besideMark, ",", 1), n: n}, i > 0 && err == nil
 }
 
 // besideMark stands for the last "," in the name of a reader's or a place's node.

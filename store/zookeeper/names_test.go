@@ -30,7 +30,7 @@ func FuzzNames(f *testing.F) {
 		require.LessOrEqual(t, len(nodeOf(a)), maxName)
 		read, ok := readTicket(ticketOf(a) + "0000000007")
 		require.True(t, ok)
-		require.Equal(t, ticket{ticketOf(a) + "0000000007", ticketOf(a), 7}, read)
+		require.Equal(t, ticket{name: ticketOf(a) + "0000000007", owner: ticketOf(a), n: 7}, read)
 	})
 }
 

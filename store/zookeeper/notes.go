@@ -83,7 +83,7 @@ func (s *zkStore) reportBroken(c *connection, note store.WaitNote) {
 func (b backend) Notes(ctx context.Context, key string) ([]string, error) {
 	parent := b.pathOf(key)
 	return retry(ctx, b.zkStore, func(c *connection) ([]string, error) {
-		names, err := c.children(parent)
+		names, _, err := c.children(parent)
 		if err != nil {
 			return nil, ignoreMissing(err)
 		}

@@ -27,26 +27,29 @@ func TestRestartEndsTheOldSession(t *testing.T) {
 	k := storetest.Acquire(t, l, "k")
 	p.SetBackend(fmt.Sprint("127.0.0.1:", redistest.FreePort(t)))
 	p.CutAll()
-	await := func(what string, ok func() bool) {
-		redistest.Eventually(t, storetest.Patience, what, func() bool {
-			s.link.mu.Lock()
-			defer s.link.mu.Unlock()
-			return ok()
-		})
-	}
-	await("the failure names the cause", func() bool { return errors.Is(s.link.failure, errHungUp) })
+	awaitLink(t, s, "the failure names the cause", func() bool { return errors.Is(s.link.failure, errHungUp) })
 	s.link.mu.Lock()
 	restartAt := s.link.restartAt
 	s.link.restartAt = clock.Now() // as if the outage had been long
 	s.link.mu.Unlock()
 	require.True(t, restartAt.Wall().After(k.ValidUntil()))
-	await("the client is replaced", func() bool { return s.link.abandoned != nil })
+	awaitLink(t, s, "the client is replaced", func() bool { return s.link.abandoned != nil })
 
 	p.SetBackend(server)
-	await("it has a new session", func() bool { return s.link.open })
+	awaitLink(t, s, "it has a new session", func() bool { return s.link.open })
 	info, err := l.Inspect(t.Context(), "k")
 	require.NoError(t, err)
 	require.True(t, info.Free())
+}
+
+// awaitLink waits until ok, which runs with link.mu held, returns true.
+func awaitLink(t *testing.T, s *zkStore, what string, ok func() bool) {
+	t.Helper()
+	redistest.Eventually(t, storetest.Patience, what, func() bool {
+		s.link.mu.Lock()
+		defer s.link.mu.Unlock()
+		return ok()
+	})
 }
 
 func TestOutageIsLogged(t *testing.T) {
