@@ -3,6 +3,8 @@ package fencing
 import (
 	"context"
 	"errors"
+
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 // Source gives tokens from elsewhere, such as a sequence of a database: an option of
@@ -39,6 +41,6 @@ var ClockFloor Source = clockFloor{}
 
 type clockFloor struct{}
 
-var errClockFloor = errors.New("fencing: ClockFloor cannot supply tokens by itself; pass it directly to holdfast.WithFencing")
+var errClockFloor = refusal.Final(errors.New("fencing: ClockFloor cannot supply tokens by itself; pass it directly to holdfast.WithFencing"))
 
 func (clockFloor) Next(context.Context, string) (Token, error) { return 0, errClockFloor }
