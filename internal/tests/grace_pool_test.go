@@ -41,6 +41,15 @@ func newPooledHolder(t *testing.T, e *endpoint, readTimeout time.Duration) *pool
 			return e.network.Dial(ctx, network, h.dialed.Load().Addr())
 		}
 	})
+	fillPool(t, client)
+	h.Locker = newTestLocker(t, struct{ redis.UniversalClient }{client})
+	warm(t, h.Locker)
+	return h
+}
+
+// fillPool gives the client many idle connections.
+func fillPool(t *testing.T, client *redis.Client) {
+	t.Helper()
 	var conns []*redis.Conn
 	for range 30 {
 		conn := client.Conn()
@@ -50,9 +59,6 @@ func newPooledHolder(t *testing.T, e *endpoint, readTimeout time.Duration) *pool
 	for _, conn := range conns {
 		require.NoError(t, conn.Close()) // which returns it to the pool
 	}
-	h.Locker = newTestLocker(t, struct{ redis.UniversalClient }{client})
-	warm(t, h.Locker)
-	return h
 }
 
 // dialFarAway makes new connections lead to s, with a long round trip.
