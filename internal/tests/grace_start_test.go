@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // A tick reads before it locks, so its identification of the server writes no record and begins no grace period.
@@ -57,5 +58,36 @@ func TestNewProcessAwaitsTheGraceAfterAnEarlyRead(t *testing.T) {
 			e.adapt = func(c *redis.Client) redis.UniversalClient { return struct{ redis.UniversalClient }{c} }
 			scene(t, e)
 		})
+	})
+}
+
+// If a pool's connection breaks during the identification, the command is sent all the same, and the server is identified
+// after it. The grant must not count if that begins a grace period.
+func TestNewProcessAwaitsTheGraceOfAMemberThatItHasOnlyRead(t *testing.T) {
+	const healthyKey, promotedKey = "b", "a" // These are in the lower and the upper half of the hash slots.
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		require.NoError(t, e.process().Close())
+		e.crashTo(e.lag())
+		healthy, promoted := e.start(), e.network.NewProxy(t, e.server().Addr())
+		client := redis.NewClusterClient(&redis.ClusterOptions{
+			Dialer: e.network.Dial, Protocol: 2, DisableIdentity: true,
+			ClusterSlots: func(context.Context) ([]redis.ClusterSlot, error) {
+				return []redis.ClusterSlot{
+					{Start: 0, End: 8191, Nodes: []redis.ClusterNode{{Addr: healthy.Addr()}}},
+					{Start: 8192, End: 16383, Nodes: []redis.ClusterNode{{Addr: promoted.Addr()}}},
+				}, nil
+			},
+		})
+		t.Cleanup(func() { require.NoError(t, client.Close()) })
+		l := newTestLocker(t, struct{ redis.UniversalClient }{client})
+		_, _, err := l.Store().(store.TickStore).LastTick(t.Context(), promotedKey)
+		require.NoError(t, err)
+		other := hold(t, l, healthyKey)
+
+		promoted.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Times: 1, Do: faultproxy.Cut()})
+		began := time.Now()
+		hold(t, l, promotedKey)
+		require.GreaterOrEqual(t, time.Since(began), defaultGrace)
+		require.NoError(t, other.Err())
 	})
 }
