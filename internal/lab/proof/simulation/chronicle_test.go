@@ -22,6 +22,7 @@ type chronicle struct {
 	reigns    []*reign
 	grants    []grant
 	lastCalls lastCalls
+	released  map[string]bool              // The release of this owner has succeeded on the primary of that time.
 	uses      map[use][]time.Time          // when it has run scripts
 	latest    map[*world.Host]*reign       // whose record it has read last
 	records   map[use]string               // the key of the record that it has read last
@@ -46,7 +47,7 @@ func newChronicle() chronicle {
 	return chronicle{
 		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{}, lateDials: map[use][]world.Span{},
 		astray: map[*world.Host][]world.Span{}, silences: map[*world.Host][]world.Span{}, moves: map[int][]world.Span{},
-		onReplica: map[*world.Host][]world.Span{}, lastCalls: lastCalls{kept: map[string]bool{}},
+		onReplica: map[*world.Host][]world.Span{}, lastCalls: lastCalls{kept: map[string]bool{}}, released: map[string]bool{},
 	}
 }
 
@@ -145,6 +146,9 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 	if s.Primary() == nil && (text == lua.Renew || text == lua.Prolong || text == lua.Extend) {
 		r.renewals[from] = append(r.renewals[from], time.Now())
 	}
+	if s == r.shard.primary && isSuccessfulRelease(text, reply) {
+		h.released[args[0]] = true
+	}
 	if text == lua.Primary && script.Field[string](reply, 0) != "" {
 		h.countPeers(s, keys[0])
 		before := h.records[use{from, r.shard}]
@@ -154,6 +158,12 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 		}
 		h.noteArrival(r, from, time.Duration(script.Field[int64](reply, 3))*ms)
 	}
+}
+
+// isSuccessfulRelease reports whether a script has given up a lock that its first argument still held.
+func isSuccessfulRelease(text string, reply any) bool {
+	succeeded := reply == int64(1) || script.Field[int64](reply, 0) == 1
+	return succeeded && (text == lua.Release || text == lua.Leave)
 }
 
 // noteArrival says that a host has read the record of a primary.
