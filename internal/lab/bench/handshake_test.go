@@ -6,11 +6,13 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"net"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,7 +22,8 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// BenchmarkHandshake reports how much processor time Redis needs for a TLS connection, by the key of its certificate.
+// BenchmarkHandshake reports how much processor time Redis needs for a TLS connection, by the key of its certificate,
+// with a full handshake and with a resumed session.
 func BenchmarkHandshake(b *testing.B) {
 	for _, c := range []struct {
 		name     string
@@ -40,15 +43,34 @@ func BenchmarkHandshake(b *testing.B) {
 			config := server.TLSConfig()
 			config.RootCAs.AppendCertsFromPEM(certificate)
 
-			before := serverCPUTime(b, server)
-			for b.Loop() {
-				client := redis.NewClient(&redis.Options{Addr: server.Addr(), TLSConfig: config})
-				require.NoError(b, client.Ping(b.Context()).Err())
-				require.NoError(b, client.Close())
-			}
-			b.ReportMetric((serverCPUTime(b, server)-before).Seconds()*1000/float64(b.N), "redis-ms/op")
+			b.Run("full", func(b *testing.B) { measureHandshakes(b, server, config.Clone()) })
+			config.ClientSessionCache = tls.NewLRUClientSessionCache(0)
+			b.Run("resumed", func(b *testing.B) { measureHandshakes(b, server, config.Clone()) })
 		})
 	}
+}
+
+// measureHandshakes opens one connection after the other. It fails unless all of them resume a session if config has
+// a session cache, and none otherwise.
+func measureHandshakes(b *testing.B, server *redistest.Server, config *tls.Config) {
+	var resumed atomic.Bool
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		resumed.Store(state.DidResume)
+		return nil
+	}
+	connect := func() {
+		client := redis.NewClient(&redis.Options{Addr: server.Addr(), TLSConfig: config})
+		require.NoError(b, client.Ping(b.Context()).Err())
+		require.NoError(b, client.Close())
+	}
+	connect() // The first connection has no session to resume, so it is not measured.
+
+	before := serverCPUTime(b, server)
+	for b.Loop() {
+		connect()
+		require.Equal(b, config.ClientSessionCache != nil, resumed.Swap(false), "whether the session was resumed")
+	}
+	b.ReportMetric((serverCPUTime(b, server)-before).Seconds()*1000/float64(b.N), "redis-ms/op")
 }
 
 // certify returns a self-signed certificate for the loopback address, followed by its key, as PEM.
