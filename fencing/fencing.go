@@ -36,7 +36,7 @@ type Token int64
 // Claim is a token and who drew it. The zero value claims nothing.
 type Claim struct {
 	Token Token
-	Owner string // the owner value that has drawn it, as Lock.Owner; "": not known
+	Owner string // who got the token, which is not always Lock.Owner (see [By]); empty if unknown
 }
 
 type contextKey struct{}
