@@ -22,8 +22,9 @@ import (
 //
 // A failover to an asynchronous replica forgets the latest tokens, which are then given again.
 //
-// A lock that had its tokens from elsewhere must go on above them: before its first grant
-// from here, insert its row with the highest token so far.
+// A lock that had its tokens from elsewhere must go on above them: stop all processes that get them there, and
+// then insert the lock's row with the highest token so far. The row's resource is the lock's key with its prefix.
+// examples/moving/README.md shows how to switch without stopping.
 func (f *Fence) Source(db *sql.DB) fencing.Source { return source{f, db} }
 
 type source struct {
