@@ -26,7 +26,8 @@ type Backend interface {
 	// the error is a [*store.LostError], with [store.LostBroken] if it has not expired.
 	AwaitChange(ctx context.Context, l store.Lease) error
 
-	// Notes returns the texts that the store's NoteWaits has written for key, see [store.WaitRecorder].
+	// Notes returns the texts that the store's NoteWaits has written for key, see [store.WaitRecorder]. They need only be
+	// as recent as the latest Read: an outdated result may delay the detection of a deadlock, but is not used to prove one.
 	Notes(ctx context.Context, key string) ([]string, error)
 }
 
