@@ -10,7 +10,9 @@ import (
 // lock would read the node of every holder. zkStore.mu guards it.
 //
 // A cached entry cannot grant too much, because it stands for a read that would have had the same result:
-//   - The cache never says which nodes exist. An entry is used only for a node that the caller has just listed.
+//   - The cache never says which nodes exist. An entry is used only for a node that the caller has just listed. If that node
+//     has been deleted since, it still counts, as it would after a quicker read. That can only delay a grant. For the tokens
+//     of readers, see [connection.writeGrants].
 //   - A [ticket] identifies one node, even if a later node has the same name.
 //   - The kind, limit, slots and token of a granted entry never change, see package queue. Its labels and its version may, so
 //     code that shows or rewrites a granted entry does not use the cache.
@@ -34,8 +36,8 @@ func (p *place) head(c *connection, tickets []ticket) (queue.Queue, error) {
 	firstReads := readsAtOnce
 	if len(cached) > 0 {
 		// Expect a new holder for each one that has left, and then the first waiter. One more may leave meanwhile.
-		left := len(cached) - len(q)
-		firstReads = min(left+2, maxReadsAtOnce)
+		departed := len(cached) - len(q)
+		firstReads = min(departed+2, maxReadsAtOnce)
 	}
 	q, err := p.appendEntries(c, q, tickets[len(q):], firstReads, hasWaiter)
 	if err != nil {
