@@ -33,6 +33,8 @@ type semaphores struct {
 	notes map[string][]string
 }
 
+func (semaphores) ReadsNotesFirst() {}
+
 // NotedWaits omits the holders whenever it may, as the built-in stores do.
 func (s semaphores) NotedWaits(ctx context.Context, key string) ([]store.Holder, []string, error) {
 	if contract.NotesFirst(ctx) && len(s.notes[key]) == 0 {

@@ -110,6 +110,9 @@ func (s *etcdStore) reportBroken(notes []store.WaitNote) {
 	})
 }
 
+// ReadsNotesFirst lets a deadlock check skip the holders of a key that has no notes.
+func (*etcdStore) ReadsNotesFirst() {}
+
 // Notes implements [queue.Backend].
 func (b backend) Notes(ctx context.Context, key string) (texts []string, err error) {
 	resp, err := b.read(ctx, 0, clientv3.OpGet(notesOf(key), clientv3.WithPrefix()))

@@ -26,9 +26,7 @@ type Backend interface {
 	// the error is a [*store.LostError], with [store.LostBroken] if it has not expired.
 	AwaitChange(ctx context.Context, l store.Lease) error
 
-	// Notes returns the texts that the store's NoteWaits has written for key, see [store.WaitRecorder]. The key may have no
-	// entries. The result must be at least as recent as that of an earlier Read. Apart from that it may lag, which delays
-	// the detection of deadlocks, but it must catch up without a call of Read.
+	// Notes returns the texts that the store's NoteWaits has written for key, see [store.WaitRecorder].
 	Notes(ctx context.Context, key string) ([]string, error)
 }
 

@@ -18,34 +18,35 @@ const noteOfReader = `{"id":"wait","owner":"reader/1","key":"k","for":"other"}`
 // notedBackend is a oneQueue that has notes.
 type notedBackend struct {
 	oneQueue
-	notes []string
-	err   error
+	notes     []string
+	err       error
+	noteReads int
 }
 
-func (b *notedBackend) Notes(context.Context, string) ([]string, error) { return b.notes, b.err }
-
-// storeWithOwnNotes is a user's store that keeps a note outside its Backend.
-type storeWithOwnNotes struct{ *operatedStore }
-
-func (s storeWithOwnNotes) NotedWaits(ctx context.Context, key string) ([]store.Holder, []string, error) {
-	holders, _, err := s.Operator.NotedWaits(ctx, key)
-	return holders, []string{noteOfReader}, err
+func (b *notedBackend) Notes(context.Context, string) ([]string, error) {
+	b.noteReads++
+	return b.notes, b.err
 }
+
+// builtInStore stands for the stores on etcd and ZooKeeper.
+type builtInStore struct{ *operatedStore }
+
+func (builtInStore) ReadsNotesFirst() {}
 
 func TestDeadlockCheckReadsHoldersOnlyIfOneWaits(t *testing.T) {
 	readers := []string{"reader/1", "reader/2"}
 	for name, c := range map[string]struct {
-		notes, own    []string
-		notesErr      error
-		storeHasNotes bool
-		wantOwners    []string
-		wantRecords   int
+		notes, own  []string
+		notesErr    error
+		isUsers     bool
+		wantOwners  []string
+		wantRecords int
 	}{
-		"no holder waits":           {},
-		"a holder waits":            {notes: []string{noteOfReader}, wantOwners: readers, wantRecords: 1},
-		"the caller is a holder":    {own: readers[:1], wantOwners: readers},
-		"the store keeps the notes": {storeHasNotes: true, wantOwners: readers, wantRecords: 1},
-		"the notes cannot be read":  {notesErr: errors.New("no permission")},
+		"no holder waits":          {},
+		"a holder waits":           {notes: []string{noteOfReader}, wantOwners: readers, wantRecords: 1},
+		"the caller is a holder":   {own: readers[:1], wantOwners: readers},
+		"the store is a user's":    {isUsers: true, wantOwners: readers},
+		"the notes cannot be read": {notesErr: errors.New("no permission")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -54,8 +55,8 @@ func TestDeadlockCheckReadsHoldersOnlyIfOneWaits(t *testing.T) {
 				backend.queue = Queue{{Owner: readers[0], Kind: shared}, {Owner: readers[1], Kind: shared}, {Owner: "writer/1"}}
 				operated := &operatedStore{Operator: NewOperator(backend, store.Settings{}, new(group.Group))}
 				var s store.Store = operated
-				if c.storeHasNotes {
-					s = storeWithOwnNotes{operated}
+				if !c.isUsers {
+					s = builtInStore{operated}
 				}
 				graph, ok := deadlock.StoreOf(s)
 				require.True(t, ok)
@@ -65,6 +66,7 @@ func TestDeadlockCheckReadsHoldersOnlyIfOneWaits(t *testing.T) {
 				require.Equal(t, c.wantOwners, state.Owners)
 				require.Len(t, records, c.wantRecords)
 				require.Equal(t, len(c.wantOwners), backend.entriesRead)
+				require.Equal(t, 1, backend.noteReads)
 			})
 		})
 	}

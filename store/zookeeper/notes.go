@@ -79,6 +79,12 @@ func (s *zkStore) reportBroken(c *connection, note store.WaitNote) {
 	}
 }
 
+// ReadsNotesFirst lets a deadlock check skip the holders of a key that has no notes.
+//
+// The notes are then read before [connection.catchUp], so a server that lags behind delays the detection. It cannot make up a
+// deadlock: the reads of a session never go back in time, so what two walks have both seen has existed together.
+func (*zkStore) ReadsNotesFirst() {}
+
 // Notes implements [queue.Backend].
 func (b backend) Notes(ctx context.Context, key string) ([]string, error) {
 	parent := b.pathOf(key)
