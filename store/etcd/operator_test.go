@@ -26,6 +26,7 @@ func TestOperator(t *testing.T) {
 	ctx, l := t.Context(), x.open()
 	t.Run("table", func(t *testing.T) { storetest.MatchesTable(t, "../../docs/stores.md", "etcd", l) })
 	t.Run("several holders", func(t *testing.T) { storetest.BreakOneOfSeveral(t, x.open) })
+	t.Run("idle holders", func(t *testing.T) { storetest.DeadlockCheckSkipsIdleHolders(t, l) })
 	t.Run("many locks", func(t *testing.T) { storetest.BreakAmongMany(t, x.open) })
 	t.Run("deleted by hand", func(t *testing.T) {
 		k := take(t, l, "deleted", holdfast.WithoutRenewal())

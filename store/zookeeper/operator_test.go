@@ -30,6 +30,7 @@ func TestOperator(t *testing.T) {
 	open := opener(t, server(t), zookeeper.WithRoot(root))
 	t.Run("table", func(t *testing.T) { storetest.MatchesTable(t, "../../docs/stores.md", "ZooKeeper", open()) })
 	t.Run("several holders", func(t *testing.T) { storetest.BreakOneOfSeveral(t, open) })
+	t.Run("idle holders", func(t *testing.T) { storetest.DeadlockCheckSkipsIdleHolders(t, open()) })
 	t.Run("many locks", func(t *testing.T) { storetest.BreakAmongMany(t, open) })
 	t.Run("deleted by hand", func(t *testing.T) {
 		c, k := client(t, server(t)), storetest.Acquire(t, open(), "k", holdfast.WithoutRenewal())

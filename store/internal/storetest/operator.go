@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -92,6 +93,21 @@ func BreakOneOfSeveral(t *testing.T, open Open) {
 		require.NoError(t, stays.Release())
 		require.NoError(t, <-writer)
 	}
+}
+
+// DeadlockCheckSkipsIdleHolders checks that the holders of a key are not read while none of them waits.
+func DeadlockCheckSkipsIdleHolders(t *testing.T, l *holdfast.Locker) {
+	k := Acquire(t, l, "idle")
+	graph, ok := deadlock.StoreOf(l.Store())
+	require.True(t, ok)
+
+	// A holder that checks is waiting, so it must find itself. Any other flow needs no holder.
+	for _, own := range [][]string{{k.Owner()}, nil} {
+		state, _, err := graph.Look(t.Context(), k.Key(), own)
+		require.NoError(t, err)
+		require.Equal(t, own, state.Owners)
+	}
+	require.NoError(t, k.Release())
 }
 
 // BenchmarkList measures List of many locks.
