@@ -71,3 +71,20 @@ func TestDeadlockCheckReadsHoldersOnlyIfOneWaits(t *testing.T) {
 		})
 	}
 }
+
+// silentBackend never replies to a read of the notes.
+type silentBackend struct{ Backend }
+
+func (silentBackend) Notes(ctx context.Context, _ string) ([]string, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// A call of Deadlocks may have no deadline.
+func TestReadOfNotesTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		graph, _ := deadlock.StoreOf(builtInStore{&operatedStore{Operator: NewOperator(silentBackend{}, store.Settings{}, new(group.Group))}})
+		_, _, err := graph.Look(t.Context(), "k", nil)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
