@@ -99,6 +99,9 @@ type extraState struct {
 	lost       context.Context // see lossContext; nil until somebody asks
 	cancelLost context.CancelCauseFunc
 
+	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that the settler has not released it yet.
+	copiesLeft bool
+
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled
 
