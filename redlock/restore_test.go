@@ -180,3 +180,36 @@ func TestBreakOnOneServerCostsNoCopy(t *testing.T) {
 		require.NoError(t, k.Err())
 	})
 }
+
+// Only a renewal restores a lock, so Extend must not postpone it.
+func TestRollingRestartKeepsALockThatIsOftenExtended(t *testing.T) {
+	const ttl = 6 * time.Second
+	for name, pause := range map[string]time.Duration{"just before each renewal": ttl / 4, "during each renewal": 0} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			k := x.hold(x.locker(holdfast.WithTTL(ttl)), "k")
+			x.proxies.slow(50 * time.Millisecond)
+			for _, s := range x.servers {
+				time.Sleep(time.Second)
+				s.Restart()
+				for start := time.Now(); time.Since(start) < ttl*3/2+3*time.Second; {
+					time.Sleep(pause)
+					require.NoError(t, k.Extend(t.Context(), ttl))
+				}
+				require.Len(t, x.having("k", k.Owner()), 3)
+			}
+			require.NoError(t, k.Release())
+		})
+	}
+}
+
+// A Break that leaves no marker has deleted the copy on the first server, and has yet to reach the others.
+func TestExtendDoesNotUndoABreak(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		time.Sleep(time.Second)
+		x.servers[:1].do(t, "del", "k")
+		require.NoError(t, k.Extend(t.Context(), 30*time.Second))
+		time.Sleep(time.Second)
+		require.Equal(t, []int{1, 2}, x.having("k", k.Owner()))
+	})
+}
