@@ -114,3 +114,29 @@ func TestWaiterThatMeetsItsOwnTryReportsNoOutage(t *testing.T) {
 		require.NotErrorIs(t, err, holdfast.ErrUnavailable)
 	})
 }
+
+// The first slot that a call asks for is a guess, and here it is nearly always wrong.
+func TestFreePermitDoesNotWaitForADistantServer(t *testing.T) {
+	const limit, distance = 10, 150 * time.Millisecond
+	for name, opts := range map[string][]holdfast.Option{
+		"with a wait":    {holdfast.WithWait(250 * time.Millisecond)},
+		"without a wait": {holdfast.WithWait(0)},
+		"fenced":         {holdfast.WithFencing()},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l, opts := x.locker(), append(opts, holdfast.WithLimit(limit))
+			for range limit - 1 {
+				acquire(t, l, "k", opts...)
+			}
+			x.proxies[2].Slow(distance)
+			for range 20 {
+				time.Sleep(50 * time.Millisecond)
+				start := time.Now()
+				require.NoError(t, l.Do(t.Context(), "k", succeed, opts...))
+				require.Less(t, time.Since(start), distance)
+			}
+			require.NoError(t, l.Close())
+			x.clean(time.Second)
+		})
+	}
+}
