@@ -127,7 +127,7 @@ func TestRefusalsThatHeal(t *testing.T) {
 			x.clean(10 * time.Second)
 		})
 	}
-	require.True(t, (&request{sent: true, err: graded("upstream failure")}).mayHaveRun())
+	require.True(t, (&request{needsRelease: true, err: graded("upstream failure")}).mayHaveRun())
 }
 
 // A password that was never accepted is wrong, and what a server repeats of it is not shown. Nor is

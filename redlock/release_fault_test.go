@@ -266,3 +266,43 @@ func TestFirstReleaseNeedsNoReply(t *testing.T) {
 		})
 	}
 }
+
+func TestRequestThatDidNotRunNeedsNoRelease(t *testing.T) {
+	for _, text := range []string{
+		"LOADING Redis is loading the dataset in memory",
+		"NOREPLICAS Not enough good replicas to write. script: 5c, on @user_script:7.",
+		"ERR max number of clients reached",
+		"NOAUTH Authentication required.",
+		"NOPERM User worker has no permissions to run the 'evalsha' command",
+	} {
+		virtualCase(t, text, 3, func(t *testing.T, x *fleet) {
+			l, sick := x.warm(x.locker()), x.proxies[2:]
+			sick.always(faultproxy.Any(), faultproxy.Refuse(text))
+			k := acquire(t, l, "k")
+			waiter := startWaiter(t, l, "k")
+			time.Sleep(time.Second)
+			handOver(t, k, waiter)
+			time.Sleep(time.Second)
+
+			require.Empty(t, remembered(l))
+			sick.resetLog()
+			time.Sleep(10 * time.Second)
+			require.Zero(t, sick.maxCount(faultproxy.Script()))
+		})
+	}
+}
+
+func TestRequestThatMayHaveWrittenIsReleased(t *testing.T) {
+	for _, text := range []string{
+		"upstream failure",
+		"ERR ACL failure in script: User worker has no permissions to run the 'hset' command script: 5c, on @user_script:9.",
+		"WRONGTYPE Operation against a key holding the wrong kind of value script: 5c, on @user_script:9.",
+	} {
+		virtualCase(t, text, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			x.proxies[2:].once(faultproxy.Script(), faultproxy.ReplyError(text))
+			require.NoError(t, x.hold(l, "k").Release())
+			x.clean(time.Second)
+		})
+	}
+}

@@ -456,7 +456,7 @@ func (r *round) giveUp() *ballot {
 // answeredEarlier tells the hold of the latest round that the request of an earlier round has ended on instance i. That request
 // may have run after the hold's release, which must then be repeated.
 func (h *hold) answeredEarlier(i int, r *request) {
-	if !r.sent {
+	if !r.needsRelease {
 		return
 	}
 	h.mu.Lock()

@@ -144,7 +144,7 @@ func (l *simTransport) subscribe(channel string, receive func(string)) (stop fun
 // do lets the server answer a request.
 func (l *simTransport) do(r *request) {
 	if r.asksForSignOfLife() {
-		r.sent = true
+		r.needsRelease = true
 		return
 	}
 	r.bare = false // the script begins with the same SET
@@ -161,7 +161,7 @@ func (l *simTransport) do(r *request) {
 	for i := range args {
 		args[i] = cmd.Arg(i)
 	}
-	r.sent = true
+	r.needsRelease = true
 	keys, _ := cmd.Args[2].(int)
 	reply := wire.Reply{Value: l.server.Eval(sc.Text(), args[3:3+keys], args[3+keys:])}
 	if err, failed := reply.Value.(error); failed {
@@ -219,7 +219,7 @@ func (l *simTransport) transmit(ctx context.Context, requests []*request) {
 	flight := make([]request, len(requests)) // copies, which may arrive after the call
 	for i, r := range requests {
 		flight[i] = *r
-		r.err, r.sent = noAnswer(0), true // unless an answer comes
+		r.err, r.needsRelease = noAnswer(0), true // unless an answer comes
 	}
 	run := func() []request {
 		answers := slices.Clone(flight)

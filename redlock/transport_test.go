@@ -120,7 +120,7 @@ func TestTransports(t *testing.T) {
 			for i, l := range links {
 				q := q
 				l.send(t.Context(), []*request{&q})
-				require.True(t, q.sent, at)
+				require.True(t, q.needsRelease, at)
 				refused, _, _ := strings.Cut(fmt.Sprint(q.err), " ") // the rest names the script
 				told[i] = fmt.Sprint(refused, q.code, q.list, q.holder, minutes(q.left))
 				if q.code == codeLow {

@@ -6,8 +6,8 @@ import "time"
 // asked for it. It is not safe for concurrent use.
 type Place struct {
 	Busy    bool // a request that may take it is on its way
-	Touched bool // one was sent
-	Open    bool // one was sent that was not refused: it may have taken the lock, or may yet
+	Touched bool // one may have run
+	Open    bool // one of those was not refused: it may have taken the lock, or may yet
 	Unsure  bool // one was sent that got no answer: it may yet run
 	Leaving Leaving
 }
@@ -29,13 +29,13 @@ const (
 // Definite reports whether nothing more needs to be asked.
 func (l Leaving) Definite() bool { return l >= Deleted }
 
-// Answered takes in the end of a request that may take the lock: whether it was sent at all,
-// refused, or may have run without an answer.
-func (p *Place) Answered(sent, refused, unsure bool) {
+// Answered records the end of a request that may take the lock. needsRelease is false if the request certainly did not run.
+// refused says that it ran and did not get the lock, and mayRunLater that it got no reply.
+func (p *Place) Answered(needsRelease, refused, mayRunLater bool) {
 	p.Busy = false
-	p.Touched = p.Touched || sent
-	p.Open = p.Open || sent && !refused
-	p.Unsure = p.Unsure || unsure
+	p.Touched = p.Touched || needsRelease
+	p.Open = p.Open || (needsRelease && !refused)
+	p.Unsure = p.Unsure || mayRunLater
 }
 
 // Leave is called when the lock is given up, and again when a request for it that was under way has ended. It

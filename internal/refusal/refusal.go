@@ -142,6 +142,26 @@ func Passing(err error) bool {
 	return saysAny(text, passing)
 }
 
+// HadNoEffect reports whether a command that failed with err has certainly written nothing, and never will. That is
+// more than the opposite of [MayHaveRun], because a script can fail after some of its writes.
+func HadNoEffect(err error) bool {
+	if MayHaveRun(err) {
+		return false
+	}
+	text, replied := Text(err)
+	if !replied {
+		return true
+	}
+	commandRefused := Says(text, "NOPERM") || Says(text, "ERR unknown command") || Redirected(err)
+	refusedBeforeScript := commandRefused && !scriptError.MatchString(text)
+
+	// A server that refuses all writes has also refused the first write of a script.
+	return refusedBeforeScript || Passing(err) || LoginFailed(err)
+}
+
+// scriptError matches what servers add to the error of a command that a script has called.
+var scriptError = regexp.MustCompile(`@user_script|\bscript: `)
+
 // Migrating reports whether err is the refusal of a command with several keys in a cluster slot that
 // is being migrated. Some proxies use the same code for other reasons.
 func Migrating(err error) bool {

@@ -126,3 +126,28 @@ func TestText(t *testing.T) {
 	_, ok = Text(nil)
 	require.False(t, ok)
 }
+
+func TestHadNoEffect(t *testing.T) {
+	for _, err := range []error{
+		Unsent(io.EOF),
+		Reply("LOADING Redis is loading the dataset in memory"),
+		Reply("OOM command not allowed when used memory > 'maxmemory'. script: 5c, on @user_script:1."),
+		Reply("WRONGPASS invalid username-password pair or user is disabled."),
+		Reply("NOPERM No permissions to access a key"),
+		Reply("ERR unknown command 'EVALSHA', with args beginning with: 'abc'"),
+		Reply("MOVED 7 127.0.0.1:6380"),
+	} {
+		require.True(t, HadNoEffect(err), err)
+	}
+	for _, err := range []error{
+		nil,
+		io.EOF,
+		Uncertain(Reply("LOADING Redis is loading the dataset in memory")),
+		Reply("upstream failure"),
+		Reply("WRONGTYPE Operation against a key holding the wrong kind of value"),
+		Reply("NOPERM User worker has no permissions to run the 'hset' command script: 5c, on @user_script:9."),
+		Reply("ERR The user executing the script can't run this command or subcommand"),
+	} {
+		require.False(t, HadNoEffect(err), err)
+	}
+}
