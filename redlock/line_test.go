@@ -282,6 +282,27 @@ func TestStrayEntryBehindAnotherWaiterIsDropped(t *testing.T) {
 	})
 }
 
+// A waiter wins without the third server, where its entry stays in the queue. It leaves its lease to expire, so no release
+// removes that entry, and the other waiters of the process keep it alive.
+func TestEntryOfAnExpiredLeaseIsDropped(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const ttl, waiters = 500 * time.Millisecond, 12
+		l := x.warm(x.locker())
+		lease := []holdfast.Option{holdfast.WithoutRenewal(), holdfast.WithTTL(ttl), holdfast.WithWait(patience)}
+		x.hold(l, "k", lease...)
+		x.servers[2:].do(t, "pexpire", "k", (ttl * 3 / 2).Milliseconds())
+		var results []<-chan error
+		for range waiters {
+			results = append(results, inBackground(func() error { return acquireErr(t, l, "k", lease...) }))
+		}
+		time.Sleep(waiters / 2 * ttl)
+		x.servers[0].Kill()
+		for _, result := range results {
+			require.NoError(t, <-result)
+		}
+	})
+}
+
 func TestDeadWaitersFillNoQueue(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k, dead := x.hold(x.direct(), "k"), x.locker()
