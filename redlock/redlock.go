@@ -84,7 +84,8 @@ func WithNodeTimeout(d time.Duration) holdfast.Option { return holdfast.StoreOpt
 func WithLongestTTL(d time.Duration) holdfast.Option { return holdfast.StoreOption(longestTTL(d)) }
 
 // WithDurableInstances says that the instances forget nothing in a restart: each runs
-// with appendonly yes and appendfsync always, on a disk that keeps what it is given. Then
+// with appendonly yes, appendfsync always and no-appendfsync-on-rewrite no (the default),
+// on a disk that keeps what it is given. Then
 // one that has just been started has a vote at once, and one before Redis 7.0 has a vote at
 // all. With instances that do forget, two may hold the lock.
 //

@@ -125,6 +125,12 @@ func (s *server) checkMemory(ctx context.Context) {
 	}
 }
 
+// skipsFsyncWhileSaving reports whether the server is known to ignore appendfsync during a rewrite of the AOF or a snapshot.
+func (s *server) skipsFsyncWhileSaving(ctx context.Context) bool {
+	value, _ := s.setting(ctx, "", "no-appendfsync-on-rewrite")
+	return value == "yes"
+}
+
 func (s *server) checkPersistence(ctx context.Context) {
 	const check = "persistence"
 	const advice = unlessRestored + " Accept that risk if a second holder only repeats work. " +
@@ -139,6 +145,9 @@ func (s *server) checkPersistence(ctx context.Context) {
 		switch {
 		case why != "":
 			s.addUnknown(check, "appendonly is on. How many writes a crash can lose is not known: %s.", why)
+		case fsync == "always" && s.skipsFsyncWhileSaving(ctx):
+			s.add(check, Warning, "appendfsync is always, but no-appendfsync-on-rewrite is yes. A crash of the machine "+
+				"during a rewrite of the AOF or a snapshot forgets the latest locks. %s", advice)
 		case fsync == "always":
 			s.add(check, OK, "Each write is on disk before its answer (appendfsync always). A restart forgets no lock.")
 		case fsync == "everysec":

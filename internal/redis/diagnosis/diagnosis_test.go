@@ -75,6 +75,7 @@ func TestDiagnoseSettings(t *testing.T) {
 		{[]string{"appendonly", "yes", "appendfsync", "everysec"}, "persistence", holdfast.DiagnosisWarning, "second or two"},
 		{[]string{"appendfsync", "no"}, "persistence", holdfast.DiagnosisWarning, "appendfsync is no."},
 		{[]string{"appendfsync", "always"}, "persistence", holdfast.DiagnosisOK, "forgets no lock"},
+		{[]string{"no-appendfsync-on-rewrite", "yes"}, "persistence", holdfast.DiagnosisWarning, "no-appendfsync-on-rewrite is yes"},
 		{[]string{"min-replicas-to-write", "1"}, "writes", holdfast.DiagnosisBad, "NOREPLICAS"},
 		{nil, "writes", holdfast.DiagnosisBad, "check the replicas"},
 	} {

@@ -136,13 +136,18 @@ func (s *server) checkDurability(ctx context.Context) {
 	}
 	aof, noAOF := s.setting(ctx, "aof_enabled", "appendonly")
 	fsync, noFsync := s.setting(ctx, "", "appendfsync")
+	skipsFsync, whyUnknown := s.setting(ctx, "", "no-appendfsync-on-rewrite")
 	switch {
 	case (noAOF == "" && aof != "1" && aof != "yes") || (noFsync == "" && fsync != "always"):
 		s.add(check, Bad, "It is declared durable, but lacks appendonly yes with appendfsync always. After a restart, "+
 			"a lock can have two holders. Remove WithDurableInstances or --durable, or turn both settings on as docs/hosting.md#persistence describes. "+
 			"Do not just edit redis.conf: that can lose all data.")
-	case noAOF != "" || noFsync != "":
-		s.unknown(check, cmp.Or(noAOF, noFsync))
+	case skipsFsync == "yes":
+		s.add(check, Bad, "It is declared durable, but has no-appendfsync-on-rewrite yes, so it does not wait for the disk "+
+			"while it rewrites its AOF or saves a snapshot. After a crash of the machine, a lock can have two holders. "+
+			"Set no-appendfsync-on-rewrite to no, or remove WithDurableInstances or --durable.")
+	case noAOF != "" || noFsync != "" || whyUnknown != "":
+		s.unknown(check, cmp.Or(noAOF, noFsync, whyUnknown))
 	default:
 		s.add(check, OK, "Each write is on disk before its answer (appendfsync always). A restart forgets no lock.")
 	}
