@@ -88,6 +88,19 @@ func byVacantSlot(b *ballot) bool {
 	return b.count.Yes == 0 && slices.ContainsFunc(b.answers, namesVacantSlot)
 }
 
+// byVotersOf decides the release of a failed try once the instances that voted for it have replied. That is enough before
+// a try for another slot, which a distant instance must not delay.
+func byVotersOf(try *ballot) func(*ballot) bool {
+	return func(release *ballot) bool {
+		for i, a := range try.answers {
+			if a.vote == quorum.Yes && release.answers[i].vote == quorum.Pending {
+				return false
+			}
+		}
+		return true
+	}
+}
+
 // next goes on to the untried slot that most of the refusals in b call vacant, and reports whether there is one.
 func (s *slotSearch) next(b *ballot) bool {
 	if s.limit == 0 || len(s.refused)+1 >= slotTries {

@@ -140,3 +140,24 @@ func TestFreePermitDoesNotWaitForADistantServer(t *testing.T) {
 		})
 	}
 }
+
+// The two near servers disagree about each slot but one, as when rivals of the same moment have asked for them.
+func TestSplitVotesForAPermitDoNotWaitForADistantServer(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const permits, distance = 10, 150 * time.Millisecond
+		limit := holdfast.WithLimit(permits)
+		x.proxies[2].Slow(distance)
+		l, rivals := x.locker(), x.only(1).direct()
+		require.NoError(t, acquire(t, l, "k", limit).Release())
+		x.warm(l)
+		for range permits - 1 {
+			acquire(t, rivals, "k", limit)
+		}
+		for range 10 {
+			time.Sleep(time.Second)
+			start := time.Now()
+			require.NoError(t, l.Do(t.Context(), "k", succeed, limit, holdfast.WithWait(250*time.Millisecond)))
+			require.Less(t, time.Since(start), distance)
+		}
+	})
+}
