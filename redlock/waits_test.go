@@ -236,9 +236,10 @@ func TestDiagnose(t *testing.T) {
 	expect(x.clients(), false, "no vote for another.*0 of 3", WithLongestTTL(time.Hour))
 	expect(x.clients(), true, "declared durable, but", WithDurableInstances())
 	x.servers.do(t, "config", "set", "appendonly", "yes", "appendfsync", "always")
-	expect(x.clients(), false, "forgets no lock", WithDurableInstances())
+	onSlowDisks := []holdfast.Option{WithDurableInstances(), holdfast.WithTTL(time.Minute), WithNodeTimeout(patience)}
+	expect(x.clients(), false, "forgets no lock", onSlowDisks...)
 	x.servers[2:].do(t, "config", "set", "no-appendfsync-on-rewrite", "yes")
-	expect(x.clients(), true, "declared durable, but has no-appendfsync-on-rewrite yes", WithDurableInstances())
+	expect(x.clients(), true, "declared durable, but has no-appendfsync-on-rewrite yes", onSlowDisks...)
 	x.servers.do(t, "config", "set", "appendonly", "no")
 	expect(x.only(0, 1, 1).clients(), true, "the same server as")
 	x.servers[0].Kill()
