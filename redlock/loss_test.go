@@ -30,9 +30,9 @@ func (x *fleet) holdLastCopy(l *holdfast.Locker, opts ...holdfast.Option) *holdf
 	return k
 }
 
-// decorated returns a Locker on a wrapper of the store of l, as for metrics. The wrapper hides the store's roles.
-func decorated(t *testing.T, l *holdfast.Locker) *holdfast.Locker {
-	outer, err := holdfast.NewWithStore(struct{ store.Store }{l.Store()}, quiet)
+// lockerOnStore returns a Locker on a wrapper of another Locker's store. A wrapper hides the store's roles.
+func lockerOnStore(t *testing.T, wrapper store.Store) *holdfast.Locker {
+	outer, err := holdfast.NewWithStore(wrapper, quiet)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = outer.Close() })
 	return outer
@@ -52,7 +52,7 @@ func TestLostLockKeepsOthersOutForItsMargin(t *testing.T) {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			l := x.locker()
 			if c.decorated {
-				l = decorated(t, l)
+				l = lockerOnStore(t, struct{ store.Store }{l.Store()})
 			}
 			k := x.holdLastCopy(l, c.opts...)
 			rival := x.direct()
@@ -125,6 +125,29 @@ func TestReleaseOfTheLastCopyIsRetried(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		x.proxies[2:].up(t)
 		x.clean(2 * maxRetry)
+	})
+}
+
+// lateRenewals is a store whose renewals return a while after the servers have replied.
+type lateRenewals struct {
+	store.Store
+	delay time.Duration
+}
+
+func (s lateRenewals) Renew(ctx context.Context, leases []store.Lease) []error {
+	defer time.Sleep(s.delay)
+	return s.Store.Renew(ctx, leases)
+}
+
+// The refused renewal has prolonged the last copy, and nobody calls Release.
+func TestLossReportedAfterTheValidityStillFreesTheLastCopy(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.holdLastCopy(lockerOnStore(t, lateRenewals{x.locker().Store(), 17 * time.Second}))
+		awaitLoss(t, k)
+		require.Equal(t, holdfast.LostExpired, as[*holdfast.LostError](t, k.Err()).Reason)
+		time.Sleep(defaultMargin - time.Millisecond)
+		require.Equal(t, []int{2}, x.having("k", k.Owner()))
+		x.clean(time.Second)
 	})
 }
 

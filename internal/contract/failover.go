@@ -101,10 +101,6 @@ var ErrNotRestored = errors.New("the lock had not been restored on the new prima
 var ErrMayBeReplaced = errors.New("the server that answered the release may have been replaced in a failover, " +
 	"so somebody else may have held the lock on the new primary")
 
-// ErrCopiesLeft is in the [store.LostError] of a renewal or an Extend if some servers may still have the lock. The Locker
-// must release it once the holder has stopped. This is an error and not a role, so that it passes through a decorated store.
-var ErrCopiesLeft = errors.New("a minority of the servers may still have the lock")
-
 // ErrResent is in the [store.LostError] of a release that the client may have resent, so that its first copy may be
 // what has ended the lock.
 var ErrResent = errors.New("the client may have resent the release, so it is unknown whether the lock was still held")
