@@ -12,7 +12,9 @@ local function entry(n, deadline, rest)
   return n .. ' ' .. string.format('%.0f', deadline) .. ' ' .. rest -- %s would end at a NUL
 end
 local function append(Q, owner, last, now)
-  local ticket = math.max((last[2] or 0) + 1, now) -- so that it tells since when
+  -- A fraction marks a waiter that is rejoining, see queue.lua. The next one must not inherit it.
+  local latest = math.floor(last[2] or 0)
+  local ticket = math.max(latest + 1, now) -- It tells since when the owner waits, unless over 1,000 join each second.
   redis.call('ZADD', Q, ticket, owner)
   return ticket
 end
