@@ -15,9 +15,8 @@ local function fits(owner, limit, slots)
   return true
 end
 local function putBack(owner, ms, limit, token, slots)
-  redis.call('PEXPIRE', P, ms) -- after a write, a full server lets a script go on
   if not g then
-    redis.call('DEL', H, P)
+    redis.call('DEL', H, P) -- After a write, a full server lets a script go on.
     g, value = {token = '0', slots = '', taken = {}}, owner .. '.group'
   end
   local places = 1
@@ -32,6 +31,7 @@ local function putBack(owner, ms, limit, token, slots)
   redis.call('HSET', P, owner, limit .. ' ' .. token .. ' ' .. slots)
 end
 local out, here = {}, isServer(ARGV[1])
+if here and g then redis.call('ZREM', H, '') end -- This write is for a full server too, and changes nothing.
 for at = 2, #ARGV, 4 do
   local owner, ms, result = ARGV[at], tonumber(ARGV[at + 1]), 1
   local limit, token, slots = string.match(ARGV[at + 3], '^(%d+) (%d+) (.*)$')
