@@ -27,3 +27,29 @@ func TestFullServerRestartsWithData(t *testing.T) {
 	})
 	releaseHeld(t, locks...)
 }
+
+func TestFullServerConvertsLocks(t *testing.T) {
+	for name, opts := range map[string][]Option{"plain": nil, "fenced": {WithFencing()}} {
+		t.Run(name, func(t *testing.T) {
+			s := parallelServer(t)
+			l := newTestLocker(t, s.Client(), append(opts, WithTTL(time.Hour))...)
+			writer, awaited := hold(t, l, "shared"), hold(t, l, "awaited")
+			reader := acquiring(t.Context(), l, "awaited", Shared())
+			queued(t, s.Admin(), "awaited", 1)
+			require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "1").Err())
+
+			require.NoError(t, writer.Share(timeoutAfter(t, patience)))
+			releaseHeld(t, writer, handOver(t, awaited, reader, patience))
+		})
+	}
+}
+
+func TestFullServerGivesAReaderItsToken(t *testing.T) {
+	s := parallelServer(t)
+	l := newTestLocker(t, s.Client(), WithTTL(time.Hour))
+	outer := hold(t, l, "k", Shared())
+	require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "1").Err())
+	inner := tryAcquire(outer.Context(), l, "k", Shared(), WithFencing()).lock(t)
+	require.NotZero(t, inner.Token())
+	releaseHeld(t, inner, outer)
+}

@@ -18,7 +18,9 @@ if unfinished or (moreToAdmit and ARGV[2] == '0') then -- one who does not wait 
   return AGAIN
 end
 local held, token, slots = holder(owner)
-if held == '0' and token == '0' and fenced ~= '0' then
+local lacksToken = held == '0' and token == '0' and fenced ~= '0'
+if lacksToken or value == owner then others(K) end -- After its write, a full server lets the script go on.
+if lacksToken then
   local drawn, err = draw(held, fenced)
   if not drawn then
     save()
