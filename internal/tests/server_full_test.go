@@ -53,3 +53,20 @@ func TestFullServerGivesAReaderItsToken(t *testing.T) {
 	require.NotZero(t, inner.Token())
 	releaseHeld(t, inner, outer)
 }
+
+// The counter is ahead of the clock, as it is on a new primary whose clock is behind.
+func TestFullServerGetsItsCounterBack(t *testing.T) {
+	const counter = "{k}:fence"
+	s := fullAfterRestart(t)
+	require.NoError(t, s.Admin().Set(t.Context(), counter, time.Now().Add(time.Hour).UnixMicro(), 0).Err())
+	k := hold(t, newTestLocker(t, s.Client(), longGrace, WithTTL(time.Hour), WithFencing()), "k")
+	s.Restart()
+	redistest.Eventually(t, patience, "the counter is restored", func() bool {
+		return s.Admin().Exists(t.Context(), counter).Val() == 1
+	})
+	releaseHeld(t, k)
+
+	require.NoError(t, s.Admin().ConfigSet(t.Context(), "maxmemory", "0").Err())
+	next := hold(t, newTestLocker(t, s.Client(), WithGrace(0), WithFencing()), "k")
+	require.Greater(t, next.Token(), k.Token())
+}

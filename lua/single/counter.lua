@@ -5,11 +5,11 @@
 local counter = read(KEYS[1])
 if type(counter) == 'table' then return counter end
 local lower = not counter or #counter < #ARGV[1] or (#counter == #ARGV[1] and counter < ARGV[1]) -- numbers would lose digits
-if not lower or ARGV[1] == '' then
-  others(KEYS[1], counter)
-elseif ARGV[2] == '1' then
+local raises = lower and ARGV[1] ~= ''
+others(KEYS[1]) -- Its write fails on a replica, and makes a full server accept the SET.
+if raises and ARGV[2] == '1' then
   redis.call('SET', KEYS[1], ARGV[1], 'PX', '604800000')
-else
+elseif raises then
   redis.call('SET', KEYS[1], ARGV[1])
 end
 if ARGV[3] then outlast(KEYS[1], ARGV[3]) end
