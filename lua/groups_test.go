@@ -343,6 +343,12 @@ func TestEnterWithAQueue(t *testing.T) {
 			},
 			published: admissionsOf(crowd[1:stepSize+1], crowd[stepSize+1]),
 		},
+		"one who was admitted admits only a few": {
+			given: parts{readersOf(bobReads), queueOf(append([]waiter{reader.withTicket(1)}, crowd[:shortStep+1]...)...)},
+			call:  reader.enters(), reply: []any{replyOwn, "0", fullLease, "0"},
+			then:      parts{readersOf(append(readLocks(crowd[:shortStep], shortLease), bobReads)...), queueOf(crowd[shortStep])},
+			published: admissionsOf(crowd[:shortStep], crowd[shortStep]),
+		},
 		"a newcomer admits a few, and queues": {
 			given: parts{queueOf(crowd[:shortStep+1]...)},
 			call:  reader.enters(), reply: []any{replyHeld, crowd[0].owner, shortLease, 1, clockMs},
@@ -556,6 +562,11 @@ func TestLeaveThatKeeps(t *testing.T) {
 			given: parts{readersOf(keptReader), queueOf(ann)},
 			call:  bob.reading().triesToEnter(), reply: []any{replyHeld, mine + ".kept", 300},
 		},
+		"the first waiter does not ask itself": {
+			given: parts{readersOf(expiredReader, keptReader), queueOf(next)},
+			call:  next.enters(), reply: []any{replyHeld, mine + ".kept", 300, 0, ann.ticket},
+			then: parts{readersOf(keptReader).lasting(placeWindow), freshQueue(next.refreshed())},
+		},
 		"a call that drops a holder asks the first waiter": {
 			given: parts{readersOf(expiredReader, keptReader), queueOf(ann)},
 			call:  bob.reading().triesToEnter(), reply: []any{replyHeld, mine + ".kept", 300},
@@ -593,6 +604,7 @@ func TestProlong(t *testing.T) {
 			call:  renew, reply: absent,
 			then: parts{hashAt(membersKey, readersOf(otherReads)[membersKey].fields, otherReads.left+1000)},
 		},
+		"a group whose lock was deleted":       {given: parts{readersOf(iRead), noLock}, call: renew, reply: absent},
 		"a group whose deadlines were evicted": {given: parts{readersOf(iRead), lacking(deadlinesKey)}, call: renew, reply: []any{replyOthers}},
 
 		"renews a lock that was not converted": {given: parts{lockedBy(mine, 700)}, call: renew, reply: done, then: parts{lockedBy(mine, 5000)}},

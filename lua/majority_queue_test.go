@@ -189,14 +189,14 @@ func TestStandDrawsATicket(t *testing.T) {
 			then: parts{freshLine(arrived)},
 		}
 	}
-	early, last := ben.withTicket(clockUs+60), cy.arriving().withTicket(clockUs+61)
+	early, last := ben.withTicket(clockUs+60), cy.inRound(4).arriving().withTicket(clockUs+61)
 	promises{
 		"the proposed one":                draws(clockUs-maxSkew, clockUs-maxSkew),
 		"the time, if that is far behind": draws(clockUs-maxSkew-1, clockUs),
 		"the time, if that is far ahead":  draws(clockUs+maxSkew+1, clockUs),
-		"behind the last waiter": {
+		"behind the last waiter, in any round": {
 			given: parts{heldByOther, lineOf(amy, early)},
-			call:  cy.joins(), reply: last.learns(newBehindOther),
+			call:  last.joins(), reply: last.learns(newBehindOther),
 			then: parts{freshLine(amy, early, last)},
 		},
 	}.check(t)
@@ -549,6 +549,11 @@ func TestPassWithoutWaiters(t *testing.T) {
 			call: passWith(mine, passOptions{pauseFor: 40}), reply: replyDone,
 			then: parts{noLock, noQueue}, published: releasePublished,
 		},
+		"announces nothing if the user may not count subscribers": {
+			given: parts{amy.hasLock()}, refused: forbidding("PUBSUB"),
+			call: passBy(amy.value()), reply: replyDone,
+			then: parts{noLock},
+		},
 		"announces no lock that is kept": {
 			given: parts{heldByMe, entriesOf(lineOf().runFrom(-50))}, listening: listening,
 			call: passWith(mine, passOptions{keepFor: 700}), reply: replyDone,
@@ -689,6 +694,11 @@ func TestPassCallsOneWhoAsksItself(t *testing.T) {
 			given: parts{heldByMe, lineOf(first)},
 			call:  passBy(mine), reply: replyAwaited,
 			then: parts{noLock, lineOf(first.called())}, published: first.turnNotice(),
+		},
+		"not again if one leaves that has the vote": {
+			given: parts{ben.hasLock(), lineOf(first.called(), ben)},
+			call:  ben.leaves(), reply: replyAwaited,
+			then: parts{noLock, lineOf(first.called())},
 		},
 		"once in a round": {given: parts{lineOf(first.called())}, call: passBy(mine), reply: replyAbsent},
 		"again if a waiter leaves that was never called": behind(ben.forPermit(3), first.turnNotice()),

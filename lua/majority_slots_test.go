@@ -65,6 +65,11 @@ func TestTakeASlot(t *testing.T) {
 			call:  take, reply: takenFrom("yyy", 3),
 			then: parts{held, alone},
 		},
+		"after one of two places has ended": {
+			given: parts{slotList("nyn/3=2, ", listedSlot{2, 3, -1}, listedSlot{0, 3, 9000})},
+			call:  take, reply: takenFrom("nyy", 3),
+			then: parts{held, slotList("nny/3=2, ", own, listedSlot{0, 3, 9000})},
+		},
 		"after the lock was broken": {
 			given: parts{alone.lasting(700), slotHeldBy(1, other, 700), noLock},
 			call:  take, reply: takenFrom("yyy", 3),

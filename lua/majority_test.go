@@ -119,6 +119,7 @@ func TestKeep(t *testing.T) {
 	restored, notRestored := []any{replyTaken}, []any{replyHeld}
 	promises{
 		"raises the counter":               {given: parts{counterAt(6, 700)}, call: keep.withKeys(3), reply: restored, then: parts{held, counterAt(7, noExpiry)}},
+		"creates the counter":              {call: proposing(1).keep(), reply: restored, then: parts{proposing(1).held(), counterAt(1, noExpiry)}},
 		"leaves an equal counter":          {given: parts{counterAt(7, 700)}, call: keep, reply: restored, then: parts{held}},
 		"below the counter and the floor":  {given: parts{counterAt(9, 700), floorAt(9)}, call: keep, reply: restored, then: parts{held}},
 		"a lock that was broken only here": {given: parts{brokenOnOneServer}, call: keep, reply: restored, then: parts{held, counterAt(7, noExpiry)}},

@@ -189,6 +189,14 @@ func TestWaitFindsItsOwnLock(t *testing.T) {
 			given: parts{handed},
 			call:  ann.that(wantsToken).waits(), reply: []any{replyOwn, "0", 700},
 		},
+		"on a full server": {
+			given: parts{handed}, refused: refusal{"OOM", []string{"SET"}},
+			call: ann.waits(), reply: []any{replyOwn, "0", 700},
+		},
+		"not on a primary that lacks its replicas": {
+			given: parts{handed}, refused: refusal{"NOREPLICAS", asReplica.commands},
+			call: ann.waits(), reply: failsWith("NOREPLICAS"),
+		},
 		"not on a replica": {
 			given: parts{handed}, refused: asReplica,
 			call: ann.waits(), reply: replicaError,
@@ -534,6 +542,10 @@ func TestReleaseHandsOver(t *testing.T) {
 			given: parts{heldByMe},
 			call:  releaseKnowing(ann), reply: replyDone,
 			then: parts{noLock},
+		},
+		"no lock that has expired": {
+			given: parts{queueOf(ann)},
+			call:  releaseKnowing(ann), reply: replyAbsent,
 		},
 		"not if the lock cannot be written": {
 			given: parts{heldByMe, queueOf(ann)}, refused: forbidding("SET"),
