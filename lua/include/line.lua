@@ -12,7 +12,8 @@
 local lockKey, queueKey, entriesKey, fenceKey = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local RUN_START, PAUSES_UNTIL = '', 'pauses'
 
--- A process counts as alive for WINDOW ms after its latest round. One script drops at most MAX_DROPS dead waiters.
+-- A process counts as alive for WINDOW ms after its latest round. A search for the first live waiter drops at most
+-- MAX_DROPS dead ones.
 local WINDOW, MAX_DROPS = 2000, 200
 
 -- A waiter whose turn it is gets one of these; see quorum.Notice.

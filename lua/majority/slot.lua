@@ -4,7 +4,7 @@
 -- ARGV[1] value, and the other arguments of step; then slot, limit, and what step does: 'take', 'restore' or ''
 -- With the verb 'yield' it is a 'take' that is refused while somebody waits: then the queue is the last key, KEYS[#KEYS].
 -- Returns {1, '', 0, ...} taken, or {0, holder's value, PTTL in ms, ...} held, each with what vacant.lua has said
---         before; else what step does.
+--         before, unless K is no limit's or its list is lost; else what step does.
 local slot, limit, verb = unpack(ARGV, #ARGV - 2)
 local keys, behind = #KEYS, false
 if verb == 'yield' then keys, verb, behind = keys - 1, 'take', redis.call('PTTL', KEYS[#KEYS]) ~= -2 end

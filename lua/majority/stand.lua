@@ -9,7 +9,8 @@
 -- ARGV[14] '1' is a probe: the process gets no replies from a majority, and must not be in the way of others
 -- ARGV[15] '1' counts the waiters ahead, for a process that gets no messages and has to poll
 -- Returns {code, holder's value, ms left, ticket, counter or TIME, pause, 1 if the process was unknown, value of the first
---         entry if it is this process's, waiters ahead}. The codes are named below.
+--         entry if it is another of this process, waiters ahead}, or an error. The codes are named below. Only QUEUED and
+--         LEFT_FREE come with all elements. NO_PERMISSION is also the reply if the hash has another type.
 --         REPEATED means that this round has run, or a later one.
 local floorKey, placesKey = KEYS[5], KEYS[5]
 local ownValue, ttl, proposedToken, maxLead = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])

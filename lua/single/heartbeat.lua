@@ -3,7 +3,8 @@
 -- KEYS[3i-2] lock, KEYS[3i-1] queue, KEYS[3i] waiters. For each group in turn: ARGV[at] the call's number;
 -- ARGV[at+1] ms that the places are kept; ARGV[at+2] the rest of the entry; ARGV[at+3] how many; ARGV[at+3+j] owners
 -- Returns for each {holder's value, PTTL (-2: free), waiters before the first owner, each j that has no place};
---         or {} if none has one.
+--         or {} if the lock has no queue or cannot be read. If the queue was evicted but not the entries, an owner other
+--         than the first may be named only by a later call.
 local function keep(K, Q, W, at, now)
   local value = read(K)
   if type(value) == 'table' or redis.call('PEXPIRE', Q, '5000') == 0 then return {} end

@@ -3,6 +3,7 @@
 -- ARGV[i] from 4 on: further holders that leave with it
 -- Returns {1 given up, 0 absent, or -1 somebody else's; messages for the caller's waiters; for each further holder
 --         1 given up, or else it must leave by itself}; AGAIN, also in place of the first or behind the last, see steps.lua.
+--         A group without the owner counts as absent.
 if unfinished then
   save()
   return AGAIN
