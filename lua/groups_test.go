@@ -115,6 +115,11 @@ func TestEnterAsAReader(t *testing.T) {
 			given: parts{readersOf(readLock("ann", 700), otherReads)},
 			call:  try, reply: []any{replyOwn, "0", 700, "0"},
 		},
+		"for its own TTL beside a longer lease": {
+			given: parts{readersOf(readLock(other, 60000))},
+			call:  try, reply: entered,
+			then: parts{readersOf(annReads, readLock(other, 60000))},
+		},
 		"drops expired holders with their labels": {
 			given: parts{readersOf(expiredReader.labeled(), readLock(other, 1))},
 			call:  try, reply: entered,
@@ -255,6 +260,10 @@ func TestTokensOfAGroup(t *testing.T) {
 			given: parts{groupOf("0 1 3:1", earlier), counterAt(7, noExpiry), textAt(readersTokenKey, "7", 700)},
 			call:  ann.that(wantsExpiringToken).needing(1, 3).triesToEnter(), reply: enteredWith(clockToken, "1"),
 			then: parts{groupOf("0 11 3:2", earlier, permitsOf("ann", 3, "1", fullLease).withToken(clockToken)), counterAt(clockUs, weekMs)},
+		},
+		"a permit gets none afterwards": {
+			given: parts{groupOf("0 1 3:1", permitsOf("ann", 3, "0", 700))},
+			call:  ann.that(wantsToken).needing(1, 3).triesToEnter(), reply: []any{replyOwn, "0", 700, "0"},
 		},
 		"a broken counter grants nothing": {given: parts{brokenCounter}, call: read, reply: failsWith("not an integer")},
 		"a broken counter takes nothing away": {

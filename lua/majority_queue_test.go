@@ -511,7 +511,8 @@ func TestStandDropsTheDead(t *testing.T) {
 
 type passOptions struct {
 	neverHeld                                   bool
-	keepFor, raiseTo, pauseFor                  int
+	keepFor, pauseFor                           int
+	raiseTo                                     int64
 	leavesFree, pausesOnRequest, requestsPauses bool
 }
 
@@ -543,6 +544,11 @@ func TestPassWithoutWaiters(t *testing.T) {
 			given: parts{heldByMe},
 			call:  passWith(mine, passOptions{raiseTo: 8}), reply: replyDone,
 			then: parts{noLock, counterAt(8, noExpiry)},
+		},
+		"ends the token of a former waiter, also ahead of the clock": {
+			given: parts{amy.withToken(newestToken).hasLock()},
+			call:  passWith(amy.withToken(newestToken).value(), passOptions{raiseTo: newestToken + 1}), reply: replyDone,
+			then: parts{noLock, counterAt(newestToken+1, noExpiry)},
 		},
 		"deletes what is left of the queue, and makes no pause": {
 			given: parts{heldByMe, lineOf(amy.dead()).runFrom(-50)}, listening: listening,
