@@ -77,3 +77,17 @@ func TestGlobAgreesWithRedis(t *testing.T) {
 	}
 	require.Greater(t, matches, 1000)
 }
+
+// A retry does not restart the lease, so the Locker must learn how much of it is left.
+func TestRepeatedAcquireReportsTheTimeLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewTable(Config{}).NewStore()
+		r := holdfast.Request{Lease: holdfast.Lease{Key: "k", Owner: "a/1", TTL: time.Minute}}
+		_, err := s.Acquire(t.Context(), r)
+		require.NoError(t, err)
+		time.Sleep(20 * time.Second)
+		g, err := s.Acquire(t.Context(), r)
+		require.NoError(t, err)
+		require.Equal(t, 40*time.Second, g.Left)
+	})
+}

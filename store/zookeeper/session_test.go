@@ -110,6 +110,30 @@ func TestSessionIsNotOverrated(t *testing.T) {
 	require.NotZero(t, late)
 }
 
+// The server may have heard a request as soon as it was sent, so a slow reply proves no longer life of the session.
+func TestSessionCountsFromBeforeEachRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, delay = 40 * time.Second, 2 * defaultTick
+		slowReply := func(*zk.Conn) error {
+			time.Sleep(delay)
+			return nil
+		}
+		l := newLink()
+		l.tick, l.drift = defaultTick, func(time.Duration) time.Duration { return 0 }
+		c := &connection{link: l, dialed: clock.Now(), session: 1, timeout: timeout, gone: make(chan struct{})}
+		time.Sleep(delay)
+		l.greeted(c)
+
+		firstSent := clock.Now()
+		require.NoError(t, c.send(true, slowReply))
+		require.Equal(t, timeout, l.aliveUntil.Sub(c.dialed), "the first write confirms the greeting")
+		require.NoError(t, c.send(true, slowReply))
+		require.Equal(t, timeout, l.aliveUntil.Sub(c.dialed), "the second write was sent too soon to confirm the first")
+		require.NoError(t, c.send(true, slowReply))
+		require.Equal(t, timeout, l.aliveUntil.Sub(firstSent), "the third write confirms the first")
+	})
+}
+
 // The usual lease fits into the longest session that an ensemble grants by itself, and what is asked
 // for carries what it is asked for.
 func TestTimeouts(t *testing.T) {

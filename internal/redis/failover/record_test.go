@@ -1,8 +1,10 @@
 package failover
 
 import (
+	"context"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,6 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 func TestParseRecordReply(t *testing.T) {
@@ -44,6 +47,23 @@ func TestEndOfTheGraceAllowsForRoundTripAndDrift(t *testing.T) {
 	r.setFields(recordFields{graceLeft: 3 * sec}, ago(100*ms), present)
 	assert.Equal(t, present.Add(2870*ms), r.graceLastsUntil)
 	assert.Equal(t, present.Add(3031*ms), r.graceOverAt)
+}
+
+// slowRecord takes a second to reply that three seconds of the grace period are left.
+type slowRecord struct{ wire.Conn }
+
+func (slowRecord) Send(context.Context, wire.Command) wire.Reply {
+	time.Sleep(sec)
+	return wire.Reply{Value: []any{"b ", int64(7), int64(3007), int64(3000)}}
+}
+
+func TestGraceIsTrustedFromBeforeTheRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, sent := server("b"), clock.Now()
+		require.NoError(t, p.readRecord(t.Context(), slowRecord{}, recordRequest{}))
+		assert.Less(t, p.graceLastsUntil.Sub(sent), 3*sec)
+		assert.Greater(t, p.graceOverAt.Sub(sent), 4*sec)
+	})
 }
 
 // The replication ID changes when the first replica comes. With an old one in the record, the successor in a Cluster
