@@ -330,6 +330,8 @@ func TestJoin(t *testing.T) {
 }
 
 func TestRejoin(t *testing.T) {
+	// On a busy key the tickets are ahead of the clock, so each is made from the one before.
+	early := ann.withTicket(clockMs + 60000).marked()
 	promises{
 		"gives the old place back, but not a free lock": {
 			given: parts{queueOf(bob)},
@@ -345,6 +347,11 @@ func TestRejoin(t *testing.T) {
 			given: parts{heldByOther, queueOf(ann.marked(), bob)},
 			call:  ann.waitsWithTicket(), reply: queuedBehind(0, ann.ticket),
 			then: parts{freshQueue(ann.refreshed(), bob)},
+		},
+		"a newcomer does not inherit the mark": {
+			given: parts{heldByOther, queueOf(early)},
+			call:  bob.waits(), reply: queuedBehind(1, early.ticket+1),
+			then: parts{freshQueue(early, bob.refreshed().withTicket(early.ticket+1))},
 		},
 		"a release hands nothing over": {
 			given: parts{heldByMe, queueOf(ann.marked(), bob)},
