@@ -18,6 +18,7 @@ type promise struct {
 	given     parts
 	listening []string // channels with a subscriber; "*" subscribes to all by a pattern
 	refused   refusal
+	info      fields // a further line for some sections of INFO
 	call      invocation
 	reply     any   // as eval returns it, or a failsWith
 	then      parts // the keys that change
@@ -106,7 +107,7 @@ func (p promise) check(t *testing.T) {
 			peer.WriteError(string(p.refused.reply) + " refused by the test")
 			return true
 		case command == "INFO": // miniredis has no run_id
-			peer.WriteBulk("run_id:" + ownRunID + "\r\n")
+			peer.WriteBulk("run_id:" + ownRunID + "\r\n" + p.info[args[0]])
 			return true
 		case command == "PUBLISH" && args[1] != "": // an empty message only counts the subscribers
 			published = append(published, args[0]+": "+args[1])
