@@ -41,7 +41,7 @@ test-all:
 
 test-server:
 	@test -n "$(SERVER)" || { echo "say which: make test-server SERVER=/path/to/redis-server" >&2; exit 2; }
-	. .ci/buildflags && GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 ./internal/tests ./internal/redis/diagnosis ./redlock ./fencing/once
+	. .ci/buildflags && GOWORK=off HOLDFAST_REQUIRE_REDIS=1 HOLDFAST_REDIS_SERVER="$(SERVER)" go test -vet=off -p 3 -count=1 ./internal/tests ./internal/redis/diagnosis ./redlock ./lua ./fencing/once
 
 cover: redis
 	@.ci/cover

@@ -2,6 +2,7 @@ package lua_test
 
 import (
 	"context"
+	"maps"
 	"net"
 	"testing"
 	"time"
@@ -11,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
-	"github.com/holdfast-go/holdfast/lua"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -67,29 +67,8 @@ func withInts(reply any) any {
 	return reply
 }
 
-func (s *server) put(key, value string, ttl time.Duration) {
-	s.t.Helper()
-	require.NoError(s.t, s.Set(key, value))
-	if ttl > 0 {
-		s.SetTTL(key, ttl)
-	}
-}
-
-func (s *server) requireKey(key, value string, ttl time.Duration) {
-	s.t.Helper()
-	got, err := s.Get(key)
-	require.NoError(s.t, err)
-	require.Equal(s.t, value, got)
-	require.Equal(s.t, ttl, s.TTL(key))
-}
-
 // The keys of a lock without a token, and with one.
 var k, fenced = []string{"k"}, []string{"k", fence}
-
-func (s *server) wait(owner string, n int) any {
-	s.t.Helper()
-	return s.eval(lua.Wait, queueKeys, place(owner, n, 0, "2000 0 PUBLISH chan-"+owner)...)
-}
 
 // state is the whole content of a server, by key.
 type state map[string]stored
@@ -109,60 +88,62 @@ type (
 	scores = map[string]float64
 )
 
-// load replaces these keys, and leaves the others.
-func (s *client) load(keys state) {
-	s.t.Helper()
-	ctx, pipe := s.t.Context(), s.c.Pipeline()
+// load replaces all keys.
+func (s *server) load(keys state) {
+	s.FlushAll()
 	for key, value := range keys {
-		pipe.Del(ctx, key)
+		var err error
 		switch {
 		case value.fields != nil:
-			pipe.HSet(ctx, key, value.fields)
+			for name, text := range value.fields {
+				s.HSet(key, name, text)
+			}
 		case value.scores != nil:
 			for member, score := range value.scores {
-				pipe.ZAdd(ctx, key, redis.Z{Member: member, Score: score})
+				_, err = s.ZAdd(key, score, member)
 			}
 		case value.list != nil:
-			pipe.RPush(ctx, key, value.list)
+			_, err = s.RPush(key, value.list...)
 		default:
-			pipe.Set(ctx, key, value.text, 0)
+			err = s.Set(key, value.text)
 		}
+		require.NoError(s.t, err)
 		if value.ttl > 0 {
-			pipe.PExpire(ctx, key, value.ttl)
+			s.SetTTL(key, value.ttl)
 		}
 	}
-	_, err := pipe.Exec(ctx)
-	require.NoError(s.t, err)
 }
 
 // state reads every key.
-func (s *client) state() state {
-	s.t.Helper()
-	ctx, all := s.t.Context(), state{}
-	keys, err := s.c.Keys(ctx, "*").Result()
-	require.NoError(s.t, err)
-	for _, key := range keys {
-		value := stored{ttl: max(s.c.PTTL(ctx, key).Val(), 0)}
-		switch s.c.Type(ctx, key).Val() {
+func (s *server) state() state {
+	all := state{}
+	for _, key := range s.Keys() {
+		var err error
+		value := stored{ttl: s.TTL(key)}
+		switch s.Type(key) {
 		case "hash":
-			value.fields = s.c.HGetAll(ctx, key).Val()
-		case "zset":
-			value.scores = scores{}
-			for _, z := range s.c.ZRangeWithScores(ctx, key, 0, -1).Val() {
-				value.scores[z.Member.(string)] = z.Score
+			var names []string
+			names, err = s.HKeys(key)
+			value.fields = fields{}
+			for _, name := range names {
+				value.fields[name] = s.HGet(key, name)
 			}
+		case "zset":
+			value.scores, err = s.SortedSet(key)
+			value.scores = maps.Clone(value.scores)
 		case "list":
-			value.list = s.c.LRange(ctx, key, 0, -1).Val()
+			value.list, err = s.List(key)
 		default:
-			value.text = s.c.Get(ctx, key).Val()
+			value.text, err = s.Get(key)
 		}
+		require.NoError(s.t, err)
 		all[key] = value
 	}
 	return all
 }
 
 // requireState checks every key with its expiry, and that there are no others.
-func (s *client) requireState(want state) {
+func (s *server) requireState(want state) {
 	s.t.Helper()
 	require.Equal(s.t, want, s.state())
 }

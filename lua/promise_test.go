@@ -130,19 +130,7 @@ func serverWith(t *testing.T, given ...state) *server {
 	s := newServer(t)
 	require.NoError(t, s.c.Ping(t.Context()).Err()) // The first connection starts the server.
 	s.SetTime(time.UnixMicro(clockUs))
-	for key, value := range parts(given).merged() {
-		if value.scores == nil {
-			s.load(state{key: value})
-			continue
-		}
-
-		// A pipeline for a long sorted set would block on the unbuffered connection.
-		for member, score := range value.scores {
-			_, err := s.ZAdd(key, score, member)
-			require.NoError(t, err)
-		}
-		s.SetTTL(key, value.ttl)
-	}
+	s.load(parts(given).merged())
 	return s
 }
 

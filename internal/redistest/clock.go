@@ -95,8 +95,14 @@ func (c *Clock) Step(d time.Duration) error { return c.change(d, 0) }
 // Rate makes the clock go rate times as fast as the true one, from now on. It must be positive.
 func (c *Clock) Rate(rate float64) error { return c.change(0, rate) }
 
-// change writes a setting into the slot that is not in use, and then which one is. It returns when the
-// servers' next commands go by it.
+// StopAt makes the clock stand still at a time, so that no key expires.
+func (c *Clock) StopAt(shown time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.shown, c.rate = shown, 0
+	return c.write()
+}
+
 func (c *Clock) change(step time.Duration, rate float64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -106,6 +112,12 @@ func (c *Clock) change(step time.Duration, rate float64) error {
 	if rate > 0 {
 		c.rate = rate
 	}
+	return c.write()
+}
+
+// write writes the setting into the slot that is not in use, and then which one is. It returns when the
+// servers' next commands go by it.
+func (c *Clock) write() error {
 	c.current = 1 - c.current
 	f, err := os.OpenFile(c.file, os.O_WRONLY, 0)
 	if err != nil {
