@@ -1,7 +1,8 @@
 -- Takes several locks if all are free, and else none. A repetition finds them its own, and changes nothing.
 -- KEYS[i] lock; for fenced locks KEYS[n+i] its fence counter
 -- ARGV[1] TTL in ms; ARGV[2] 1 the counters expire, see token.lua; ARGV[2+i] owner value
--- Returns the tokens, '0' without counters; {} if one is held; an error, and then nothing was taken.
+-- Returns the tokens, '0' without counters; {} if one is somebody else's, or a repetition finds only some: those stay
+--         the caller's; an error, and then nothing was taken.
 local n, tokens = #ARGV - 2, {}
 for i = 1, n do
   if redis.call('EXISTS', KEYS[i]) == 1 then

@@ -1,6 +1,6 @@
 -- Adds a job to the index of its prefix, and drops a few entries that have expired.
 -- KEYS[1] the index: a sorted set of jobs, by the ms of Unix time at which their records expire
--- ARGV[1] the job's key; ARGV[2] ms that it stays; ARGV[3] the most entries
+-- ARGV[1] the job's key; ARGV[2] ms that it stays; ARGV[3] the most entries: beyond that, the one that expires first is dropped
 -- Returns 1.
 local now = time()
 redis.call('ZADD', KEYS[1], string.format('%.0f', now + ARGV[2]), ARGV[1])

@@ -1,7 +1,8 @@
 -- Does what restore.lua does for holders in one group, which keep their tokens and slots. Keys K, H, P as in group.lua.
 -- ARGV[1] the primary's run_id. For each holder in turn: ARGV[at] its owner value; ARGV[at+1] its TTL in ms; ARGV[at+2]
 -- until when it may be put back, in ms of Unix time; ARGV[at+3] its entry, 'limit token slots'
--- Returns for each what restore.lua does; AGAIN, see steps.lua.
+-- An exclusive lock of the same owner is converted at any time, and gets that TTL even if it has more left.
+-- Returns for each what restore.lua does, with -1 also if the group is there without that holder; AGAIN, see steps.lua.
 if unfinished then
   save()
   return AGAIN
