@@ -105,6 +105,7 @@ func TestPrimaryBeginsAGracePeriod(t *testing.T) {
 		"not twice for one promotion":       recording(promoted.fresh(), visitor{promotion: "promotion"}.call(), promoted, restOfGrace),
 		"not when a promotion is unknown":   recording(promoted.fresh(), firstVisit, promoted, restOfGrace),
 		"not after over an hour of disuse":  recording(formerRecord.lasting(idleTTL), firstVisit, firstRecord, noGrace),
+		"not after weeks of disuse":         recording(formerRecord.lasting(25*hourMs+1), firstVisit, firstRecord, noGrace),
 		"after just an hour of disuse":      recording(formerRecord.lasting(idleTTL+1), firstVisit, newRecord, wholeGrace),
 		"after disuse, if the caller knows": recording(formerRecord.lasting(idleTTL), visitor{knowsOfChange: true}.call(), newRecord, wholeGrace),
 		"after an earlier release's record": recording(formerRecord.lasting(25*hourMs), firstVisit, newRecord, wholeGrace),
@@ -122,6 +123,7 @@ func TestPrimaryKeepsItsRecord(t *testing.T) {
 	ordered := newRecord.with(record{"since": ahead + 1, "previous-since": ahead})
 	growing := over.with(record{"round": clockMs, "counted": 5, "fleet": 3})
 	counting := growing.with(record{"counted": 1})
+	old, stale := growing.with(record{"round": clockMs - 26000}), growing.with(record{"round": clockMs - 26001})
 	promises{
 		"after the grace period":                 recording(over.lasting(700), visitor{onlyReads: true}.call(), over, noGrace),
 		"a clock that is set back ends the wait": recording(begunAhead.fresh(), firstVisit, begunAhead.with(record{"ends": 0}), noGrace),
@@ -133,6 +135,8 @@ func TestPrimaryKeepsItsRecord(t *testing.T) {
 		"it keeps only the former primary's stamp": recording(formerRecord.with(record{"stamp:40": 9, "stamp:5000": 17}).fresh(),
 			followingVisit, newRecord.with(record{"stamp:5000": 17}), outlook{graceLeft: graceMs, mayRestore: 1, stamp: 17}),
 		"the fleet of this round":     recording(growing.fresh(), firstVisit, growing, outlook{fleet: 5}),
+		"the fleet of two rounds ago": recording(old.fresh(), firstVisit, old, outlook{fleet: 5}),
+		"no older fleet":              recording(stale.fresh(), firstVisit, stale, noGrace),
 		"the fleet of the last round": recording(counting.fresh(), firstVisit, counting, outlook{fleet: 3}),
 	}.check(t)
 }
@@ -175,6 +179,7 @@ func TestPrimaryInACluster(t *testing.T) {
 		"a failover":                     recording(formerRecord.with(replaced).fresh(), writer.call(), newRecord.with(here), wholeGrace),
 		"a restart":                      recording(formerRecord.with(hereBefore).fresh(), writer.call(), newRecord.with(here), wholeGrace),
 		"a record that came with a slot": recording(formerRecord.with(elsewhere).fresh(), writer.call(), firstRecord.with(here), noGrace),
+		"its data on a single server":    recording(formerRecord.with(elsewhere).fresh(), firstVisit, newRecord.with(elsewhere), wholeGrace),
 		"a new replication ID":           recording(ownRecord.with(hereBefore).fresh(), writer.call(), ownRecord.with(here), restOfGrace),
 		"a reader's ID may be stale":     recording(ownRecord.with(hereBefore).fresh(), reader.call(), ownRecord.with(hereBefore), restOfGrace),
 		"a reader finds another node's":  recording(ownRecord.with(elsewhere).fresh(), reader.call(), firstRecord.with(here), noGrace),
@@ -233,6 +238,7 @@ func TestCount(t *testing.T) {
 			given: counts(running, 5, 3), info: fields{"clients": "connected_clients:42"},
 			call: countLocker(graceMs, running), reply: []any{5, running, 42},
 		},
+		"needs no INFO":     {given: counts(running, 5, 3), refused: forbidding("INFO"), call: countLocker(graceMs, running), reply: []any{5, running, 0}},
 		"creates no record": {call: count, reply: []any{}},
 	}.check(t)
 }

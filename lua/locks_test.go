@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	miniserver "github.com/alicebob/miniredis/v2/server"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/lua"
@@ -66,6 +68,11 @@ func TestAcquire(t *testing.T) {
 		"with a description": {
 			call:  invocation{lua.Acquire, describeLock.keys, []any{mine, lockTTL, 0, "labels", 1234}},
 			reply: []any{replyTaken, "0"}, then: parts{justTaken, describedBy(mine, lockTTL)},
+		},
+		"a description that fails does not cost the lock": {
+			refused: forbidding("HSET", "PEXPIRE"),
+			call:    invocation{lua.Acquire, describeLock.keys, []any{mine, lockTTL, 0, "labels", 1234}},
+			reply:   []any{replyTaken, "0"}, then: parts{justTaken},
 		},
 		"with a description and a token": {
 			given: parts{describedBy(other, 9000)},
@@ -136,6 +143,11 @@ func TestAll(t *testing.T) {
 			call:  withTokens, reply: wrongTypeError,
 			then: parts{counterAt(clockUs, noExpiry)},
 		},
+		"stops at a token that cannot be stored": {
+			given: parts{counterAt(7, 700)}, refused: forbidding("SET"),
+			call: withTokens, reply: permissionError,
+			then: parts{counterAt(8, 700)},
+		},
 		"none if the first is held": {given: parts{heldByOther}, call: withTokens, reply: none},
 		"none if the last is held":  {given: parts{textAt("l", other, 700)}, call: withTokens, reply: none},
 		"none if one is a list":     {given: parts{listAt("l")}, call: withTokens, reply: none},
@@ -183,6 +195,39 @@ func TestWhichServerMayReportALoss(t *testing.T) {
 	}.check(t)
 }
 
+// A PEXPIRE without a number would count as an error in the server's statistics.
+func TestHealthyServerReportsALossWithoutAnError(t *testing.T) {
+	for reply, given := range map[int]state{replyAbsent: nil, replyOthers: heldByOther} {
+		s := serverWith(t, given)
+		s.Server().SetPreHook(func(_ *miniserver.Peer, command string, args ...string) (replied bool) {
+			if command == "PEXPIRE" {
+				assert.Regexp(t, `^\d+$`, args[1])
+			}
+			return false
+		})
+		require.Equal(t, reply, s.invoke(extendLock))
+	}
+}
+
+// inLastMillisecond returns a server whose PTTL replies 0, which miniredis never does.
+func inLastMillisecond(t *testing.T, given ...state) *server {
+	s := serverWith(t, given...)
+	s.Server().SetPreHook(func(peer *miniserver.Peer, command string, _ ...string) (replied bool) {
+		if command == "PTTL" {
+			peer.WriteInt(0)
+		}
+		return command == "PTTL"
+	})
+	return s
+}
+
+func TestLockThatExpiresDuringAScriptLeavesNoKey(t *testing.T) {
+	s := inLastMillisecond(t)
+	require.Equal(t, replyAbsent, s.invoke(extendLock))
+	s.FastForward(time.Millisecond)
+	require.Empty(t, s.Keys())
+}
+
 func TestReleaseWithoutAQueue(t *testing.T) {
 	keep, kept := releaseLock.with("", 700), mine+".kept"
 	promises{
@@ -199,11 +244,12 @@ func TestFreeAll(t *testing.T) {
 	freeAll := invocation{lua.FreeAll, []string{"l", "{l}:queue", "k", ticketsKey}, []any{"me/2", mine}}
 	first, firstGone, onlyFirst := textAt("l", "me/2", 700), parts{lacking("l")}, []any{replyDone, leftAlone}
 	promises{
-		"the owner's":     {given: parts{first, heldByMe}, call: freeAll, reply: []any{replyDone, replyDone}, then: parts{lacking("l", "k")}},
-		"another owner's": {given: parts{first, heldByOther}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"somebody waits":  {given: parts{first, heldByMe, queueOf(ann)}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"absent":          {given: parts{first}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"on a replica":    {given: parts{first, heldByMe}, refused: asReplica, call: freeAll, reply: []any{leftAlone, leftAlone}},
+		"the owner's":       {given: parts{first, heldByMe}, call: freeAll, reply: []any{replyDone, replyDone}, then: parts{lacking("l", "k")}},
+		"another owner's":   {given: parts{first, heldByOther}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"somebody waits":    {given: parts{first, heldByMe, queueOf(ann)}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"absent":            {given: parts{first}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"unreadable queues": {given: parts{first, heldByMe}, refused: forbidding("EXISTS"), call: freeAll, reply: []any{leftAlone, leftAlone}},
+		"on a replica":      {given: parts{first, heldByMe}, refused: asReplica, call: freeAll, reply: []any{leftAlone, leftAlone}},
 	}.check(t)
 }
 
@@ -246,7 +292,8 @@ func TestDetach(t *testing.T) {
 			then: parts{detachedBy(mine, lockTTL), claimOf(mine, lockTTL)},
 		},
 		"a repetition adds no time": {given: parts{detachedBy(mine, 700)}, call: detachLock, reply: replyDone},
-		"a repetition on a replica": {given: parts{detachedBy(mine, 700)}, refused: asReplica, call: detachLock, reply: replicaError},
+		"a repetition on a replica": {given: parts{detachedBy(mine, 700)}, refused: asReplica, call: detachLock.withKeys(1), reply: replicaError},
+		"a loss on a replica":       {refused: asReplica, call: detachLock.withKeys(1), reply: replicaError},
 		"left by another owner":     {given: parts{detachedBy(other, 700)}, call: detachLock, reply: replyOthers},
 	}.check(t)
 }
@@ -370,6 +417,12 @@ func TestCounter(t *testing.T) {
 		"a user's list":                {given: parts{listAt(fence)}, call: raise, reply: wrongTypeError},
 		"on a replica":                 {given: raised, refused: asReplica, call: raise, reply: replicaError},
 	}.check(t)
+}
+
+func TestCounterIsKeptInItsLastMillisecond(t *testing.T) {
+	s := inLastMillisecond(t, counterAt(7, 1))
+	require.Equal(t, replyDone, s.invoke(raiseCounter("", true).with(9000)))
+	s.requireState(counterAt(7, 9000))
 }
 
 func TestTime(t *testing.T) {
