@@ -19,7 +19,7 @@ func fullAfterRestart(t *testing.T, opts ...redistest.Option) *redistest.Server 
 
 func TestFullServerRestartsWithData(t *testing.T) {
 	s := fullAfterRestart(t, redistest.Persistent())
-	l := newTestLocker(t, s.Client(), longGrace, WithTTL(time.Hour))
+	l := newTestLocker(t, s.Client(), longGrace, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond))
 	locks := []*Lock{hold(t, l, "lock"), hold(t, l, "reader", Shared()), hold(t, l, "permit", WithLimit(2))}
 	s.Restart()
 	redistest.Eventually(t, patience, "all locks are restored", func() bool {
@@ -59,7 +59,7 @@ func TestFullServerGetsItsCounterBack(t *testing.T) {
 	const counter = "{k}:fence"
 	s := fullAfterRestart(t)
 	require.NoError(t, s.Admin().Set(t.Context(), counter, time.Now().Add(time.Hour).UnixMicro(), 0).Err())
-	k := hold(t, newTestLocker(t, s.Client(), longGrace, WithTTL(time.Hour), WithFencing()), "k")
+	k := hold(t, newTestLocker(t, s.Client(), longGrace, WithTTL(time.Hour), WithRenewEvery(50*time.Millisecond), WithFencing()), "k")
 	s.Restart()
 	redistest.Eventually(t, patience, "the counter is restored", func() bool {
 		return s.Admin().Exists(t.Context(), counter).Val() == 1
