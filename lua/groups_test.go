@@ -106,6 +106,11 @@ func TestEnterAsAReader(t *testing.T) {
 	try, entered, annReads := ann.reading().triesToEnter(), enteredWith("0", "0"), readLock("ann", fullLease)
 	promises{
 		"a free lock": {call: try, reply: entered, then: parts{readersOf(annReads)}},
+		"the lock expires even if the call fails halfway": {
+			refused: forbidding("ZADD"),
+			call:    try, reply: permissionError,
+			then: parts{lockedBy("ann.group", fullLease)},
+		},
 		"beside another reader": {
 			given: parts{readersOf(otherReads)},
 			call:  try, reply: entered,

@@ -138,6 +138,14 @@ func TestListFollowsItsSlots(t *testing.T) {
 			call:  invocation{lua.GiveUp, k, []any{mine, "", 3000}}.inSlot(1, 3, ""), reply: replyDone,
 			then: parts{slotHeldBy(1, mine+".kept", 3000), slotList("nnn/3=3, ", early, listedSlot{1, 3, 3000}, late)},
 		},
+		"a Break": {
+			given: parts{held, all},
+			call:  invocation{lua.GiveUp, []string{"k", breakMarkKey}, []any{mine, "break", 3000}}.inSlot(1, 3, ""), reply: replyDone,
+			then: parts{
+				slotHeldBy(1, mine+":0.kept", 3000), brokenOnAMajority.lasting(voteTTL),
+				slotList("nnn/3=3, ", early, listedSlot{1, 3, 3000}, late),
+			},
+		},
 		"a release": {given: parts{held, all}, call: giveUp, reply: replyDone, then: parts{freed, rest}},
 		"a release while the last other place ends": {
 			given: parts{held, slotList("nn/3=2, ", listedSlot{0, 3, 0}, own)},

@@ -199,7 +199,7 @@ func TestFloor(t *testing.T) {
 	}.check(t)
 }
 
-const announcementKey = "{k}:leader"
+const announcementKey = "{k}:announcement"
 
 func announcedBy(value string, ttl int) state { return textAt(announcementKey, value+"\naddress", ttl) }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-go/holdfast/lua"
 )
 
+// The tests of a majority use these names too, in place of {k}:line and {k}:entries. No script depends on them.
 const ticketsKey, entriesKey = "{k}:queue", "{k}:waiters"
 
 var queueKeys = []string{"k", ticketsKey, entriesKey, fence}

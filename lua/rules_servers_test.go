@@ -57,6 +57,13 @@ func newRealServer(t *testing.T) *realServer {
 	require.NoError(t, err)
 	c := redistest.Start(t, redistest.WithClock(clock)).Admin()
 	require.NoError(t, clock.StopAt(time.UnixMicro(clockUs)))
+	for range 10 {
+		shown, err := c.Time(t.Context()).Result()
+		require.NoError(t, err)
+		if shown.UnixMicro() != clockUs {
+			t.Skip("the rules compare expiries, and this server's clock cannot be stopped")
+		}
+	}
 	return &realServer{client{t, c}, c.InfoMap(t.Context(), "server").Item("Server", "run_id")}
 }
 

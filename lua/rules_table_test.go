@@ -145,6 +145,7 @@ func majorityRows() map[string]row {
 		return invocation{lua.Announced(step.script), slices.Concat(step.keys, []string{announcementKey}), step.args}.with("address")
 	}
 	giveUpAndKeep := invocation{lua.GiveUp, k, []any{mine, releasesChannel, 300}}
+	breakLock := invocation{lua.GiveUp, []string{"k", breakMarkKey}, []any{mine, "break", 300}}
 	return map[string]row{
 		"Take":   {call: takeVote, but: needsRoom},
 		"Accept": {call: vote.accept(), but: needsRoom},
@@ -155,9 +156,9 @@ func majorityRows() map[string]row {
 		"Keep of a lost key": {call: vote.keep(), but: exceptions{refusedWhenFull: "the holder has its majority on other instances"}},
 		"GiveUp":             {given: holding, call: giveUpVote},
 		"GiveUp that keeps":  {given: holding, call: giveUpAndKeep},
-		"GiveUp for a Break": {given: holding, call: invocation{lua.GiveUp, []string{"k", breakMarkKey}, []any{mine, "break", 300}}, but: replacing(breakMarkKey)},
+		"GiveUp for a Break": {given: holding, call: breakLock, but: replacing(breakMarkKey)},
 		"GiveUp with a token": {given: parts{vote.held()}, call: vote.giveUp(), but: exceptions{
-			differsWhenFull: "the counter is not raised; that only serves to refuse a late Keep, which a full server refuses too",
+			differsWhenFull: "the counter is not raised; that only serves to refuse a late Keep, whose copy would expire",
 		}},
 		"Floor": {call: invocation{lua.Floor, []string{tokenFloorKey}, []any{7}}, but: exceptions{
 			refusedWhenFull:             "it only precedes new locks",
@@ -165,7 +166,7 @@ func majorityRows() map[string]row {
 		}},
 
 		"Stand for a free lock": {call: me.joins(), but: needsRoom},
-		"Stand in the queue":    {given: waiting, call: me.next().stands(), but: needsRoom},
+		"Stand in the queue":    {given: waiting, call: me.next().stands(), but: exceptions{refusedWhenFull: "the waiter holds nothing, and regains its position with its ticket"}},
 		"Stand for a permit":    {given: permit, call: me.withToken(0).forPermit(2).joins(), but: needsRoom},
 		"Pass":                  {given: holding, call: passBy(mine)},
 		"Pass to a waiter":      {given: parts{heldByMe, lineOf(amy, ben)}, call: passBy(mine)},
@@ -179,6 +180,7 @@ func majorityRows() map[string]row {
 		"Announced Renew":  {given: leading, call: announced(renewLock), but: replacing(announcementKey)},
 		"Announced Extend": {given: leading, call: announced(extendLock), but: replacing(announcementKey)},
 		"Announced GiveUp": {given: leading, call: announced(giveUpVote)},
+		"Announced Break":  {given: leading, call: announced(breakLock), but: replacing(breakMarkKey)},
 
 		"Slotted Take":              {call: takeVote.inSlot(0, 2, "take"), but: needsRoom.replacing(slotListKey)},
 		"Slotted Accept":            {call: vote.accept().inSlot(0, 2, "yield"), but: needsRoom.replacing(slotListKey)},
@@ -187,6 +189,7 @@ func majorityRows() map[string]row {
 		"Slotted Extend":            {given: permit, call: extendLock.inSlot(0, 2, "")},
 		"Slotted GiveUp":            {given: permit, call: giveUpVote.inSlot(0, 2, "")},
 		"Slotted GiveUp that keeps": {given: permit, call: giveUpAndKeep.inSlot(0, 2, "")},
+		"Slotted Break":             {given: permit, call: breakLock.inSlot(0, 2, ""), but: replacing(breakMarkKey)},
 		"RenewSlots":                {given: permit, call: invocation{lua.RenewSlots, []string{keyOfSlot(0), "k", slotListKey}, []any{mine, lockTTL, 0, 2}}},
 
 		"About":  {given: holding, call: invocation{lua.About, describeLock.keys, []any{mine, "labels"}}, but: dispensable.replacing(descriptionKey)},

@@ -58,7 +58,7 @@ func checkRules(t *testing.T, s runner) {
 }
 
 func (r row) check(t *testing.T, name string, s runner, rivals map[string]parts) {
-	tr := trial{runner: s, given: r.given.merged(), call: r.call, found: map[breach]bool{}}
+	tr := trial{runner: s, given: r.given.merged(), call: r.call, found: map[breach]state{}}
 	reply, after := tr.try(tr.given, roomy)
 	require.False(t, isError(reply), "%s: %v", name, reply)
 	require.Equal(t, r.onlyReads, reflect.DeepEqual(tr.given, after), "%s: whether it only reads", name)
@@ -68,15 +68,16 @@ func (r row) check(t *testing.T, name string, s runner, rivals map[string]parts)
 	tr.givesNewKeysAnExpiry()
 	tr.leavesUsersDataAlone()
 	tr.worksOnAFullServer(reply, after)
-	assert.Equal(t, slices.Sorted(maps.Keys(r.but)), slices.Sorted(maps.Keys(tr.found)), name)
+	assert.Equal(t, slices.Sorted(maps.Keys(r.but)), slices.Sorted(maps.Keys(tr.found)),
+		"%s: the exceptions differ from the breaches, which left these states:\n%v", name, tr.found)
 }
 
-// A trial collects the breaches of one row.
+// A trial collects the breaches of one row, each with the state that it has left.
 type trial struct {
 	runner
 	given state
 	call  invocation
-	found map[breach]bool
+	found map[breach]state
 }
 
 // try runs the call. In any state, and even if the call fails, each key that it writes must expire.
@@ -84,7 +85,7 @@ func (tr trial) try(given state, m memory) (reply any, after state) {
 	reply, after = tr.run(given, tr.call, m)
 	for key, value := range after {
 		if value.ttl == noExpiry && value.list == nil {
-			tr.found[neverExpires(key)] = true
+			tr.found[neverExpires(key)] = after
 		}
 	}
 	return reply, after
@@ -97,7 +98,7 @@ func (tr trial) leavesOthersAlone(rivals map[string]parts) {
 		_, after := tr.try(before, roomy)
 		for key, value := range before {
 			if !after[key].preserves(value) {
-				tr.found[disturbs(whom, key)] = true
+				tr.found[disturbs(whom, key)] = after
 			}
 		}
 	}
@@ -123,11 +124,12 @@ func (now stored) preserves(old stored) bool {
 	return now.ttl >= old.ttl
 }
 
-// The reply was lost, so the call runs again.
+// The reply was lost, so the call runs again at once. The tests of each family say what a later repetition replies, and
+// whether it restarts a lease.
 func (tr trial) canBeRepeated(once state) {
 	reply, twice := tr.try(once, roomy)
 	if isError(reply) || !reflect.DeepEqual(once, twice) {
-		tr.found[differsWhenRepeated] = true
+		tr.found[differsWhenRepeated] = twice
 	}
 }
 
@@ -147,7 +149,7 @@ func (tr trial) leavesUsersDataAlone() {
 		before := parts{tr.given, listAt(key)}.merged()
 		_, after := tr.try(before, roomy)
 		if !reflect.DeepEqual(before[key], after[key]) {
-			tr.found[changesListAt(key)] = true
+			tr.found[changesListAt(key)] = after
 		}
 	}
 }
@@ -158,9 +160,9 @@ func (tr trial) worksOnAFullServer(wantReply any, want state) {
 	outOfMemory := isError(reply) && strings.Contains(fmt.Sprint(reply), "OOM")
 	switch {
 	case outOfMemory && reflect.DeepEqual(tr.given, after):
-		tr.found[refusedWhenFull] = true
+		tr.found[refusedWhenFull] = after
 	case !reflect.DeepEqual(wantReply, reply), !reflect.DeepEqual(want, after):
-		tr.found[differsWhenFull] = true
+		tr.found[differsWhenFull] = after
 	}
 }
 

@@ -95,7 +95,7 @@ func (c *Clock) Step(d time.Duration) error { return c.change(d, 0) }
 // Rate makes the clock go rate times as fast as the true one, from now on. It must be positive.
 func (c *Clock) Rate(rate float64) error { return c.change(0, rate) }
 
-// StopAt makes the clock stand still at a time, so that no key expires.
+// StopAt makes the clock stand still at a time, so that no key expires. The TIME of Valkey 9.1 still varies by up to 1 ms.
 func (c *Clock) StopAt(shown time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
