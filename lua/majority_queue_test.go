@@ -724,6 +724,7 @@ func TestPassPauses(t *testing.T) {
 	}
 	onRequest := passWith(mine, passOptions{pauseFor: 40, pausesOnRequest: true})
 	request := passOptions{neverHeld: true, requestsPauses: true}
+	dead := amy.dead().times(mostDrops + 1)
 	promises{
 		"none is owed when a pause ends":              owes(noPause, 0),
 		"a short one is owed to outsiders who listen": owes(shortPause, 100, releasesChannel),
@@ -735,6 +736,11 @@ func TestPassPauses(t *testing.T) {
 			given: parts{heldByMe, lineOf(amy)}, listening: []string{releasesChannel},
 			call: passWith(mine, passOptions{pauseFor: 40}), reply: replyAwaited,
 			then: parts{noLock, lineOf(amy).runFrom(40)}, published: releasePublished,
+		},
+		"none behind more dead waiters than one call drops": {
+			given: parts{ben.hasLock(), lineOf(dead...), lacking(entriesKey)},
+			call:  passWith(ben.value(), passOptions{pauseFor: 40}), reply: replyDone,
+			then: parts{noLock, lineOf(dead[mostDrops]), lacking(entriesKey)},
 		},
 		"while a request lasts": {
 			given: parts{heldByMe, lineOf(amy).pausesUntil(1)},

@@ -504,6 +504,32 @@ func TestPauseBesideAnotherLibrary(t *testing.T) {
 	})
 }
 
+// The entries of a vanished process were evicted, and it has more tickets than one release drops.
+func TestPauseLeavesNoKeyBehindAnEvictedQueue(t *testing.T) {
+	virtual(t, 1, func(t *testing.T, x *fleet) {
+		l, vanishing := x.direct(), x.locker()
+		x.servers.do(t, "set", "k", "redsync", "px", 100)
+		k := acquire(t, l, "k")
+		second := startWaiter(t, l, "k")
+		time.Sleep(time.Millisecond)
+		third := startWaiter(t, l, "k")
+		time.Sleep(time.Millisecond)
+		for range 201 {
+			inBackground(func() error { return acquireErr(t, vanishing, "k") })
+		}
+		require.NoError(t, k.Release())
+
+		// After this time the third holder owes a pause to the other library.
+		time.Sleep(4 * time.Second)
+		require.NoError(t, (<-second).Release())
+		k = <-third
+		x.proxies.down()
+		x.servers.do(t, "del", "{k}:entries")
+		require.NoError(t, k.Release())
+		x.clean(5 * time.Second)
+	})
+}
+
 func TestNoPauseIfAllCallersWait(t *testing.T) {
 	type waitingCall func(context.Context, *holdfast.Locker) error
 	do := func(option holdfast.Option) waitingCall {

@@ -61,7 +61,9 @@ if gaveVoteBack then value, deleted = false, true end
 
 local first, empty = firstAlive(front)
 if empty and not value then redis.call('DEL', entriesKey) end
-if not empty and released and not value and owesPause() then beginPause() end
+
+-- Without a live waiter the hash may be gone, and the pause would create it without an expiry.
+if first and released and not value and owesPause() then beginPause() end
 
 -- The request must not create the hash, which would then never expire. A full server may refuse it.
 if requestsPauses and redis.call('PTTL', entriesKey) > 0 then redis.pcall('HSET', entriesKey, PAUSES_UNTIL, digits(now + REQUEST_LASTS)) end
