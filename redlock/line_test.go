@@ -303,6 +303,19 @@ func TestEntryOfAnExpiredLeaseIsDropped(t *testing.T) {
 	})
 }
 
+// The first server needs no release, but the next caller needs the votes of both others.
+func TestWaiterLeavesAQuorumBesideARefusingServer(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l, k := x.warm(x.locker()), x.hold(x.direct(), "k")
+		x.proxies[:1].always(faultproxy.Script(), faultproxy.Refuse("LOADING the data set"))
+		x.proxies[2:].always(faultproxy.Script(), faultproxy.DelayRequest(20*time.Millisecond))
+		require.ErrorIs(t, acquireErr(t, l, "k", holdfast.WithWait(time.Second)), holdfast.ErrNotAcquired)
+		require.NoError(t, k.Release())
+		time.Sleep(time.Millisecond)
+		require.Negative(t, slices.Max(x.ttls("k")), "no server has voted for the waiter that has left")
+	})
+}
+
 func TestDeadWaitersFillNoQueue(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k, dead := x.hold(x.direct(), "k"), x.locker()

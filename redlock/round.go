@@ -448,9 +448,20 @@ func (r *round) giveUp() *ballot {
 	r.h.mu.Lock()
 	r.h.lasts(r.w.TTL)
 	r.h.mu.Unlock()
-	return r.h.abandon(func(b *ballot) bool {
-		return b.count.Complete() || b.count.Yes+b.count.No >= quorum.Needed(b.count.Of)
-	})
+	return r.h.abandon(r.h.hasLeftAQuorum)
+}
+
+// hasLeftAQuorum decides the release of a round once a quorum has replied to it; h.mu is held. An instance that needed no
+// release does not count, because it is probably down or refuses everything, and the next caller needs the others.
+func (h *hold) hasLeftAQuorum(b *ballot) bool {
+	replies := 0
+	for i, a := range b.answers {
+		definite := a.vote == quorum.Yes || a.vote == quorum.No
+		if definite && h.instances[i].Touched {
+			replies++
+		}
+	}
+	return b.count.Complete() || replies >= quorum.Needed(b.count.Of)
 }
 
 // answeredEarlier tells the hold of the latest round that the request of an earlier round has ended on instance i. That request
