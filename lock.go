@@ -99,7 +99,7 @@ type extraState struct {
 	lost       context.Context // see lossContext; nil until somebody asks
 	cancelLost context.CancelCauseFunc
 
-	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that the settler has not released it yet.
+	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that [Locker.releaseCopies] has not finished yet.
 	copiesLeft bool
 
 	overtime time.Duration // see expiry

@@ -2,6 +2,7 @@ package redlock
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -113,6 +114,22 @@ func TestHungServerHardlyDelaysTheEndOfALostLock(t *testing.T) {
 		require.NoError(t, l.Close())
 		require.Less(t, time.Since(start), 2*maxNodeTimeout)
 		require.Empty(t, x.having("k", k.Owner()))
+	})
+}
+
+func TestCopiesOfManyLostLocksGoTogether(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker())
+		var last *holdfast.Lock
+		for i := range 300 {
+			last = acquire(t, l, fmt.Sprint("k", i))
+		}
+		time.Sleep(time.Second)
+		x.servers[:2].restart()
+		x.proxies[2].Slow(150 * time.Millisecond)
+		awaitLoss(t, last)
+		time.Sleep(defaultMargin + time.Second)
+		require.Zero(t, x.servers[2].Admin().DBSize(t.Context()).Val())
 	})
 }
 
