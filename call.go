@@ -164,6 +164,10 @@ func (l *Locker) askInGoroutine(ctx context.Context, original *call) (Grant, err
 // wants is given back. If the acquisition is still under way or has been granted since, that happens
 // when it ends.
 func (l *Locker) settleLate(c *call, g Grant, err error) {
+	// A lock without renewals would not find this loss again, and would leave its copies behind.
+	if c.op == opExtend && errors.Is(err, contract.ErrCopiesLeft) {
+		l.loseIfTold(c.lock, c.request.Lease, err)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch k := c.lock; {

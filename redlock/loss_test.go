@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/bound"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -165,6 +166,40 @@ func TestLossReportedAfterTheValidityStillFreesTheLastCopy(t *testing.T) {
 		time.Sleep(defaultMargin - time.Millisecond)
 		require.Equal(t, []int{2}, x.having("k", k.Owner()))
 		x.clean(time.Second)
+	})
+}
+
+// throttled is a store that waits before each Release and after each Extend.
+type throttled struct{ store.Store }
+
+const throttleDelay = 150 * time.Millisecond
+
+func (s throttled) Release(ctx context.Context, l store.Lease) error {
+	if !bound.Sleep(ctx, throttleDelay) {
+		return ctx.Err()
+	}
+	return s.Store.Release(ctx, l)
+}
+
+func (s throttled) Extend(ctx context.Context, l store.Lease) error {
+	defer time.Sleep(throttleDelay)
+	return s.Store.Extend(ctx, l)
+}
+
+func TestSlowWrapperLeavesNoCopy(t *testing.T) {
+	virtualCase(t, "Release times out in the wrapper", 3, func(t *testing.T, x *fleet) {
+		k := x.holdLastCopy(lockerOnStore(t, throttled{x.locker().Store()}))
+		awaitLoss(t, k)
+		require.ErrorIs(t, k.Release(), holdfast.ErrLost)
+		x.clean(time.Second)
+	})
+	virtualCase(t, "Extend finds the loss after its timeout", 3, func(t *testing.T, x *fleet) {
+		k := x.holdLastCopy(lockerOnStore(t, throttled{x.locker().Store()}), holdfast.WithoutRenewal())
+		ctx, cancel := context.WithTimeout(t.Context(), throttleDelay/2)
+		defer cancel()
+		require.Error(t, k.Extend(ctx, 30*time.Second))
+		x.clean(defaultMargin + time.Second)
+		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 	})
 }
 
