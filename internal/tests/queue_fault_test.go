@@ -237,10 +237,14 @@ func TestQueueCompanionsGone(t *testing.T) {
 		queued(t, a, key, 1)
 	}
 	for i, companion := range companions {
-		require.NoError(t, a.Del(t.Context(), fmt.Sprintf(companion, i)).Err())
+		// Without a transaction, the waiter could create the key again between the two commands.
+		key, tx := fmt.Sprintf(companion, i), a.TxPipeline()
+		tx.Del(t.Context(), key)
 		if strings.HasPrefix(companion, "{other") {
-			require.NoError(t, a.LPush(t.Context(), fmt.Sprintf(companion, i), "something else").Err())
+			tx.LPush(t.Context(), key, "something else")
 		}
+		_, err := tx.Exec(t.Context())
+		require.NoError(t, err, companion)
 		require.NoError(t, locks[i].Release(), companion)
 	}
 	for i, got := range waiting {
