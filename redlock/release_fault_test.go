@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -302,6 +303,42 @@ func TestRequestThatMayHaveWrittenIsReleased(t *testing.T) {
 			l := x.warm(x.locker())
 			x.proxies[2:].once(faultproxy.Script(), faultproxy.ReplyError(text))
 			require.NoError(t, x.hold(l, "k").Release())
+			x.clean(time.Second)
+		})
+	}
+}
+
+// A wrapped client resends a command whose reply was lost. The first copy has taken the lock, and the server then refuses.
+func TestRequestThatWasResentIsReleased(t *testing.T) {
+	setOrScript := faultproxy.AnyOf("SET", "EVALSHA")
+	for name, c := range map[string]struct {
+		opts        []holdfast.Option
+		hookRetries bool
+		refused     func(cmd []string) bool
+	}{
+		"go-redis resends SET":             {opts: []holdfast.Option{WithDurableInstances()}, refused: setOrScript},
+		"the second SET finds its own key": {opts: []holdfast.Option{WithDurableInstances()}, refused: faultproxy.Script()},
+		"a hook resends a script":          {hookRetries: true, refused: setOrScript},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			hook := redistest.Hook(func(_ []redis.Cmder, send func() error) error {
+				err := send()
+				if err != nil && c.hookRetries {
+					return send()
+				}
+				return err
+			})
+			clients := x.hooked(hook, func(o *redis.Options) { o.MaxRetries = 3 })
+			clients[2] = struct{ *redis.Client }{clients[2].(*redis.Client)}
+			l := x.warm(lockerOn(t, clients, c.opts...))
+			x.proxies[2:].once(setOrScript, faultproxy.DropReplyAndClose())
+			loading := x.proxies[2:].always(c.refused, faultproxy.Refuse("LOADING Redis is loading the dataset in memory"))
+			k := tryAcquire(t, l, "k")
+			time.Sleep(2 * time.Second)
+			loading.lift()
+			require.Len(t, x.having("k", k.Owner()), 3)
+
+			require.NoError(t, k.Release())
 			x.clean(time.Second)
 		})
 	}
