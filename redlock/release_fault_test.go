@@ -3,6 +3,7 @@ package redlock
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -308,6 +309,14 @@ func TestRequestThatMayHaveWrittenIsReleased(t *testing.T) {
 	}
 }
 
+// retryOnce is a hook that resends commands after any error.
+func retryOnce(_ []redis.Cmder, send func() error) error {
+	if send() == nil {
+		return nil
+	}
+	return send()
+}
+
 // A wrapped client resends a command whose reply was lost. The first copy has taken the lock, and the server then refuses.
 func TestRequestThatWasResentIsReleased(t *testing.T) {
 	setOrScript := faultproxy.AnyOf("SET", "EVALSHA")
@@ -321,14 +330,10 @@ func TestRequestThatWasResentIsReleased(t *testing.T) {
 		"a hook resends a script":          {hookRetries: true, refused: setOrScript},
 	} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
-			hook := redistest.Hook(func(_ []redis.Cmder, send func() error) error {
-				err := send()
-				if err != nil && c.hookRetries {
-					return send()
-				}
-				return err
-			})
-			clients := x.hooked(hook, func(o *redis.Options) { o.MaxRetries = 3 })
+			clients := x.clients(func(o *redis.Options) { o.ContextTimeoutEnabled, o.MaxRetries = true, 3 })
+			if c.hookRetries {
+				clients[2].AddHook(redistest.Hook(retryOnce))
+			}
 			clients[2] = struct{ *redis.Client }{clients[2].(*redis.Client)}
 			l := x.warm(lockerOn(t, clients, c.opts...))
 			x.proxies[2:].once(setOrScript, faultproxy.DropReplyAndClose())
@@ -342,4 +347,27 @@ func TestRequestThatWasResentIsReleased(t *testing.T) {
 			x.clean(time.Second)
 		})
 	}
+}
+
+func TestResentRequestThatCannotRunNeedsNoRelease(t *testing.T) {
+	virtualCase(t, "the user may not use the queue", 3, func(t *testing.T, x *fleet) {
+		usesQueue := func(cmd []string) bool { return slices.Contains(cmd, "{k}:line") }
+		x.proxies.always(usesQueue, faultproxy.Refuse("NOPERM No permissions to access a key"))
+		l := x.warm(lockerOn(t, x.hooked(redistest.Hook(retryOnce))))
+		k := acquire(t, x.locker(), "k")
+		waiter := startWaiter(t, l, "k")
+		time.Sleep(time.Second)
+		handOver(t, k, waiter)
+		time.Sleep(time.Second)
+		require.Empty(t, remembered(l))
+	})
+	virtualCase(t, "the server has no vote yet", 3, func(t *testing.T, x *fleet) {
+		x.servers[0].Restart()
+		l := lockerOn(t, x.hooked(redistest.Hook(retryOnce)))
+		k := tryAcquire(t, l, "k")
+		time.Sleep(10 * time.Millisecond)
+		require.NoError(t, k.Release())
+		time.Sleep(10 * time.Millisecond)
+		require.Empty(t, remembered(l))
+	})
 }
