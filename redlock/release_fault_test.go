@@ -3,6 +3,7 @@ package redlock
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -330,23 +331,68 @@ func TestRequestThatWasResentIsReleased(t *testing.T) {
 		"a hook resends a script":          {hookRetries: true, refused: setOrScript},
 	} {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
-			clients := x.clients(func(o *redis.Options) { o.ContextTimeoutEnabled, o.MaxRetries = true, 3 })
+			clients := x.withLastWrapped()
 			if c.hookRetries {
 				clients[2].AddHook(redistest.Hook(retryOnce))
 			}
-			clients[2] = struct{ *redis.Client }{clients[2].(*redis.Client)}
 			l := x.warm(lockerOn(t, clients, c.opts...))
 			x.proxies[2:].once(setOrScript, faultproxy.DropReplyAndClose())
-			loading := x.proxies[2:].always(c.refused, faultproxy.Refuse("LOADING Redis is loading the dataset in memory"))
-			k := tryAcquire(t, l, "k")
-			time.Sleep(2 * time.Second)
-			loading.lift()
-			require.Len(t, x.having("k", k.Owner()), 3)
-
-			require.NoError(t, k.Release())
-			x.clean(time.Second)
+			loading := faultproxy.Refuse("LOADING Redis is loading the dataset in memory")
+			x.requireReleasedAfter(t, l, x.proxies[2:].always(c.refused, loading))
 		})
 	}
+}
+
+// The second SET finds the key of the first, and the script that would tell whose it is never runs.
+func TestResentSetIsReleasedWithoutItsScript(t *testing.T) {
+	for name, fault := range map[string]faultproxy.Action{
+		"SCRIPT LOAD is refused": faultproxy.Refuse("BUSY Redis is busy running a script"),
+		"SCRIPT LOAD is slow":    faultproxy.DelayRequest(1500 * time.Millisecond),
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(lockerOn(t, x.withLastWrapped(), WithDurableInstances()))
+			x.servers[2:].do(t, "script", "flush")
+			x.proxies[2:].once(faultproxy.Command("SET"), faultproxy.DropReplyAndClose())
+			x.requireReleasedAfter(t, l, x.proxies[2:].always(faultproxy.Command("SCRIPT"), fault))
+		})
+	}
+}
+
+// The server loses its scripts after the first copy has run, and refuses the command that follows their load.
+func TestResentScriptIsReleasedAfterALoad(t *testing.T) {
+	virtualCase(t, "a hook resends a script", 3, func(t *testing.T, x *fleet) {
+		clients := x.withLastWrapped()
+		clients[2].AddHook(redistest.Hook(func(_ []redis.Cmder, send func() error) error {
+			err := send()
+			if errors.Is(err, io.EOF) {
+				return send()
+			}
+			return err
+		}))
+		l, last := x.warm(lockerOn(t, clients)), x.proxies[2:]
+		last.once(faultproxy.Script(), faultproxy.DropReplyAndClose())
+		last.once(faultproxy.Script(), faultproxy.Refuse("NOSCRIPT No matching script. Please use EVAL."))
+		x.requireReleasedAfter(t, l, last.always(faultproxy.Script(), faultproxy.Refuse("BUSY Redis is busy running a script")))
+	})
+}
+
+// withLastWrapped returns clients that retry. The last one is wrapped, so that go-redis sends its commands.
+func (x *fleet) withLastWrapped(opts ...func(*redis.Options)) []redis.UniversalClient {
+	clients := x.clients(append(opts, func(o *redis.Options) { o.ContextTimeoutEnabled, o.MaxRetries = true, 3 })...)
+	last := len(clients) - 1
+	clients[last] = struct{ *redis.Client }{clients[last].(*redis.Client)}
+	return clients
+}
+
+// requireReleasedAfter takes a lock during a fault that lets it reach every server, and releases it after that fault.
+func (x *fleet) requireReleasedAfter(t *testing.T, l *holdfast.Locker, fault rules) {
+	k := tryAcquire(t, l, "k")
+	time.Sleep(2 * time.Second)
+	fault.lift()
+	require.Len(t, x.having("k", k.Owner()), len(x.servers))
+
+	require.NoError(t, k.Release())
+	x.clean(time.Second)
 }
 
 func TestResentRequestThatCannotRunNeedsNoRelease(t *testing.T) {
