@@ -376,6 +376,26 @@ func TestResentScriptIsReleasedAfterALoad(t *testing.T) {
 	})
 }
 
+// The retry needs a new connection and cannot log in, so the error is not the reply to the command.
+func TestRequestIsReleasedIfItsRetryCannotLogIn(t *testing.T) {
+	virtualCase(t, "a wrapped client", 3, func(t *testing.T, x *fleet) {
+		// The servers in memory have no passwords, so their proxies reply to AUTH.
+		auth, accept := faultproxy.Command("AUTH"), faultproxy.RawInstead(faultproxy.SimpleReply("OK"))
+		x.proxies[:2].always(auth, accept)
+		accepting := x.proxies[2:].always(auth, accept)
+		clients := x.withLastWrapped(func(o *redis.Options) { o.Password, o.MaxIdleConns = "secret", 1 })
+		l := x.warm(lockerOn(t, clients, WithDurableInstances()))
+		synctest.Wait() // Now the only connection is idle, so the first SET gets it.
+
+		accepting.lift()
+		wrongPassword := faultproxy.Refuse("WRONGPASS invalid username-password pair or user is disabled.")
+		refusing := x.proxies[2:].always(auth, wrongPassword)
+		x.proxies[2:].always(auth, accept)
+		x.proxies[2:].once(faultproxy.Command("SET"), faultproxy.DropReplyAndClose())
+		x.requireReleasedAfter(t, l, refusing)
+	})
+}
+
 // withLastWrapped returns clients that retry. The last one is wrapped, so that go-redis sends its commands.
 func (x *fleet) withLastWrapped(opts ...func(*redis.Options)) []redis.UniversalClient {
 	clients := x.clients(append(opts, func(o *redis.Options) { o.ContextTimeoutEnabled, o.MaxRetries = true, 3 })...)

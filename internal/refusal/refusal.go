@@ -129,7 +129,13 @@ func containsAny(text string, phrases []string) bool {
 // Any command would have got that error.
 func LoginFailed(err error) bool {
 	text, _ := Text(err)
-	return wrongPassword(text) || Says(text, "NOAUTH") || Says(text, "DENIED") || containsAny(text, loginWords)
+	return FromHandshake(err) || Says(text, "NOAUTH") || Says(text, "DENIED")
+}
+
+// FromHandshake reports whether err is a refusal that only the AUTH or SELECT of a new connection can get.
+func FromHandshake(err error) bool {
+	text, replied := Text(err)
+	return replied && (wrongPassword(text) || containsAny(text, loginWords))
 }
 
 func wrongPassword(text string) bool {

@@ -80,6 +80,13 @@ func (t translated) reply(ctx context.Context, err error) (r wire.Reply) {
 	if r.Err != nil && unwritten && ctx.Err() == nil && !refusal.IsFinal(err) {
 		r.Err = refusal.Unsent(err)
 	}
+
+	// A written command gets the error of a handshake only from a retry that could not log in, so it may have run.
+	// Other refusals of a retry's SELECT, such as BUSY, cannot be told from the command's own.
+	written := t.owner != nil && t.owner.writes.Load() > t.writesBefore
+	if written && refusal.FromHandshake(r.Err) {
+		r.Err = refusal.Uncertain(r.Err)
+	}
 	return r
 }
 
