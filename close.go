@@ -72,7 +72,7 @@ func (l *Locker) servingContext(outer *Lock) (context.Context, context.CancelCau
 // holder's Release, and releases the lock itself if that has not come within the lock's margin (see
 // WithMargin) or 4 seconds, which it logs. That includes locks whose parent context has ended before. A margin that
 // WithMargin has made longer than 4 seconds is not cut: the key is left to expire when that margin ends.
-// On a majority of servers, Close does not release the remaining copies of a lost lock; its Release does.
+// On a majority of servers, Close does not release the remaining copies of a lost lock: call [Lock.Release].
 //
 // Close returns within 5 seconds, with an error that names the keys which it could not give back. It leaves no
 // goroutine and no connection behind (a request that hangs in a client ends by the client's own
