@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/valkey
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270103061339-c02223082799
+	github.com/holdfast-go/holdfast v0.0.0-20270103085704-968a630f305e
 	github.com/stretchr/testify v1.12.1
 	github.com/valkey-io/valkey-go v1.0.80
 )

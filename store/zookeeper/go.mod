@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/go-zookeeper/zk v1.0.4
-	github.com/holdfast-go/holdfast v0.0.0-20270103061339-c02223082799
+	github.com/holdfast-go/holdfast v0.0.0-20270103085704-968a630f305e
 	github.com/stretchr/testify v1.12.1
 )
 
