@@ -50,14 +50,18 @@ func TestRestoredLeaseCountsFromBeforeTheRequest(t *testing.T) {
 	for _, confirmedBy := range []string{"an attempt", "a hand-over", "a renewal"} {
 		virtualCase(t, confirmedBy, 3, func(t *testing.T, x *fleet) {
 			l := x.lockerWithSlowReplies(t)
-			x.foreignLockOn(2)
 			var k *holdfast.Lock
-			if confirmedBy == "a hand-over" {
-				k = acquireBehind(t, l, acquire(t, x.direct(), "k"), time.Second)
-			} else {
+			switch confirmedBy {
+			case "an attempt":
+				x.foreignLockOn(2)
 				k = acquire(t, l, "k")
-			}
-			if confirmedBy == "a renewal" {
+			case "a hand-over":
+				x.foreignLockOn(2)
+				k = acquireBehind(t, l, acquire(t, x.direct(), "k"), time.Second)
+			case "a renewal":
+				// The rival comes after the grant, whose repair could otherwise use up the tries before the renewal.
+				k = x.hold(l, "k")
+				x.servers[2:].do(t, "set", "k", "rival")
 				renewed(t, 1, k)
 			}
 			time.Sleep(slowReply / 2)
