@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -29,6 +30,7 @@ func (x *fleet) holdLastCopy(l *holdfast.Locker, opts ...holdfast.Option) *holdf
 	time.Sleep(2 * time.Second)
 	refusal.lift()
 	x.servers[1].Restart()
+	synctest.Wait() // The Locker sees its connections close, so that its next request gets a reply.
 	return k
 }
 
