@@ -25,6 +25,9 @@ const (
 
 	stepDownPause = 500 * time.Millisecond // in which another can win
 
+	// missingTermPoll is how often Leaders reads a leader that has heartbeats but no term.
+	missingTermPoll = 2 * time.Second
+
 	// termKeptFor is the minimum TTL that keepTerm leaves on the token counter.
 	termKeptFor = 24 * time.Hour
 )
@@ -258,9 +261,15 @@ func (l *Locker) Leaders(ctx context.Context, key string) iter.Seq2[Leader, erro
 				return
 			}
 			last = now
-			if now.failed {
+			switch {
+			case now.failed:
 				bound.Sleep(waits, contract.LeaderPollInterval)
-			} else {
+			case leader.Term == 0:
+				// A new primary gets the term and the announcement after the lock, and no message reports their arrival.
+				limited, cancel := context.WithTimeout(waits, missingTermPoll)
+				follower.AwaitChange(limited, leader.Owner, left)
+				cancel()
+			default:
 				follower.AwaitChange(waits, leader.Owner, left)
 			}
 		}

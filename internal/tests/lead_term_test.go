@@ -51,3 +51,24 @@ func TestDeposedLeaderLeavesTheCounterAlone(t *testing.T) {
 		require.ErrorIs(t, err, ErrLost)
 	})
 }
+
+// A new primary gets a leader's lock before its term and announcement, and no message follows those.
+func TestLeadersCatchesUpWithARestoredTerm(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		leader, follower, admin := e.process(), e.process(), e.server().Admin()
+		require.NoError(t, leader.Lead(t.Context(), "k", func(ctx context.Context) error {
+			time.Sleep(time.Second)
+			require.EqualValues(t, 1, admin.Del(ctx, "{k}:about").Val()) // The next renewal writes it again.
+			var seen []Leader
+			for current, err := range follower.Leaders(timeoutAfter(t, 15*time.Second), "k") {
+				require.NoError(t, err)
+				seen = append(seen, current)
+			}
+			require.Len(t, seen, 2)
+			require.Zero(t, seen[0].Term)
+			require.Equal(t, LockFrom(ctx).Token(), seen[1].Term)
+			require.Equal(t, "10.0.0.7:8080", seen[1].Announcement)
+			return nil
+		}, WithAnnounce("10.0.0.7:8080")))
+	})
+}
