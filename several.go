@@ -89,6 +89,12 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 	if err != nil {
 		return nil, err
 	}
+	// Close must wait until each key of a batch is either held or with the settler. It need not wait for a call that begins
+	// after Shutdown, because takeAtOnce sends no batch for that.
+	if l.serving.Err() == nil {
+		l.group.Add()
+		defer l.group.Done()
+	}
 	start := clock.Early()
 	all := &Locks{keys: keys, prefix: cfg.prefix, locks: make([]*Lock, len(keys))}
 	parent := ctx
@@ -162,8 +168,6 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	if cfg.source != nil && cfg.wait > 0 { // retryToken would wait for a key while later ones are held
 		return nil, nil
 	}
-	l.group.Add()
-	defer l.group.Done()
 	a := &acquisition{approach: approach{wait: wait, start: start}, l: l, ctx: ctx} // only for the request and its limits
 	a.begin("", cfg)
 	sent, primaryChanges := clock.Early(), l.primaryChanges.Load()

@@ -73,3 +73,39 @@ func TestShutdownWhileAHoldersRequestIsInFlight(t *testing.T) {
 		releaseHeld(t, holdIn(t, outer.Context(), l, "k"), outer)
 	})
 }
+
+// slowRefusals is an observer that keeps a refused call from returning for a while.
+func slowRefusals(d time.Duration) Option {
+	return WithObserver(Observer{Refused: func(string, error) { time.Sleep(d) }})
+}
+
+// No lock is held yet, so Shutdown closes the Locker at once. The server has granted the keys by then.
+func TestShutdownWhileABatchIsInFlight(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l, keys := newTestLocker(t, n.client(t), slowRefusals(time.Millisecond)), []string{"a", "b"}
+		require.NoError(t, l.DoAll(t.Context(), keys, noWork))
+		time.AfterFunc(2*time.Millisecond, n.onNext(faultproxy.Script(), faultproxy.HoldReply()).Release)
+		result := inBackground(func() error { return l.DoAll(t.Context(), keys, noWork) })
+		time.Sleep(time.Millisecond)
+		require.True(t, m.Exists("b"))
+
+		require.NoError(t, l.Shutdown(t.Context()))
+		require.False(t, m.Exists("a") || m.Exists("b"), "a key has outlived Shutdown")
+		require.ErrorIs(t, <-result, ErrClosed)
+	})
+}
+
+func TestCloseDoesNotWaitForADoAllThatShutdownHasRefused(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, start := memLocker(t, m, slowRefusals(time.Minute)), time.Now()
+		last := hold(t, l, "last")
+		time.AfterFunc(2*time.Second, func() { _ = last.Release() })
+		refused := inBackground(func() error {
+			time.Sleep(time.Second)
+			return l.DoAll(t.Context(), []string{"a", "b"}, noWork)
+		})
+		require.NoError(t, l.Shutdown(t.Context()))
+		require.Equal(t, 2*time.Second, time.Since(start).Round(time.Second))
+		require.ErrorIs(t, <-refused, ErrClosed)
+	})
+}
