@@ -306,3 +306,27 @@ func TestCloseNamesWhatIsLeft(t *testing.T) {
 		require.Regexp(t, `(?s)"k0".*"k1".*and 5 more`, err.Error())
 	})
 }
+
+// A renewal reports the loss long before the validity ends, and then an Extend succeeds. The key stays for the holder's margin,
+// but no longer.
+func TestCloseAfterASuccessThatFollowsALoss(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		const margin = 2 * time.Second
+		l := fakeLocker(t, s, WithMargin(margin), WithRenewEvery(time.Second))
+		k, lateReply := hold(t, l, "k"), newGate(t)
+		s.inject("extend", lateReply.holdReply)
+		s.inject("renew", failWith(&LostError{Reason: LostGone}))
+		extended := inBackground(func() error { return k.Extend(t.Context(), time.Minute) })
+		<-k.Context().Done()
+		lateReply.open()
+
+		time.Sleep(margin - time.Millisecond)
+		require.Positive(t, s.server.left("k"), "the holder must get its margin")
+		require.ErrorIs(t, <-extended, ErrLost)
+		time.Sleep(10 * time.Second)
+		require.Zero(t, s.server.left("k"))
+		start := time.Now()
+		require.NoError(t, l.Close())
+		require.Zero(t, time.Since(start))
+	})
+}
