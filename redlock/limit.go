@@ -101,24 +101,60 @@ func byVotersOf(try *ballot) func(*ballot) bool {
 	}
 }
 
-// next goes on to the untried slot that most of the refusals in b call vacant, and reports whether there is one.
+// next goes on to another slot that the replies in b call vacant, and reports whether there is one.
 func (s *slotSearch) next(b *ballot) bool {
 	if s.limit == 0 || len(s.refused)+1 >= slotTries {
 		return false
 	}
-	refused, most := append(slices.Clip(s.refused), s.slot), 0
+	slot, found := s.bestUntried(b)
+	if !found {
+		slot, found = s.vacatedSinceRefusal(b)
+	}
+	if found {
+		s.slot, s.refused = slot, append(s.refused, s.slot)
+	}
+	return found
+}
+
+// bestUntried returns the untried slot that most of the refusals in b call vacant.
+func (s *slotSearch) bestUntried(b *ballot) (best int, found bool) {
+	most := 0
 	for _, slot := range rand.Perm(s.limit) {
 		votes := 0
 		for _, a := range b.answers {
-			if a.vote == quorum.No && slot < len(a.from.vacant) && a.from.vacant[slot] == 'y' {
+			if a.vote == quorum.No && a.callsVacant(slot) {
 				votes++
 			}
 		}
-		if votes > most && !slices.Contains(refused, slot) {
-			s.slot, s.refused, most = slot, refused, votes
+		untried := slot != s.slot && !slices.Contains(s.refused, slot)
+		if untried && votes > most {
+			best, most = slot, votes
 		}
 	}
-	return most > 0
+	return best, most > 0
+}
+
+// vacatedSinceRefusal returns a slot that an earlier try was refused, and that a quorum in b calls vacant. That try has
+// probably met the vote of a rival, who has given it back since. Less than a quorum would not do: the search would go round
+// in circles among held permits that each lack a copy.
+func (s *slotSearch) vacatedSinceRefusal(b *ballot) (slot int, found bool) {
+	for _, at := range rand.Perm(len(s.refused)) {
+		slot, votes := s.refused[at], 0
+		for _, a := range b.answers {
+			if a.callsVacant(slot) {
+				votes++
+			}
+		}
+		if slot != s.slot && votes >= quorum.Needed(b.count.Of) {
+			return slot, true
+		}
+	}
+	return 0, false
+}
+
+// callsVacant reports whether the instance has replied that nobody has slot.
+func (a answer) callsVacant(slot int) bool {
+	return a.from != nil && slot < len(a.from.vacant) && a.from.vacant[slot] == 'y'
 }
 
 // full reports whether the instances that have agreed in b know, together, of as many other places as the smallest

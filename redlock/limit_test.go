@@ -161,3 +161,25 @@ func TestSplitVotesForAPermitDoNotWaitForADistantServer(t *testing.T) {
 		}
 	})
 }
+
+// With one server down, a rival's single vote refuses a slot. The rival gives that vote back, and wins the other slot.
+func TestPermitIsFoundInASlotThatWasRefusedBefore(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const trip = 10 * time.Millisecond
+		limit := holdfast.WithLimit(2)
+		l, voter, winner := x.locker(), x.only(1).direct(), x.direct()
+		require.NoError(t, acquire(t, l, "k", limit).Release())
+		x.servers[0].Kill()
+		x.proxies.slow(trip)
+		for range 20 { // The first slot is a guess.
+			vote := acquire(t, voter, "k", limit)
+			result := inBackground(func() error { return l.Do(t.Context(), "k", succeed, limit, holdfast.WithWait(0)) })
+			time.Sleep(trip / 2)
+			require.NoError(t, vote.Release())
+			won := tryAcquire(t, winner, "k", limit)
+			require.NoError(t, <-result)
+			require.NoError(t, won.Release())
+			time.Sleep(time.Second)
+		}
+	})
+}
