@@ -303,6 +303,33 @@ func TestEntryOfAnExpiredLeaseIsDropped(t *testing.T) {
 	})
 }
 
+// The scene is the same, but the next holder releases at once. The third server then grants the entry a new lease.
+func TestExpiredLeaseIsNotGrantedAgain(t *testing.T) {
+	const ttl = 5 * time.Second
+	for name, shortenedTo := range map[string]time.Duration{"whole lease": 0, "shortened by Extend": time.Second} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker(holdfast.WithTTL(ttl), holdfast.WithWait(patience), WithNodeTimeout(300*time.Millisecond)))
+			x.hold(l, "k", holdfast.WithoutRenewal(), holdfast.WithTTL(time.Second))
+			x.servers[2:].do(t, "pexpire", "k", 1200)
+			next := inBackground(func() error {
+				time.Sleep(200 * time.Millisecond)
+				return l.Do(t.Context(), "k", succeed)
+			})
+			expired := acquire(t, l, "k", holdfast.WithoutRenewal())
+			time.Sleep(time.Second) // The lock is restored on the third server, which keeps the entry too.
+			if shortenedTo > 0 {
+				require.NoError(t, expired.Extend(t.Context(), shortenedTo))
+			}
+			require.NoError(t, <-next)
+			time.Sleep(200 * time.Millisecond)
+			require.Empty(t, x.having("k", expired.Owner()))
+
+			x.servers[0].Kill()
+			require.NoError(t, l.Do(t.Context(), "k", succeed, holdfast.WithWait(0)))
+		})
+	}
+}
+
 // The first server needs no release, but the next caller needs the votes of both others.
 func TestWaiterLeavesAQuorumBesideARefusingServer(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
