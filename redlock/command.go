@@ -199,6 +199,9 @@ func (t *redisTransport) command(r *request) wire.Command {
 			args = append(args, slotVerbs[r.op])
 		}
 	}
+	if r.byText {
+		args[0], args[1] = "eval", t.scripts.Load().of(r).Text()
+	}
 	cmd := wire.Command{Args: args, Once: true}
 	if r.lockArgs != nil {
 		cmd.Owner = r.value

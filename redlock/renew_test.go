@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 )
 
 // What others have on a minority is neither overwritten nor deleted, by renewals, healing,
@@ -113,5 +114,36 @@ func TestMinHold(t *testing.T) {
 			require.NoError(t, got.Release())
 			x.clean(patience)
 		}
+	})
+}
+
+// refuseScriptLoad makes the servers refuse SCRIPT LOAD, as Valkey does from 9.2 on while it is full.
+func (x *fleet) refuseScriptLoad() {
+	x.proxies.always(faultproxy.Command("SCRIPT"), faultproxy.Refuse("OOM command not allowed when used memory > 'maxmemory'."))
+}
+
+func TestLockIsKeptOnServersTooFullToLoadAScript(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		x.refuseScriptLoad()
+		time.Sleep(time.Minute)
+		require.NoError(t, k.Err())
+		require.NoError(t, k.Extend(t.Context(), 20*time.Second))
+		require.NoError(t, k.Release())
+	})
+}
+
+// The second address comes to lead to the first server, and the third server is cut off.
+func TestFullServerWithTwoAddressesHasOneVote(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(holdfast.WithTTL(time.Second)), "k")
+		x.refuseScriptLoad()
+		x.proxies[0].Slow(10 * time.Millisecond) // So neither address finds the script that the other has run.
+		x.proxies[1].Slow(10 * time.Millisecond)
+		x.proxies[1].SetBackend(x.servers[0].Addr())
+		x.proxies[1].CutAll()
+		x.proxies[2].Down()
+		time.Sleep(time.Second)
+		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 	})
 }
