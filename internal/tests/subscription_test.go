@@ -193,3 +193,52 @@ func TestCloseAmidManySubscriptionsOnAPipe(t *testing.T) {
 		require.EqualValues(t, 3, subscribed.Load())
 	})
 }
+
+// refuseSubscriptions imitates a full Redis, in the versions that refuse SUBSCRIBE then.
+func (n *network) refuseSubscriptions() *faultproxy.Handle {
+	const full = "OOM command not allowed when used memory > 'maxmemory'."
+	return n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Do: faultproxy.Refuse(full)})
+}
+
+// The server refuses both the probe of the holder's subscription, and the channel of a follower on the same connection.
+func TestSubscriptionOutlastsAFullServer(t *testing.T) {
+	for _, follows := range []bool{false, true} {
+		t.Run(fmt.Sprint("beside a follower: ", follows), func(t *testing.T) {
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+				l, operator := newTestLocker(t, n.client(t)), memLocker(t, m)
+				k := hold(t, l, "k")
+				hold(t, operator, "leader")
+				time.Sleep(time.Second)
+				n.refuseSubscriptions()
+				if follows {
+					go func() { // It ends with the test.
+						for range l.Leaders(t.Context(), "leader") {
+						}
+					}()
+				}
+				time.Sleep(64 * time.Second) // This ends between two renewals.
+
+				require.NoError(t, operator.Break(t.Context(), "k", k.Owner()))
+				time.Sleep(time.Millisecond)
+				require.ErrorIs(t, k.Err(), ErrLost)
+			})
+		})
+	}
+}
+
+func TestSubscriptionBeginsOnceAFullServerHasRoom(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		const fullFor = 30 * time.Second
+		full := n.refuseSubscriptions()
+		k := hold(t, newTestLocker(t, n.client(t), WithTTL(time.Hour), WithMaxHold(Unlimited)), "k")
+		time.Sleep(fullFor)
+		full.Remove()
+		const channels = 2 // The second is for roll calls.
+		require.LessOrEqual(t, full.Fired(), channels*int(fullFor/time.Second+2), "about one retry a second")
+		time.Sleep(2 * time.Second)
+
+		require.NoError(t, memLocker(t, m).Break(t.Context(), "k", k.Owner()))
+		time.Sleep(time.Millisecond)
+		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}

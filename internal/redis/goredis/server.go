@@ -158,6 +158,9 @@ func (p pubSub) Receive(ctx context.Context) (wire.Message, error) {
 	case *redis.Subscription:
 		return wire.Message{Kind: m.Kind, Channel: m.Channel}, nil
 	}
+	if refusal.Has(err, "OOM") {
+		return wire.Message{Kind: wire.ServerFull}, nil
+	}
 	return wire.Message{}, err
 }
 

@@ -41,6 +41,9 @@ type conn struct {
 	probe    string // the channel that was asked for as a sign of life; "": none
 	probedAt clock.Instant
 
+	// wasFull says that the server has refused a subscription for lack of memory. That may be any unconfirmed one.
+	wasFull bool
+
 	misses      int // messages missed in a row
 	missedAt    clock.Instant
 	missLimitAt clock.Instant // when there were maxMisses
@@ -198,8 +201,19 @@ func (l *Listener) read(c *conn, ps wire.PubSub) error {
 			if l.confirmed(c, m) {
 				l.config.Subscribed(m.Channel)
 			}
+		case m.Kind == wire.ServerFull:
+			notify.Wake(c.replied)
+			l.refusedAsFull(c)
 		}
 	}
+}
+
+// refusedAsFull records that a full server has refused a subscription. That proves the connection alive, and so ends a probe.
+// To replace the connection would lose the subscriptions that work.
+func (l *Listener) refusedAsFull(c *conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.wasFull, c.heardAt, c.probe = true, clock.Now(), ""
 }
 
 // confirmed takes in the server's word on a subscription, and reports whether that has just begun.

@@ -94,6 +94,9 @@ func (ch *channel) hasExpired(now clock.Instant) bool {
 	return ch.users == 0 && !ch.locating && now >= ch.unused.Add(linger)
 }
 
+// mayBeRefused reports whether the channel is unconfirmed on a connection whose server has been full.
+func (ch *channel) mayBeRefused() bool { return ch.conn != nil && ch.conn.wasFull && ch.failures > 0 }
+
 // isLast reports whether the channel is the only one on its connection.
 func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 1 }
 
@@ -180,7 +183,7 @@ func (l *Listener) Missed(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ch := l.channels[name]
-	if ch == nil || ch.conn == nil {
+	if ch == nil || ch.conn == nil || ch.mayBeRefused() {
 		return
 	}
 	c, now := ch.conn, clock.Now()
@@ -263,6 +266,9 @@ func (l *Listener) sweep() {
 			l.close(c)
 		case c == nil:
 			l.subscribe(ch, now)
+		case ch.mayBeRefused() && now >= ch.retry:
+			ch.retry = now.Add(resubscribeAfter)
+			c.send(change{ch.name, true})
 		case c.probe == "" && now >= c.heardAt.Add(l.quietLimit):
 			c.probe, c.probedAt = ch.name, now
 			c.send(change{ch.name, true})

@@ -103,7 +103,11 @@ type PubSub interface {
 
 // Message is what a [PubSub] has received.
 type Message struct {
-	Kind    string // "message", "smessage", or the command that is confirmed
+	Kind    string // "message", "smessage", the command that is confirmed, or [ServerFull]
 	Channel string
 	Payload string
 }
+
+// ServerFull is the Kind of a [Message] that reports a subscription which the server has refused for lack of memory. The
+// server does not name the channel. The connection and its earlier subscriptions keep working.
+const ServerFull = "server full"
