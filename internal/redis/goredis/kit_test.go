@@ -54,6 +54,24 @@ func newMajority(t *testing.T, client redis.UniversalClient, prefix string) *hol
 	return closing(t, l)
 }
 
+func succeed(context.Context) error { return nil }
+
+// wrapped is a type of a user's around a client.
+type wrapped struct{ redis.UniversalClient }
+
+// opaque is a wrapper whose client cannot be found, because the field is not exported.
+type (
+	opaque       struct{ hiddenClient }
+	hiddenClient = redis.UniversalClient
+)
+
+// wrappers are the ways in which a user passes a client, by the suffix of a test's name.
+var wrappers = map[string]func(redis.UniversalClient) redis.UniversalClient{
+	"":          func(c redis.UniversalClient) redis.UniversalClient { return c },
+	", wrapped": func(c redis.UniversalClient) redis.UniversalClient { return wrapped{c} },
+	", opaque":  func(c redis.UniversalClient) redis.UniversalClient { return opaque{c} },
+}
+
 func newRouter(t *testing.T, client redis.UniversalClient) *route.Router {
 	r := route.New(goredis.Adapt(client), route.Owner{Context: t.Context(), Group: new(group.Group)})
 	t.Cleanup(func() { r.Close(time.Minute) })

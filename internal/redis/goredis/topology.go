@@ -104,7 +104,7 @@ func (a *adapter) sample(ctx context.Context) (hosts []*host) {
 	return hosts
 }
 
-// members returns most primaries, a replica, and the servers in the client's options.
+// members returns most primaries, the replicas, and the servers in the client's options.
 func (a *adapter) members(ctx context.Context) (names []string) {
 	if !a.loaded.Load() {
 		return nil
@@ -113,13 +113,29 @@ func (a *adapter) members(ctx context.Context) (names []string) {
 		names = append(names, h.name)
 	}
 	cluster := a.inner.(*redis.ClusterClient)
-	if replica, err := cluster.SlaveForKey(ctx, "0"); err == nil {
+	for _, replica := range withoutWaiting(func() []*redis.Client { return replicasOf(cluster) }) {
 		names = append(names, a.remember(replica).name)
 	}
 	for _, addr := range cluster.Options().Addrs {
 		names = append(names, a.resolve(addr))
 	}
 	return names
+}
+
+// replicasOf returns the replicas in the layout that cluster has. The canceled context keeps it from reloading that first,
+// possibly from a member that hangs.
+func replicasOf(cluster *redis.ClusterClient) (replicas []*redis.Client) {
+	canceled, cancel := context.WithCancel(context.Background())
+	cancel()
+	var mu sync.Mutex
+	add := func(_ context.Context, replica *redis.Client) error {
+		mu.Lock()
+		defer mu.Unlock()
+		replicas = append(replicas, replica)
+		return nil
+	}
+	_ = cluster.ForEachSlave(canceled, add) // It fails only without a layout.
+	return replicas
 }
 
 type visit = func(context.Context, *redis.Client) error
