@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -107,6 +108,7 @@ func (s *servers) setups() map[string]fields {
 		"dial retries": {"DialerRetries": 2, "DialerRetryTimeout": time.Millisecond, "DialerRetryBackoff": redis.DialRetryBackoffConstant(time.Millisecond)},
 		"lifetimes":    {"ConnMaxLifetime": 50 * time.Millisecond, "ConnMaxLifetimeJitter": time.Millisecond, "ConnMaxIdleTime": 10 * time.Millisecond},
 		"small pool":   {"PoolSize": 1, "MaxActiveConns": 1, "PipelinePoolSize": -1},
+		"spare conns":  {"MinIdleConns": 2},
 		"cache":        {"ClientSideCacheConfig": &redis.ClientSideCacheConfig{}},
 		"limiter":      {"Limiter": limiter(func(error) {})},
 		"recorder":     {"OTelRecorder": new(recorder)},
@@ -144,7 +146,7 @@ func (s *servers) setups() map[string]fields {
 // notApplying are the options that no setup has, by the reason.
 var notApplying = map[string]string{
 	"they tune the client's pools, and a Locker has its own connections": `ReadBufferSize WriteBufferSize PoolFIFO PoolTimeout
-		MinIdleConns MaxIdleConns MaxConcurrentDials ConnMaxLifetimeReapInterval PipelineReadBufferSize PipelineWriteBufferSize
+		MaxIdleConns MaxConcurrentDials ConnMaxLifetimeReapInterval PipelineReadBufferSize PipelineWriteBufferSize
 		PipelineMinIdleConns AutoPipelineOptions`,
 	"a Locker's connections speak RESP2": `UnstableResp3 PushNotificationProcessor MaintNotificationsConfig`,
 	"they tune the cache, which locks do not use": `ClientSideCacheTrackingMode ClientSideCacheable ClientSideCache ClientSideCacheStrategy
@@ -175,25 +177,74 @@ func TestEveryOptionIsDecided(t *testing.T) {
 func TestLockerWorksIfItsClientDoes(t *testing.T) {
 	redistest.Long(t)
 	s := startServers(t)
+
+	// The setups run side by side, because they mostly wait. t.Parallel would allow only one for each processor.
+	var running sync.WaitGroup
+	defer running.Wait()
+	room, serial := make(chan struct{}, 8), 0
+	start := func(name, prefix string, open func(*testing.T) redis.UniversalClient, newLocker lockerFunc) {
+		room <- struct{}{}
+		serial++
+		prefix = fmt.Sprint(prefix, serial, ":")
+		running.Go(func() {
+			defer func() { <-room }()
+			t.Run(name, func(t *testing.T) { checkSetup(t, prefix, open, newLocker) })
+		})
+	}
 	for kindName, k := range s.kinds() {
 		for name, setup := range s.setups() {
 			refusedByClient := kindName == "Failover" && strings.HasPrefix(name, "replica reads")
 			if !setup.fit(k.options) || refusedByClient {
 				continue
 			}
-			t.Run(kindName+"/"+name, func(t *testing.T) {
-				prefix := "open:"
-				if strings.HasPrefix(name, "login") {
-					prefix = "login:"
-				}
-				open := func() redis.UniversalClient { return closing(t, k.open(k.base, setup)) }
-				compareWithClient(t, open(), prefix, newLocker(t, open(), holdfast.WithPrefix(prefix)), newLocker(t, open(), holdfast.WithPrefix(prefix)))
-				if kindName == "Client" {
-					compareWithClient(t, open(), prefix, newMajority(t, open(), prefix), newMajority(t, open(), prefix))
-				}
-			})
+			prefix := "open:"
+			if strings.HasPrefix(name, "login") {
+				prefix = "login:"
+			}
+			open := func(t *testing.T) redis.UniversalClient { return closing(t, k.open(k.base, setup)) }
+			start(kindName+"/"+name, prefix, open, newWithPrefix)
+			if kindName == "Client" {
+				start("majority/"+name, prefix, open, newMajority)
+			}
 		}
+		openWrapped := func(t *testing.T) redis.UniversalClient { return wrapped{closing(t, k.open(k.base))} }
+		start(kindName+"/wrapped", "open:", openWrapped, newWithPrefix)
 	}
+}
+
+// lockerFunc returns a Locker that is closed at the end of the test.
+type lockerFunc func(t *testing.T, client redis.UniversalClient, prefix string) *holdfast.Locker
+
+func newWithPrefix(t *testing.T, client redis.UniversalClient, prefix string) *holdfast.Locker {
+	t.Helper()
+	return newLocker(t, client, holdfast.WithPrefix(prefix))
+}
+
+// checkSetup runs all checks on clients that open returns.
+func checkSetup(t *testing.T, prefix string, open func(*testing.T) redis.UniversalClient, newLocker lockerFunc) {
+	t.Helper()
+	first := newLocker(t, open(t), prefix)
+	compareWithClient(t, open(t), prefix, first, newLocker(t, open(t), prefix))
+
+	if !canSubscribe(t, open(t)) {
+		return
+	}
+	counted, replies := open(t), new(replyCounter)
+	counted.AddHook(replies)
+	second := newLocker(t, counted, prefix)
+	checkHandOverByMessage(t, "e", first, second, replies)
+	checkBreakByMessage(t, "f", second, first)
+}
+
+// canSubscribe reports whether the client's own subscriptions work. They need sockets that support deadlines.
+func canSubscribe(t *testing.T, client redis.UniversalClient) bool {
+	t.Helper()
+	_, err := closing(t, client.Subscribe(t.Context(), "own")).Receive(t.Context())
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false
+	}
+	require.NoError(t, err)
+	return true
 }
 
 // compareWithClient checks that locks are taken, renewed and handed over where client has their keys.
