@@ -2,6 +2,8 @@ package goredis_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,46 +18,56 @@ import (
 
 // A Locker polls when messages do not arrive, so locks work either way. These checks fail if they work only by polling.
 
-// replyCounter is a hook that counts the calls that have ended.
-type replyCounter struct{ atomic.Int64 }
+// pollCounter is a hook that counts the finished commands that have looked at a queue.
+type pollCounter struct{ atomic.Int64 }
 
-func (*replyCounter) DialHook(next redis.DialHook) redis.DialHook { return next }
+func (c *pollCounter) count(cmds ...redis.Cmder) {
+	for _, cmd := range cmds {
+		args := fmt.Sprint(cmd.Args())
+		if strings.Contains(args, ":queue") || strings.Contains(args, ":entries") { // A majority has the second key.
+			c.Add(1)
+		}
+	}
+}
 
-func (c *replyCounter) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+func (*pollCounter) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (c *pollCounter) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, cmd redis.Cmder) error {
-		defer c.Add(1)
+		defer c.count(cmd)
 		return next(ctx, cmd)
 	}
 }
 
-func (c *replyCounter) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+func (c *pollCounter) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
 	return func(ctx context.Context, cmds []redis.Cmder) error {
-		defer c.Add(1)
+		defer c.count(cmds...)
 		return next(ctx, cmds)
 	}
 }
 
-// checkHandOverByMessage repeats a hand-over until the waiter gets the lock without a reply to any command of its own. A
-// waiter that polls never does. replies counts those of the waiter's client.
-func checkHandOverByMessage(t *testing.T, key string, holder, waiter *holdfast.Locker, replies *replyCounter) {
+// checkHandOverByMessage repeats a hand-over until the waiter gets the lock without another look at the queue. A waiter that
+// gets no messages never does. polls is a hook of the waiter's client.
+func checkHandOverByMessage(t *testing.T, key string, holder, waiter *holdfast.Locker, polls *pollCounter) {
 	t.Helper()
 	ctx := t.Context()
 	redistest.Eventually(t, time.Minute, "a hand-over by message", func() bool {
 		lock, err := holder.Acquire(ctx, key)
 		require.NoError(t, err)
 		var atGrant int64
+		atStart := polls.Load()
 		done := make(chan error, 1)
 		go func() { // It ends with the test at the latest.
 			done <- waiter.Do(ctx, key, func(context.Context) error {
-				atGrant = replies.Load()
+				atGrant = polls.Load()
 				return nil
 			})
 		}()
 		time.Sleep(100 * time.Millisecond) // If the waiter needs longer to queue, the next round tries again.
-		atRelease := replies.Load()
+		atRelease := polls.Load()
 		require.NoError(t, lock.Release())
 		require.NoError(t, <-done)
-		return atGrant == atRelease
+		return atRelease > atStart && atGrant == atRelease
 	})
 }
 

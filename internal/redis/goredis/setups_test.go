@@ -229,10 +229,10 @@ func checkSetup(t *testing.T, prefix string, open func(*testing.T) redis.Univers
 	if !canSubscribe(t, open(t)) {
 		return
 	}
-	counted, replies := open(t), new(replyCounter)
-	counted.AddHook(replies)
+	counted, polls := open(t), new(pollCounter)
+	counted.AddHook(polls)
 	second := newLocker(t, counted, prefix)
-	checkHandOverByMessage(t, "e", first, second, replies)
+	checkHandOverByMessage(t, "e", first, second, polls)
 	checkBreakByMessage(t, "f", second, first)
 }
 
