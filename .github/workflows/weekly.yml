@@ -40,9 +40,15 @@ jobs:
             run: make simulate FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
           - name: all fleets
             run: go test -C internal/lab/proof ./fleet -all -timeout 30m
+          - name: beside all releases
+            run: |
+              make tools
+              . .ci/buildflags
+              HOLDFAST_REQUIRE_REDIS=1 go test ./internal/lab/compat/mixed -releases all -timeout 50m
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
+          fetch-depth: 0 # the tests of compatibility build earlier releases
           persist-credentials: false
       - uses: actions/setup-go@4a3601121dd01d1626a1e23e37211e3254c1c06c # v6.4.0
         with:

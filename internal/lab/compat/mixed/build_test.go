@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"github.com/holdfast-go/holdfast/internal/lab/compat"
 )
 
 const checkoutRoot = "../../../.."
@@ -50,11 +48,11 @@ func useWorkspace(t *testing.T, source string, modules ...string) {
 	must(t, os.WriteFile(filepath.Join(source, "go.work"), work, 0o600))
 }
 
-// buildWorkers returns a directory with this program as built with each release, and with the checkout.
+// buildWorkers returns a directory with this program as built with each release to test, and with the checkout.
 func buildWorkers(t *testing.T) string {
 	bin, source := t.TempDir(), t.TempDir()
 	runIn(t, ".", "go", "build", noSymbols, "-o", filepath.Join(bin, "checkout"), ".")
-	for _, release := range compat.Releases() {
+	for _, release := range releasesSince(t, 1) {
 		release.ExtractTo(t, source)
 		useWorkspace(t, source, ".")
 		dir := filepath.Join(source, "worker")
@@ -85,7 +83,7 @@ func TestReleasedModulesCompile(t *testing.T) {
 		t.Skip("it compiles a release")
 	}
 	source := t.TempDir()
-	for _, release := range compat.Since(2) {
+	for _, release := range releasesSince(t, 2) {
 		t.Run(release.Name, func(t *testing.T) {
 			release.ExtractTo(t, source)
 			modules := libraryModules(t, source)

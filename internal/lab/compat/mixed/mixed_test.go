@@ -11,7 +11,6 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
-	"github.com/holdfast-go/holdfast/internal/lab/compat"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -64,7 +63,7 @@ func TestReleasesShareKeys(t *testing.T) {
 		{"ExpiringCounter", expiringCounter, 8, []int{3}},
 		{"FleetCount", fleetCount, 4, []int{1}},
 	} {
-		for _, release := range compat.Since(scene.since) {
+		for _, release := range releasesSince(t, scene.since) {
 			for _, servers := range scene.servers {
 				for _, roles := range [][2]string{{release.Name, "checkout"}, {"checkout", release.Name}} {
 					t.Run(fmt.Sprintf("%s,%s,%s,servers=%d", scene.name, roles[0], roles[1], servers), func(t *testing.T) {
