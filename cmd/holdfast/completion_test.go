@@ -46,6 +46,7 @@ func TestCompletionInShells(t *testing.T) {
 				"holdfast insp": "inspect",
 				"holdfast --url redis://h:1 --prefix ls wat": "watch",
 				"holdfast --json run k --ttl 5s --conf":      "--conflict-exit-code",
+				"holdfast run k --max":                       "--max-hold",
 				"holdfast break k --o":                       "--owner",
 				"holdfast ls --pr":                           "--prefix",
 				"holdfast completion z":                      "zsh",

@@ -246,6 +246,14 @@ unavailable server, not to a held lock.`,
 		details: "--limit 20 --min-hold 1m allows 20 runs a minute.",
 		set:     func(i *invocation, text string) (err error) { i.minHold, err = input.ParseDuration(text); return err },
 	}, {
+		name: "max-hold", value: durationValue, summary: "stop the command after this long, as if the lock were lost (default 0: no limit)",
+		details: `The wait for the lock does not count. The command gets SIGTERM, and SIGKILL after --grace.
+The lock is kept until its programs have ended, and the exit code is 70.`,
+		set: func(i *invocation, text string) (err error) {
+			i.maxHold, err = input.ParseNonNegative(text)
+			return err
+		},
+	}, {
 		name: "fence", summary: "get a fencing token with the lock, and pass it to the command in $HOLDFAST_TOKEN",
 		details: `A database that rejects older tokens can then stop a holder that has lost its lock.
 On a single Redis, tokens follow the server's clock, so they keep growing after a loss

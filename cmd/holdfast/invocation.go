@@ -59,9 +59,10 @@ type invocation struct {
 	wait         time.Duration // negative: for ever
 	grace        time.Duration // negative: the default
 	minHold      time.Duration
-	conflict     int    // exit code when somebody else has the lock
-	quiet        bool   // about somebody else who has the lock
-	holder       string // "": the default
+	maxHold      time.Duration // 0: no limit
+	conflict     int           // exit code when somebody else has the lock
+	quiet        bool          // about somebody else who has the lock
+	holder       string        // "": the default
 	labels       map[string]string
 	fence        bool
 	durable      bool

@@ -119,11 +119,13 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 // returns no supervisor if held has ended before.
 func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*child.Supervisor, error) {
 	i := r.i
+	allowed, cancel := i.withTimeLimit(held)
+	defer cancel()
 	s := &child.Supervisor{
 		Argv: i.argv, Env: environment(locks), Stdin: i.stdin, Stdout: i.stdout, Stderr: i.stderr,
-		Owner: locks[0].Owner(), Held: held, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
+		Owner: locks[0].Owner(), Held: allowed, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
 		OnLoss: func() {
-			i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
+			i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", message(context.Cause(allowed)), i.graceOf())
 		},
 	}
 	select {
@@ -132,6 +134,17 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*chil
 	case <-held.Done():
 		return nil, context.Cause(held)
 	}
+}
+
+// withTimeLimit returns a context that is canceled with held, and also after --max-hold.
+//
+// [holdfast.WithMaxHold] cannot do this job. With several keys it counts the wait for the later ones. It also stops the
+// renewals at the limit, so the lock could expire while the command's programs are still using a long --grace.
+func (i *invocation) withTimeLimit(held context.Context) (context.Context, context.CancelFunc) {
+	if i.maxHold == 0 {
+		return context.WithCancel(held)
+	}
+	return context.WithTimeoutCause(held, i.maxHold, fmt.Errorf("the command has reached its time limit (--max-hold %v)", i.maxHold))
 }
 
 // run runs the command of s, and returns its exit status as an error.

@@ -73,7 +73,7 @@ func TestCommentAfterThePasswordInEnvironment(t *testing.T) {
 
 // A duration without its unit gets an answer that tells so.
 func TestDurationsAsTyped(t *testing.T) {
-	for _, name := range []string{"--ttl", "--wait", "--grace", "--min-hold", "--longest-ttl", "--node-timeout", "--timeout"} {
+	for _, name := range []string{"--ttl", "--wait", "--grace", "--min-hold", "--max-hold", "--longest-ttl", "--node-timeout", "--timeout"} {
 		for typed, want := range map[string]string{
 			"30": "the unit is missing: 30s or 30m?", "1.5": "the unit is missing: 1.5s or 1.5m?", "-5": "the unit is missing",
 			"1y": "no fixed length", "soon": "must be a duration such as", "": "must be a duration such as", "30 x": `unknown unit "x"`,
