@@ -44,9 +44,10 @@ func (l *Locker) ReleaseHolder(ctx context.Context, holder string) (int, error) 
 	return l.breakHolder(ctx, holder)
 }
 
-// BreakHolder takes all locks of a holder's name away, as ReleaseHolder does, but whether or not
+// BreakHolder takes the locks of a holder's name away, as ReleaseHolder does, but whether or not
 // the name is in use, and without using it: for an operator who knows that the process must not
-// hold them. Locks of this very Locker stay.
+// hold them. Locks of this very Locker stay. So do detached locks, without an error: free those with
+// [Locker.ReleaseDetached].
 func (l *Locker) BreakHolder(ctx context.Context, holder string) (int, error) {
 	if err := l.checkHolder(ctx, "BreakHolder", holder); err != nil {
 		return 0, err
