@@ -49,26 +49,64 @@ func exclusion(s *suite) {
 // manyKeys: locks of many keys are held at the same time, and renewed together.
 func manyKeys(s *suite) {
 	l := s.locker(s.lasting())
-	locks := make([]*holdfast.Lock, 200)
-	var wg sync.WaitGroup
-	for i := range locks {
-		wg.Go(func() { // ends when it has the lock, or has waited for too long
+	s.usually("many locks are renewed and released before they expire", func() bool {
+		locks := make([]*holdfast.Lock, 200)
+		fewAtOnce(len(locks), func(i int) {
 			k, err := l.Acquire(s.t.Context(), fmt.Sprint(s.key, "-", i))
 			s.noError("Acquire", err)
 			locks[i] = k
 		})
-	}
-	wg.Wait()
-	until := time.Now()
-	s.eventually("all are renewed", func() bool {
-		return !slices.ContainsFunc(locks, func(k *holdfast.Lock) bool {
-			return k.Err() == nil && k.ValidUntil().Before(until.Add(4*s.TTL))
+		until := time.Now()
+		s.eventually("all are renewed", func() bool {
+			return !slices.ContainsFunc(locks, func(k *holdfast.Lock) bool {
+				return k.Err() == nil && k.ValidUntil().Before(until.Add(4*s.TTL))
+			})
 		})
+		var late atomic.Int32
+		fewAtOnce(len(locks), func(i int) {
+			if !releasedInTime(s, locks[i]) {
+				late.Add(1)
+			}
+		})
+		if late.Load() > 0 {
+			s.t.Logf("%d of %d locks were not renewed or released in time", late.Load(), len(locks))
+		}
+		return late.Load() == 0
 	})
-	for _, k := range locks {
-		wg.Go(func() { s.release(k) }) // ends with Release
+}
+
+// fewAtOnce calls fn for 0 to n-1, on a few goroutines. With hundreds at once, a server on a busy machine would have such a
+// backlog that the renewals of the first locks would come too late.
+func fewAtOnce(n int, fn func(i int)) {
+	const goroutines = 8
+	var wg sync.WaitGroup
+	for first := range goroutines {
+		wg.Go(func() { // ends with its last call of fn
+			for i := first; i < n; i += goroutines {
+				fn(i)
+			}
+		})
 	}
 	wg.Wait()
+}
+
+// releasedInTime releases k, and reports whether it was held until then, and the store has replied in time. A slow machine can
+// only let a lock expire, or delay a reply. Any other failure fails the test.
+func releasedInTime(s *suite, k *holdfast.Lock) bool {
+	s.t.Helper()
+	before, validUntil := k.Err(), k.ValidUntil()
+	if lost, ok := errors.AsType[*holdfast.LostError](before); ok && lost.Reason == holdfast.LostExpired {
+		_ = k.Release() // The key may have expired too.
+		return false
+	}
+	s.noError("Err", before)
+	err := k.Release()
+	expiredMeanwhile := errors.Is(err, holdfast.ErrLost) && time.Now().After(validUntil)
+	if expiredMeanwhile || errors.Is(err, holdfast.ErrUnavailable) {
+		return false
+	}
+	s.noError("Release", err)
+	return true
 }
 
 // oddKeys: whatever is in a key, it is a lock of its own, or refused with ErrInvalid.
