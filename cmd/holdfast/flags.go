@@ -161,7 +161,7 @@ func holderFlags() []flagSpec {
 		name: "ttl", value: durationValue, summary: "how long the lock stays held if this host dies (default 30s)",
 		set: func(i *invocation, text string) (err error) { i.ttl, err = input.ParseDuration(text); return err },
 	}, {
-		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost",
+		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when the lock is lost, or at --max-hold",
 		details: "Default: 5s, or a third of the TTL if that is shorter. If COMMAND is a script that is\ninterrupted, holdfast also waits this long before it sends SIGTERM to the\nprograms that the script leaves behind.",
 		set:     func(i *invocation, text string) (err error) { i.grace, err = input.ParseNonNegative(text); return err },
 	}, {
@@ -246,7 +246,7 @@ unavailable server, not to a held lock.`,
 		details: "--limit 20 --min-hold 1m allows 20 runs a minute.",
 		set:     func(i *invocation, text string) (err error) { i.minHold, err = input.ParseDuration(text); return err },
 	}, {
-		name: "max-hold", value: durationValue, summary: "stop the command after this long, as if the lock were lost (default 0: no limit)",
+		name: "max-hold", value: durationValue, summary: "stop the command when it has run this long (default 0: no limit)",
 		details: `The wait for the lock does not count. The command gets SIGTERM, and SIGKILL after --grace.
 The lock is kept until its programs have ended, and the exit code is 70.`,
 		set: func(i *invocation, text string) (err error) {

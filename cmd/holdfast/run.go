@@ -61,8 +61,9 @@ func (r *runner) runTick(ctx context.Context) error {
 
 // afterRelease tells what has failed after the command, and returns what becomes of its exit status.
 func (i *invocation) afterRelease(status, failed error) error {
+	lossIsReported := exitCode(status) == exitLost && !errors.Is(status, errTimeLimit)
 	switch {
-	case failed == nil, exitCode(status) == exitLost:
+	case failed == nil, lossIsReported:
 	case errors.Is(failed, holdfast.ErrLost):
 		i.warnf("%s (the loss was noticed only after the command had ended: the command may have overlapped with another holder, so check its results)", message(failed))
 		return &exitError{code: exitLost}

@@ -119,13 +119,18 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 // returns no supervisor if held has ended before.
 func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*child.Supervisor, error) {
 	i := r.i
-	allowed, cancel := i.withTimeLimit(held)
-	defer cancel()
 	s := &child.Supervisor{
 		Argv: i.argv, Env: environment(locks), Stdin: i.stdin, Stdout: i.stdout, Stderr: i.stderr,
-		Owner: locks[0].Owner(), Held: allowed, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
+		Owner: locks[0].Owner(), Held: held, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
 		OnLoss: func() {
-			i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", message(context.Cause(allowed)), i.graceOf())
+			i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
+		},
+
+		// WithMaxHold cannot do this job. With several keys it counts the wait for the later ones. It also stops the renewals
+		// at the limit, so the lock could expire while the command's programs are still using a long --grace.
+		MaxHold: i.maxHold,
+		OnLimit: func() {
+			i.warnf("the command has reached its time limit (--max-hold %v); sending SIGTERM to the command, SIGKILL after %v", i.maxHold, i.graceOf())
 		},
 	}
 	select {
@@ -136,16 +141,8 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*chil
 	}
 }
 
-// withTimeLimit returns a context that is canceled with held, and also after --max-hold.
-//
-// [holdfast.WithMaxHold] cannot do this job. With several keys it counts the wait for the later ones. It also stops the
-// renewals at the limit, so the lock could expire while the command's programs are still using a long --grace.
-func (i *invocation) withTimeLimit(held context.Context) (context.Context, context.CancelFunc) {
-	if i.maxHold == 0 {
-		return context.WithCancel(held)
-	}
-	return context.WithTimeoutCause(held, i.maxHold, fmt.Errorf("the command has reached its time limit (--max-hold %v)", i.maxHold))
-}
+// errTimeLimit is the status of a command that --max-hold has stopped. It has the exit code of a loss, but its locks are still held.
+var errTimeLimit error = &exitError{code: exitLost}
 
 // run runs the command of s, and returns its exit status as an error.
 func (r *runner) run(s *child.Supervisor) error {
@@ -153,6 +150,11 @@ func (r *runner) run(s *child.Supervisor) error {
 	switch {
 	case err != nil:
 		return r.i.cannotRun(err)
+	case s.TimedOut && s.Held.Err() != nil:
+		r.i.warnf("%s (the command had not stopped yet, and may have overlapped with another holder, so check its results)", message(context.Cause(s.Held)))
+		return &exitError{code: exitLost}
+	case s.TimedOut:
+		return errTimeLimit
 	case s.Lost:
 		return &exitError{code: exitLost}
 	case ended.Err != nil:

@@ -28,6 +28,8 @@ type Supervisor struct {
 	Owner   string          // $HOLDFAST_OWNER in env, by which the guard knows the processes of the command
 	Held    context.Context // the command is stopped when it is canceled
 	OnLoss  func()          // called before that
+	MaxHold time.Duration   // the command is also stopped when it has run this long; 0: no limit
+	OnLimit func()          // called before that
 	Leads   bool            // what the command leaves running is stopped too
 	Signals <-chan os.Signal
 	Grace   time.Duration
@@ -37,12 +39,15 @@ type Supervisor struct {
 	group     *group
 	suspended chan struct{}    // the terminal has stopped the command
 	done      chan Status      // how the command has ended
+	limit     <-chan time.Time // when MaxHold is over; nil: there is none, or the command is being stopped
 	kill      <-chan time.Time // when the grace is over; nil: it may go on
 	over      bool             // the grace is over
 	received  os.Signal        // the latest terminating signal, which may be SIGHUP; nil: none
 	Lost      bool
+	TimedOut  bool // MaxHold has stopped the command
 	Final     bool // a signal has asked for the end, or the command cannot be started
 	refused   bool // it was told that somebody cannot be ended
+	overdue   bool // the same, while the locks were still held
 }
 
 // Status is how a command has ended.
@@ -68,28 +73,33 @@ func (s *Supervisor) Run(path string) (Status, error) {
 	for len(s.Signals) > 0 { // they came before the command was there
 		s.group.pass(s.note(<-s.Signals))
 	}
+	if s.MaxHold > 0 {
+		s.limit = time.After(s.MaxHold)
+	}
 	lost := s.Held.Done()
 	for {
 		select {
 		case sig := <-s.Signals:
 			s.group.forward(s.note(sig))
 		case <-s.suspended:
-			if !s.Lost {
+			if !s.isStopping() {
 				s.group.suspend()
 			}
 		case <-lost:
 			lost = nil
 			s.lose()
+		case <-s.limit:
+			s.timeOut()
 		case <-s.kill:
 			s.over = true
 			s.end()
 		case ended := <-s.done:
 			interrupted := s.Final || ended.Signal != nil || (s.received != nil && ended.Code != 0)
-			if interrupted && !s.Lost && !s.Leads {
+			if interrupted && !s.isStopping() && !s.Leads {
 				s.awaitWorkers(ended)
 			}
-			if s.Lost {
-				s.awaitDescendants()
+			if s.isStopping() {
+				s.awaitStop(ended)
 				return ended, nil
 			}
 			if s.Leads { // what it has left would work beside the next leader
@@ -110,12 +120,40 @@ func (s *Supervisor) note(sig os.Signal) os.Signal {
 }
 
 // lose begins to stop the command, because its locks are lost.
+// After the time limit that has been done already, and a second SIGTERM could abort the command's cleanup.
 func (s *Supervisor) lose() {
 	s.Lost = true
+	if !s.TimedOut {
+		s.beginStop(s.OnLoss)
+	}
+}
+
+// timeOut begins to stop the command, because MaxHold is over. Its locks are still held.
+func (s *Supervisor) timeOut() {
+	s.TimedOut = true
+	s.beginStop(s.OnLimit)
+}
+
+func (s *Supervisor) beginStop(notify func()) {
+	s.limit = nil
 	s.kill = time.After(s.Grace) // The message may take a moment, which must not delay SIGKILL.
-	s.OnLoss()
+	notify()
 	s.group.terminate()
 }
+
+func (s *Supervisor) isStopping() bool { return s.Lost || s.TimedOut }
+
+// awaitStop waits for the programs of a command that was stopped, and has ended.
+func (s *Supervisor) awaitStop(ended Status) {
+	s.awaitDescendants()
+	if s.keepsLocks() {
+		// Only programs that this user has no permission to kill can be left. The locks must outlast those too.
+		s.awaitWorkers(ended)
+	}
+}
+
+// keepsLocks reports whether the command is being stopped under locks that are still held.
+func (s *Supervisor) keepsLocks() bool { return s.TimedOut && s.Held.Err() == nil }
 
 // stopRemaining asks the command and all that it has started to end, and kills them after the grace. A program that
 // was forwarded a SIGTERM gets no second one within that grace.
@@ -201,7 +239,17 @@ func (s *Supervisor) awaitDescendants() {
 }
 
 // end ends all that is left by force, and tells of those where it cannot.
-func (s *Supervisor) end() { s.warnOfRefusal(s.group.kill()) }
+func (s *Supervisor) end() {
+	refused := s.group.kill()
+	if !s.keepsLocks() {
+		s.warnOfRefusal(refused)
+		return
+	}
+	if len(refused) > 0 && !s.overdue {
+		s.overdue = true
+		s.Warnf("this user has no permission to stop process %v: it keeps running beyond the time limit, so stop it as root", refused)
+	}
+}
 
 // warnOfRefusal names, once, the processes that this user has no permission to signal.
 func (s *Supervisor) warnOfRefusal(refused []int) {
