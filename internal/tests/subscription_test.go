@@ -234,11 +234,30 @@ func TestSubscriptionBeginsOnceAFullServerHasRoom(t *testing.T) {
 		time.Sleep(fullFor)
 		full.Remove()
 		const channels = 2 // The second is for roll calls.
-		require.LessOrEqual(t, full.Fired(), channels*int(fullFor/time.Second+2), "about one retry a second")
+		require.LessOrEqual(t, full.Fired(), channels+int(fullFor/time.Second), "one retry a second for all channels")
 		time.Sleep(2 * time.Second)
 
 		require.NoError(t, memLocker(t, m).Break(t.Context(), "k", k.Owner()))
 		time.Sleep(time.Millisecond)
 		require.ErrorIs(t, k.Err(), ErrLost)
+	})
+}
+
+// A refusal explains the silence only of the channels that were waiting for their confirmation then.
+func TestDeadSubscriptionIsReplacedSoonAfterAFullServer(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		l, full := newTestLocker(t, n.client(t)), n.refuseSubscriptions()
+		hold(t, l, "k")
+		hold(t, memLocker(t, m), "leader")
+		time.Sleep(2 * time.Second)
+		full.Remove()
+		time.Sleep(2 * time.Second)
+
+		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Times: 1, Do: faultproxy.Hang()})
+		n.ResetLog()
+		for _, err := range l.Leaders(timeoutAfter(t, 3*time.Second), "leader") {
+			require.NoError(t, err)
+		}
+		require.Positive(t, n.Count("HELLO"), "the connection was not replaced")
 	})
 }

@@ -41,8 +41,12 @@ type conn struct {
 	probe    string // the channel that was asked for as a sign of life; "": none
 	probedAt clock.Instant
 
-	// wasFull says that the server has refused a subscription for lack of memory. That may be any unconfirmed one.
-	wasFull bool
+	// refusals counts the subscriptions that the server has refused for lack of memory. It does not say which they were.
+	refusals int
+
+	// While the server is full, only one refused channel is requested again at a time, and not before retryAt. That is 0
+	// once the server has confirmed a subscription.
+	retryAt clock.Instant
 
 	misses      int // messages missed in a row
 	missedAt    clock.Instant
@@ -213,7 +217,18 @@ func (l *Listener) read(c *conn, ps wire.PubSub) error {
 func (l *Listener) refusedAsFull(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.wasFull, c.heardAt, c.probe = true, clock.Now(), ""
+	c.refusals++
+	c.heardAt, c.probe = clock.Now(), ""
+	c.retryAt = c.heardAt.Add(resubscribeAfter)
+}
+
+// retryRefused requests a channel again that a full server may have refused; Listener.mu is held.
+func (c *conn) retryRefused(ch *channel, now clock.Instant) {
+	ch.retry = now.Add(resubscribeAfter)
+	if c.retryAt != 0 {
+		c.retryAt = ch.retry
+	}
+	c.send(change{ch.name, true})
 }
 
 // confirmed takes in the server's word on a subscription, and reports whether that has just begun.
@@ -234,7 +249,7 @@ func (l *Listener) confirmed(c *conn, m wire.Message) (begun bool) {
 		if ch := l.channels[m.Channel]; ch != nil {
 			ch.failures = 0
 		}
-		c.misses = 0
+		c.misses, c.retryAt = 0, 0
 		return true
 	}
 	return false

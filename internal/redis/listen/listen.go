@@ -88,14 +88,18 @@ type channel struct {
 	locating bool
 	failures int           // since it was last subscribed to
 	retry    clock.Instant // not before then
+
+	refusalsBefore int // This is conn.refusals at the moment when the channel was added to conn.
 }
 
 func (ch *channel) hasExpired(now clock.Instant) bool {
 	return ch.users == 0 && !ch.locating && now >= ch.unused.Add(linger)
 }
 
-// mayBeRefused reports whether the channel is unconfirmed on a connection whose server has been full.
-func (ch *channel) mayBeRefused() bool { return ch.conn != nil && ch.conn.wasFull && ch.failures > 0 }
+// mayBeRefused reports whether the channel is unconfirmed, and a full server has refused a subscription since it was requested.
+func (ch *channel) mayBeRefused() bool {
+	return ch.conn != nil && ch.failures > 0 && ch.conn.refusals > ch.refusalsBefore
+}
 
 // isLast reports whether the channel is the only one on its connection.
 func (ch *channel) isLast() bool { return ch.conn != nil && ch.conn.channels == 1 }
@@ -238,6 +242,7 @@ func (l *Listener) subscribe(ch *channel, now clock.Instant) {
 		}
 		ch.conn = l.connect(server, sharded)
 		ch.conn.channels++
+		ch.refusalsBefore = ch.conn.refusals
 		ch.conn.send(change{ch.name, true})
 	})
 }
@@ -266,9 +271,8 @@ func (l *Listener) sweep() {
 			l.close(c)
 		case c == nil:
 			l.subscribe(ch, now)
-		case ch.mayBeRefused() && now >= ch.retry:
-			ch.retry = now.Add(resubscribeAfter)
-			c.send(change{ch.name, true})
+		case ch.mayBeRefused() && now >= max(ch.retry, c.retryAt):
+			c.retryRefused(ch, now)
 		case c.probe == "" && now >= c.heardAt.Add(l.quietLimit):
 			c.probe, c.probedAt = ch.name, now
 			c.send(change{ch.name, true})
