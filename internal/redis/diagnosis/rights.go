@@ -185,8 +185,12 @@ func (t *trial) subscribe(ctx context.Context, command string) error {
 		return err
 	}
 	err = ps.Send(ctx, command, t.channel)
+	var reply wire.Message
 	if err == nil {
-		_, err = receive(ctx, ps, 2*time.Second)
+		reply, err = receive(ctx, ps, 2*time.Second)
+	}
+	if reply.Kind == wire.ServerFull {
+		err = refusal.Reply(reply.Payload)
 	}
 	if err != nil {
 		_ = ps.Close() // nothing was heard

@@ -159,7 +159,7 @@ func (p pubSub) Receive(ctx context.Context) (wire.Message, error) {
 		return wire.Message{Kind: m.Kind, Channel: m.Channel}, nil
 	}
 	if refusal.Has(err, "OOM") {
-		return wire.Message{Kind: wire.ServerFull}, nil
+		return wire.Message{Kind: wire.ServerFull, Payload: err.Error()}, nil
 	}
 	return wire.Message{}, err
 }

@@ -108,6 +108,6 @@ type Message struct {
 	Payload string
 }
 
-// ServerFull is the Kind of a [Message] that reports a subscription which the server has refused for lack of memory. The
-// server does not name the channel. The connection and its earlier subscriptions keep working.
+// ServerFull is the Kind of a [Message] that reports a subscription which the server has refused for lack of memory. Its
+// Payload is the server's text, which does not name the channel. The connection and its earlier subscriptions keep working.
 const ServerFull = "server full"
