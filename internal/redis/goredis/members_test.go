@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"slices"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -166,25 +167,20 @@ var limitedCalls = map[string]func(context.Context, *holdfast.Locker) error{
 	},
 }
 
-// The client knows two members. The second is frozen, and the first may refuse the password.
+// Sentinel clients are left out, because go-redis holds a mutex while it dials for them, which would stop virtual time. They
+// meet frozen servers in sentinel_test.go, and in internal/lab/proof/machines.
 func TestCallsKeepTheirDeadlineBesideAFrozenMember(t *testing.T) {
-	const limit, allowance = 10 * time.Second, 500 * time.Millisecond
+	kinds := new(servers).kinds()
 	for _, password := range []string{"right", "wrong"} {
 		for setupName, setup := range blockingSetups {
-			for kindName, k := range new(servers).kinds() {
-				if (kindName != "Cluster" && kindName != "Ring") || !setup.fit(k.options) {
+			for _, kindName := range []string{"Client", "Cluster", "Ring"} {
+				if !setup.fit(kinds[kindName].options) {
 					continue
 				}
 				for wrapperName, wrap := range wrappers {
 					t.Run(fmt.Sprint(password, " password/", setupName, "/", kindName, wrapperName), func(t *testing.T) {
 						inFakeCluster(t, func(t *testing.T, c *fakeCluster) {
-							l := newLocker(t, wrap(c.besideAFrozenMember(t, k, password, setup)))
-							for name, call := range limitedCalls {
-								ctx, cancel := context.WithTimeout(t.Context(), limit)
-								start, err := time.Now(), call(ctx, l)
-								cancel()
-								require.LessOrEqual(t, time.Since(start), limit+allowance, "%s has returned %v", name, err)
-							}
+							checkDeadlines(t, newLocker(t, wrap(c.besideAFrozenMember(t, kinds[kindName], password, setup))), password)
 						})
 					})
 				}
@@ -193,18 +189,36 @@ func TestCallsKeepTheirDeadlineBesideAFrozenMember(t *testing.T) {
 	}
 }
 
-// besideAFrozenMember returns a client of the first two members. The second hangs. In a Cluster, it is the replica of the first.
+func checkDeadlines(t *testing.T, l *holdfast.Locker, password string) {
+	t.Helper()
+	const limit = 10 * time.Second
+	const allowance = 300 * time.Millisecond // A call waits 100 ms for its cleanup, and may wait 200 ms for PoolStats.
+	for name, call := range limitedCalls {
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		start, err := time.Now(), call(ctx, l)
+		cancel()
+		require.LessOrEqual(t, time.Since(start), limit+allowance, "%s has returned %v", name, err)
+		if password == "wrong" && name != "Diagnose" { // A diagnosis reports the refusal as a finding.
+			require.Error(t, err, name)
+		}
+	}
+}
+
+// besideAFrozenMember returns a client of the first two members. The second hangs. In a Cluster it is the replica of the first,
+// and a client of one server has only the second.
 func (c *fakeCluster) besideAFrozenMember(t *testing.T, k kind, password string, setup fields) redis.UniversalClient {
 	t.Helper()
 	working, frozen := c.members[0], c.members[1]
 	c.announce(shard{0, keyspace.Slots - 1, c.members[:2]})
 	working.server.RequireUserAuth("app", "right")
 	frozen.Hang()
-	addrs := fields{"Addrs": []string{working.Addr(), frozen.Addr()}, "MaintNotificationsConfig": noLookups}
-	if !addrs.fit(k.options) {
-		addrs = fields{"Addrs": map[string]string{"0": working.Addr(), "1": frozen.Addr()}, "HeartbeatFrequency": time.Hour}
+	addresses := []fields{
+		{"Addr": frozen.Addr(), "MaintNotificationsConfig": noLookups},
+		{"Addrs": []string{working.Addr(), frozen.Addr()}, "MaintNotificationsConfig": noLookups},
+		{"Addrs": map[string]string{"0": working.Addr(), "1": frozen.Addr()}, "HeartbeatFrequency": time.Hour},
 	}
-	return closing(t, k.open(addrs, fields{"Dialer": c.network.Dial, "Username": "app", "Password": password}, setup))
+	fitting := addresses[slices.IndexFunc(addresses, func(f fields) bool { return f.fit(k.options) })]
+	return closing(t, k.open(fitting, fields{"Dialer": c.network.Dial, "Username": "app", "Password": password}, setup))
 }
 
 // go-redis reports the refusal only after it has also waited for the frozen member, and asks both again for its PoolStats.
