@@ -40,6 +40,14 @@ var faults = map[string]fault{
 			return append(errs[1:], errs[0])
 		}
 	}, nil},
+	"large batches are not renewed": {"many keys", "many locks are renewed", func(f *faulty) {
+		f.renew = func(ctx context.Context, leases []holdfast.Lease) []error {
+			if len(leases) > 10 {
+				return slices.Repeat([]error{errors.New("the request is too large")}, len(leases))
+			}
+			return f.client.Renew(ctx, leases)
+		}
+	}, nil},
 	"anybody extends": {"owners", "Extend by another", func(f *faulty) {
 		f.extend = func(ctx context.Context, l holdfast.Lease) error { return f.client.Extend(ctx, f.as(l)) }
 	}, nil},
@@ -305,6 +313,6 @@ func TestFaults(t *testing.T) {
 	}
 	for _, c := range checks {
 		found := slices.ContainsFunc(slices.Collect(maps.Values(faults)), func(f fault) bool { return f.check == c.name })
-		require.True(t, found || c.name == "many keys", "%s has found no fault", c.name)
+		require.True(t, found, "%s has found no fault", c.name)
 	}
 }
