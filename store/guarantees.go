@@ -10,7 +10,7 @@ type Guarantees struct {
 	Tokens   TokenOrder // how far fencing tokens can be relied on to grow
 	Failover Failover   // whether a lock outlives the server that has granted it
 
-	// Fair reports that the waiters of all processes are served in order of arrival. Otherwise only those of one
+	// Fair reports that the waiters of all processes are served in the order of one queue. Otherwise only those of one
 	// Locker are. It has two exceptions on Redis: a new call may overtake the waiters after a holder has died,
 	// and a key with unbalanced or empty braces has no queue. A majority also lets callers outside its queue have a turn.
 	Fair bool

@@ -13,7 +13,7 @@ import (
 var releasesFlag = flag.String("releases", "",
 	`the releases to test: "all", or one name such as "release3" (default: the first of each format, and the latest)`)
 
-// firstOfFormat lists the releases that changed what is stored or sent, by their names.
+// firstOfFormat lists the releases that introduced a format of stored data, by their names.
 var firstOfFormat = []string{
 	"release1",  // 723e6a7
 	"release2",  // 947a724
