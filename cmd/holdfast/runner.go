@@ -122,9 +122,6 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*chil
 	s := &child.Supervisor{
 		Argv: i.argv, Env: environment(locks), Stdin: i.stdin, Stdout: i.stdout, Stderr: i.stderr,
 		Owner: locks[0].Owner(), Held: held, Leads: i.command.leads, Signals: r.signals, Grace: i.graceOf(), Warnf: i.warnf,
-		OnLoss: func() {
-			i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", message(context.Cause(held)), i.graceOf())
-		},
 
 		// WithMaxHold cannot do this job. With several keys it counts the wait for the later ones. It also stops the renewals
 		// at the limit, so the lock could expire while the command's programs are still using a long --grace.
@@ -132,6 +129,14 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*chil
 		OnLimit: func() {
 			i.warnf("the command has reached its time limit (--max-hold %v); sending SIGTERM to the command, SIGKILL after %v", i.maxHold, i.graceOf())
 		},
+	}
+	s.OnLoss = func() {
+		loss := message(context.Cause(held))
+		if s.TimedOut {
+			i.warnf("%s (the command had not stopped yet, and may have overlapped with another holder, so check its results)", loss)
+			return
+		}
+		i.warnf("%s; sending SIGTERM to the command, SIGKILL after %v", loss, i.graceOf())
 	}
 	select {
 	case r.granted <- s:
@@ -150,13 +155,10 @@ func (r *runner) run(s *child.Supervisor) error {
 	switch {
 	case err != nil:
 		return r.i.cannotRun(err)
-	case s.TimedOut && s.Held.Err() != nil:
-		r.i.warnf("%s (the command had not stopped yet, and may have overlapped with another holder, so check its results)", message(context.Cause(s.Held)))
+	case s.Lost:
 		return &exitError{code: exitLost}
 	case s.TimedOut:
 		return errTimeLimit
-	case s.Lost:
-		return &exitError{code: exitLost}
 	case ended.Err != nil:
 		return &exitError{code: exitFailed, err: ended.Err}
 	case ended.Signal != nil:

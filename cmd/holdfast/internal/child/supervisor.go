@@ -27,7 +27,7 @@ type Supervisor struct {
 
 	Owner   string          // $HOLDFAST_OWNER in env, by which the guard knows the processes of the command
 	Held    context.Context // the command is stopped when it is canceled
-	OnLoss  func()          // called before that
+	OnLoss  func()          // called before that, also if MaxHold has come first
 	MaxHold time.Duration   // the command is also stopped when it has run this long; 0: no limit
 	OnLimit func()          // called before that
 	Leads   bool            // what the command leaves running is stopped too
@@ -123,14 +123,17 @@ func (s *Supervisor) note(sig os.Signal) os.Signal {
 // After the time limit that has been done already, and a second SIGTERM could abort the command's cleanup.
 func (s *Supervisor) lose() {
 	s.Lost = true
-	if !s.TimedOut {
-		s.beginStop(s.OnLoss)
+	if s.TimedOut {
+		s.OnLoss()
+		return
 	}
+	s.beginStop(s.OnLoss)
 }
 
 // timeOut begins to stop the command, because MaxHold is over. Its locks are still held.
 func (s *Supervisor) timeOut() {
 	s.TimedOut = true
+	s.group.recordSessions() // A program in a session of its own is still a worker after its parent has been stopped.
 	s.beginStop(s.OnLimit)
 }
 
@@ -146,10 +149,17 @@ func (s *Supervisor) isStopping() bool { return s.Lost || s.TimedOut }
 // awaitStop waits for the programs of a command that was stopped, and has ended.
 func (s *Supervisor) awaitStop(ended Status) {
 	s.awaitDescendants()
+	if !s.TimedOut {
+		return
+	}
 	if s.keepsLocks() {
 		// Only programs that this user has no permission to kill can be left. The locks must outlast those too.
 		s.awaitWorkers(ended)
 	}
+	if !s.Lost && s.Held.Err() != nil {
+		s.lose()
+	}
+	s.warnOfRefusal(s.group.kill())
 }
 
 // keepsLocks reports whether the command is being stopped under locks that are still held.
