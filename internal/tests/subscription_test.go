@@ -200,6 +200,16 @@ func (n *network) refuseSubscriptions() *faultproxy.Handle {
 	return n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Do: faultproxy.Refuse(full)})
 }
 
+// follow follows the leaders of key until the end of the test.
+func follow(t *testing.T, l *Locker, key string) {
+	t.Helper()
+	go func() { // It ends with the test's context.
+		for range l.Leaders(t.Context(), key) {
+			continue
+		}
+	}()
+}
+
 // The server refuses both the probe of the holder's subscription, and the channel of a follower on the same connection.
 func TestSubscriptionOutlastsAFullServer(t *testing.T) {
 	for _, follows := range []bool{false, true} {
@@ -211,10 +221,7 @@ func TestSubscriptionOutlastsAFullServer(t *testing.T) {
 				time.Sleep(time.Second)
 				n.refuseSubscriptions()
 				if follows {
-					go func() { // It ends with the test.
-						for range l.Leaders(t.Context(), "leader") {
-						}
-					}()
+					follow(t, l, "leader")
 				}
 				time.Sleep(64 * time.Second) // This ends between two renewals.
 
@@ -228,14 +235,18 @@ func TestSubscriptionOutlastsAFullServer(t *testing.T) {
 
 func TestSubscriptionBeginsOnceAFullServerHasRoom(t *testing.T) {
 	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		const fullFor = 30 * time.Second
-		full := n.refuseSubscriptions()
-		k := hold(t, newTestLocker(t, n.client(t), WithTTL(time.Hour), WithMaxHold(Unlimited)), "k")
+		const fullFor, followers = 30 * time.Second, 10
+		l, full := newTestLocker(t, n.client(t), WithTTL(time.Hour), WithMaxHold(Unlimited)), n.refuseSubscriptions()
+		k := hold(t, l, "k")
+		for i := range followers {
+			follow(t, l, fmt.Sprint("leader", i))
+		}
 		time.Sleep(fullFor)
 		full.Remove()
-		const channels = 2 // The second is for roll calls.
+		const channels = followers + 2 // The holder has one for its locks, and one for roll calls.
 		require.LessOrEqual(t, full.Fired(), channels+int(fullFor/time.Second), "one retry a second for all channels")
 		time.Sleep(2 * time.Second)
+		require.Len(t, m.PubSubChannels(""), channels)
 
 		require.NoError(t, memLocker(t, m).Break(t.Context(), "k", k.Owner()))
 		time.Sleep(time.Millisecond)
@@ -243,21 +254,31 @@ func TestSubscriptionBeginsOnceAFullServerHasRoom(t *testing.T) {
 	})
 }
 
-// A refusal explains the silence only of the channels that were waiting for their confirmation then.
+// A refusal explains the silence of a channel only as long as the server replies.
 func TestDeadSubscriptionIsReplacedSoonAfterAFullServer(t *testing.T) {
-	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
-		l, full := newTestLocker(t, n.client(t)), n.refuseSubscriptions()
-		hold(t, l, "k")
-		hold(t, memLocker(t, m), "leader")
-		time.Sleep(2 * time.Second)
-		full.Remove()
-		time.Sleep(2 * time.Second)
+	for _, stillFull := range []bool{false, true} {
+		t.Run(fmt.Sprint("still full: ", stillFull), func(t *testing.T) {
+			networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+				l, full := newTestLocker(t, n.client(t)), n.refuseSubscriptions()
+				hold(t, l, "k")
+				hold(t, memLocker(t, m), "leader")
+				if stillFull {
+					follow(t, l, "leader")
+				}
+				time.Sleep(2 * time.Second)
+				full.Remove()
+				if !stillFull {
+					time.Sleep(2 * time.Second)
+				}
 
-		n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Times: 1, Do: faultproxy.Hang()})
-		n.ResetLog()
-		for _, err := range l.Leaders(timeoutAfter(t, 3*time.Second), "leader") {
-			require.NoError(t, err)
-		}
-		require.Positive(t, n.Count("HELLO"), "the connection was not replaced")
-	})
+				n.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Times: 1, Do: faultproxy.Hang()})
+				n.ResetLog()
+				if !stillFull {
+					follow(t, l, "leader")
+				}
+				time.Sleep(15 * time.Second) // A probe would need 20 s.
+				require.Positive(t, n.Count("HELLO"), "the connection was not replaced")
+			})
+		})
+	}
 }

@@ -187,10 +187,16 @@ func (l *Listener) Missed(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ch := l.channels[name]
-	if ch == nil || ch.conn == nil || ch.mayBeRefused() {
+	if ch == nil || ch.conn == nil {
 		return
 	}
 	c, now := ch.conn, clock.Now()
+
+	// A refused channel gets no messages. The connection is alive as long as the server replies to the retries.
+	repliesToRetries := now < c.heardAt.Add(2*resubscribeAfter)
+	if ch.mayBeRefused() && repliesToRetries {
+		return
+	}
 	if now > c.missedAt.Add(missesLast) {
 		c.misses = 0
 	}
