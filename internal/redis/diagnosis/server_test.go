@@ -83,3 +83,13 @@ func TestProxyClosesOnHello(t *testing.T) {
 	_, err := holdfast.Diagnose(t.Context(), s.Client(once, func(o *redis.Options) { o.Addr = p.Addr() }))
 	require.ErrorContains(t, err, "twemproxy")
 }
+
+// The server becomes full just after the first write of the trial.
+func TestSubscriptionThatAFullServerRefuses(t *testing.T) {
+	t.Parallel()
+	s := redistest.Start(t)
+	p := faultproxy.New(t, s.Addr())
+	p.Inject(faultproxy.Rule{Match: faultproxy.Command("SUBSCRIBE"), Do: faultproxy.Refuse("OOM command not allowed")})
+	d := diagnosed(t, s.Client(func(o *redis.Options) { o.Addr = p.Addr() }))
+	requireFinding(t, d, "rights", holdfast.DiagnosisWarning, "SUBSCRIBE is refused (OOM")
+}
