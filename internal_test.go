@@ -8,6 +8,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -31,19 +32,32 @@ type stubStore struct {
 
 	releaseDelay time.Duration
 	releaseErr   error
+
+	beforeReply func() // If set, it runs in each Acquire, Renew and Extend.
+}
+
+func (s *stubStore) reply() {
+	if s.beforeReply != nil {
+		s.beforeReply()
+	}
 }
 
 func (s *stubStore) Acquire(context.Context, Request) (Grant, error) {
 	s.acquisitions.Add(1)
+	s.reply()
 	return Grant{}, nil
 }
 
 func (s *stubStore) Renew(_ context.Context, leases []Lease) []error {
 	s.renewals.Add(1)
+	s.reply()
 	return make([]error, len(leases))
 }
 
-func (s *stubStore) Extend(context.Context, Lease) error { return nil }
+func (s *stubStore) Extend(context.Context, Lease) error {
+	s.reply()
+	return nil
+}
 
 func (s *stubStore) Release(context.Context, Lease) error {
 	time.Sleep(s.releaseDelay)
@@ -111,6 +125,54 @@ func TestErrNeedsNoTimer(t *testing.T) {
 			require.ErrorAs(t, err, &lost)
 			require.Equal(t, LostExpired, lost.Reason)
 		}
+	})
+}
+
+// stubSource is a [fencing.Source] that always has a token.
+type stubSource struct{}
+
+func (stubSource) Next(context.Context, string) (fencing.Token, error) { return 1, nil }
+
+// A process is stopped until the validity has ended. When it goes on, it reads a reply before the watchdog runs.
+func TestReplyToAProcessThatWasStopped(t *testing.T) {
+	for name, ask := range map[string]func(*testing.T, *Locker) error{
+		"renewal": func(t *testing.T, l *Locker) error {
+			k := hold(t, l)
+			time.Sleep(defaultTTL / 2)
+			return k.Err()
+		},
+		"Extend": func(t *testing.T, l *Locker) error { return hold(t, l).Extend(t.Context(), time.Minute) },
+		"confirmation of a token": func(t *testing.T, l *Locker) error {
+			_, err := l.Acquire(t.Context(), "k", WithFencing(stubSource{}))
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := &stubStore{}
+				l := stubLocker(t, s)
+				s.beforeReply = func() {
+					time.Sleep(time.Millisecond) // The watchdog falls asleep.
+					l.mu.Lock()
+					defer l.mu.Unlock()
+					for _, k := range l.watch.expiries.All() {
+						k.until.Store(int64(clock.Now()))
+					}
+				}
+				require.Error(t, ask(t, l))
+			})
+		})
+	}
+}
+
+// The new primary is found after the store has accepted a grant, and before the lock is live. So nothing restores that lock.
+func TestGrantOfAFormerPrimaryIsAskedForAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &stubStore{}
+		l := stubLocker(t, s)
+		s.beforeReply = sync.OnceFunc(func() { l.primaryChanged() })
+		require.NoError(t, hold(t, l).Release())
+		require.EqualValues(t, 2, s.acquisitions.Load())
 	})
 }
 

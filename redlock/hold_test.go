@@ -2,6 +2,7 @@ package redlock
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -199,5 +200,22 @@ func TestSettingsOfOneAcquisition(t *testing.T) {
 		}
 		wg.Wait()
 		x.clean(patience)
+	})
+}
+
+// Nothing tells the store of a lock that is left to expire. It forgets such locks when it has many, and keeps those that are held.
+func TestExpiredHoldsAreForgotten(t *testing.T) {
+	virtual(t, 1, func(t *testing.T, x *fleet) {
+		l := x.locker(shortLived()...)
+		held, expired := acquire(t, l, "held"), acquire(t, l, "expired", holdfast.WithoutRenewal())
+		time.Sleep(5 * time.Second)
+		s := storeOf(l)
+		for i := range firstSweep {
+			s.remember(s.newHold(fmt.Sprint("k", i), "expired/1", 0))
+		}
+		holds := remembered(l)
+		require.Contains(t, holds, holdKey{"held", held.Owner()})
+		require.NotContains(t, holds, holdKey{"expired", expired.Owner()})
+		require.NoError(t, held.Release())
 	})
 }

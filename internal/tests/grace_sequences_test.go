@@ -148,6 +148,27 @@ func TestExtendReachesOnlyTheOldPrimary(t *testing.T) {
 	})
 }
 
+// The old primary has run an Extend, and its reply arrives after the lock was restored on the new one.
+func TestLockIsRestoredDuringAnExtend(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		holder := new(process)
+		client := e.client(holder)
+		client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			err := next(ctx, cmd)
+			if err == nil && runs(cmd, lua.Extend) {
+				time.Sleep(2 * checkEvery)
+			}
+			return err
+		}))
+		holder.start(t, client, nil)
+		k := hold(t, holder.Locker, "k", WithoutRenewal())
+		time.AfterFunc(time.Millisecond, e.server().Restart)
+		require.NoError(t, k.Extend(t.Context(), 5*time.Minute))
+		staysHeld(t, 2*defaultTTL, k)
+		require.Equal(t, k.Owner(), e.server().Data()["k"])
+	})
+}
+
 // The holder renews on the old primary, while the copy on the replica expires.
 func TestCopyExpiresBeforeTheHolderComes(t *testing.T) {
 	for _, extendTo := range []time.Duration{0, time.Minute} {

@@ -73,6 +73,30 @@ func TestReleaseAfterUnavailable(t *testing.T) {
 	})
 }
 
+// The Locker remembers a failed release, for the error of Close, only while the key may still be there.
+func TestFailedReleaseIsForgotten(t *testing.T) {
+	for name, end := range map[string]func(*testing.T, *fakeStore, *Lock){
+		"a second Release succeeds": func(t *testing.T, s *fakeStore, k *Lock) {
+			s.inject("release", nil)
+			require.NoError(t, k.Release())
+			s.inject("release", failWith(errDead)) // The background gets no reply.
+		},
+		"the background succeeds": func(_ *testing.T, s *fakeStore, _ *Lock) { s.inject("release", nil) },
+		"the lease expires":       func(*testing.T, *fakeStore, *Lock) { time.Sleep(defaultTTL) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				s.inject("release", failWith(errDead))
+				l := fakeLocker(t, s)
+				k := hold(t, l, "k")
+				require.ErrorIs(t, k.Release(), ErrUnavailable)
+				end(t, s, k)
+				require.NoError(t, l.Close())
+			})
+		})
+	}
+}
+
 // A lost reply: absent counts as released while validity lasts, and not after it.
 func TestReleaseLostReply(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {

@@ -336,6 +336,23 @@ func TestDoubt(t *testing.T) {
 	})
 }
 
+// The store's doubt overtakes the grant. No renewal would find the loss of a fixed lease.
+func TestDoubtBeforeTheGrantArrives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &configuredStore{fakeStore: &fakeStore{}}
+		l := fakeLocker(t, s)
+		s.inject("acquire", func(c *fakeCall) error {
+			err := c.run()
+			s.server.set("k", "somebody/else", time.Minute)
+			s.settings[0].Doubt(c.Owner)
+			return err
+		})
+		k := hold(t, l, "k", WithoutRenewal())
+		synctest.Wait()
+		lostBecause(t, k, LostTaken)
+	})
+}
+
 // onlyKindAware has no optional interface but that of kinds.
 type onlyKindAware struct{ Store }
 

@@ -177,3 +177,17 @@ func TestSettingsAtTheBounds(t *testing.T) {
 		}
 	})
 }
+
+// stoppedCaller is a store whose replies reach the Locker however late they are, as in a process that was stopped meanwhile.
+type stoppedCaller struct{ *fakeStore }
+
+func (stoppedCaller) HeedsContext() {}
+
+func TestGrantAfterItsValidityIsNoLock(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", delayReply(validityOf(defaultTTL, defaultTTL/10)))
+		tryAcquire(t.Context(), fakeLocker(t, stoppedCaller{s}), "k").fails(t, ErrUnavailable, "granted too late")
+		time.Sleep(slack)
+		require.Zero(t, s.server.left("k"), "it is released before its lease ends")
+	})
+}
