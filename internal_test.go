@@ -5,10 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -17,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -113,6 +115,19 @@ func TestContextOfAProcessThatWasStopped(t *testing.T) {
 	})
 }
 
+// Locks.Err caches the earliest end of validity, which an Extend can make earlier.
+func TestShortenedLockAmongSeveralEndsThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all, err := stubLocker(t, &stubStore{}).AcquireAll(t.Context(), []string{"a", "b"})
+		require.NoError(t, err)
+		require.NoError(t, all.Err())
+		require.NoError(t, all.Lock("a").Extend(t.Context(), time.Second))
+		synctest.Wait()
+		all.Lock("a").until.Store(int64(clock.Now())) // The process was stopped, so the watchdog does not know yet.
+		require.ErrorIs(t, all.Err(), ErrLost)
+	})
+}
+
 // Err knows the end even if no timer has run, and counts it as the loss.
 func TestErrNeedsNoTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -120,6 +135,8 @@ func TestErrNeedsNoTimer(t *testing.T) {
 		synctest.Wait()
 		k.until.Store(int64(clock.Now())) // the watchdog does not know, as if it had been stopped
 		require.NoError(t, k.ctx.Err())
+		require.Error(t, k.Err())
+		require.Error(t, k.ctx.Err(), "those who wait for Done are notified")
 		for _, err := range []error{k.Err(), context.Cause(k.Context())} {
 			var lost *LostError
 			require.ErrorAs(t, err, &lost)
@@ -133,9 +150,9 @@ type stubSource struct{}
 
 func (stubSource) Next(context.Context, string) (fencing.Token, error) { return 1, nil }
 
-// A process is stopped until the validity has ended. When it goes on, it reads a reply before the watchdog runs.
-func TestReplyToAProcessThatWasStopped(t *testing.T) {
-	for name, ask := range map[string]func(*testing.T, *Locker) error{
+// The lock ends while a request is in flight, and the reply reports a success.
+func TestLateReplyRevivesNothing(t *testing.T) {
+	requests := map[string]func(*testing.T, *Locker) error{
 		"renewal": func(t *testing.T, l *Locker) error {
 			k := hold(t, l)
 			time.Sleep(defaultTTL / 2)
@@ -143,37 +160,89 @@ func TestReplyToAProcessThatWasStopped(t *testing.T) {
 		},
 		"Extend": func(t *testing.T, l *Locker) error { return hold(t, l).Extend(t.Context(), time.Minute) },
 		"confirmation of a token": func(t *testing.T, l *Locker) error {
-			_, err := l.Acquire(t.Context(), "k", WithFencing(stubSource{}))
+			_, err := l.Acquire(t.Context(), "k", WithFencing(stubSource{}), WithoutCancel())
 			return err
 		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := &stubStore{}
-				l := stubLocker(t, s)
-				s.beforeReply = func() {
-					time.Sleep(time.Millisecond) // The watchdog falls asleep.
-					l.mu.Lock()
-					defer l.mu.Unlock()
-					for _, k := range l.watch.expiries.All() {
-						k.until.Store(int64(clock.Now()))
+	}
+	endings := map[string]func(*Lock){
+		"the process was stopped": func(k *Lock) { k.until.Store(int64(clock.Now())) },
+		"the lock was taken":      func(k *Lock) { _ = k.l.loseIfLive(k, &LostError{Reason: LostTaken}) },
+	}
+	for request, send := range requests {
+		for ending, end := range endings {
+			t.Run(request+", "+ending, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := &stubStore{}
+					l := stubLocker(t, s)
+					var k *Lock
+					s.beforeReply = func() {
+						time.Sleep(time.Millisecond) // The watchdog falls asleep, so the reply comes first.
+						if live := l.liveLocks(); len(live) > 0 {
+							k = (*Lock)(live[0].(*heldLock))
+							end(k)
+						}
 					}
-				}
-				require.Error(t, ask(t, l))
+					require.Error(t, send(t, l))
+					require.Error(t, k.ctx.Err(), "its parent would keep a context that is not canceled")
+				})
 			})
-		})
+		}
 	}
 }
 
 // The new primary is found after the store has accepted a grant, and before the lock is live. So nothing restores that lock.
-func TestGrantOfAFormerPrimaryIsAskedForAgain(t *testing.T) {
+func TestGrantOfAFormerPrimaryIsRequestedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &stubStore{}
 		l := stubLocker(t, s)
-		s.beforeReply = sync.OnceFunc(func() { l.primaryChanged() })
-		require.NoError(t, hold(t, l).Release())
+		var rejected context.Context
+		s.beforeReply = func() {
+			if s.acquisitions.Load() == 1 {
+				l.primaryChanged()
+			} else {
+				rejected = l.acquiring.All()[0].ctx
+			}
+		}
+		k := hold(t, l)
 		require.EqualValues(t, 2, s.acquisitions.Load())
+		require.Error(t, rejected.Err(), "its parent would keep a context that is not canceled")
+		require.NoError(t, k.Release())
 	})
+}
+
+// A release is sent twice, and finds no key. That is its own work only if the new primary is known to have had the lock.
+func TestRestoreWithoutReplyHidesNoLoss(t *testing.T) {
+	for confirmed, want := range map[bool]error{true: nil, false: ErrLost} {
+		synctest.Test(t, func(t *testing.T) {
+			l := stubLocker(t, &stubStore{releaseErr: &LostError{Reason: LostGone, Err: contract.ErrResent}})
+			k := hold(t, l)
+			l.primaryChanged()[0].Restored(confirmed)
+			require.ErrorIs(t, k.Release(), want)
+		})
+	}
+}
+
+// A new primary may have missed the renewal that came latest in its lease, so a less late one must not replace that.
+func TestEbbIsTheLeastValidity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := stubLocker(t, &stubStore{})
+		k := hold(t, l)
+		for _, left := range []time.Duration{time.Second, 5 * time.Second} {
+			k.until.Store(int64(clock.Now().Add(left)))
+			require.NoError(t, k.Extend(t.Context(), defaultTTL))
+		}
+		holding, _ := (*heldLock)(k).Holding()
+		require.Equal(t, time.Second, holding.Ebb.Left)
+		require.NoError(t, k.Release())
+	})
+}
+
+// An inner lock may begin to watch an outer one just after that was lost.
+func TestLossContextAfterTheLoss(t *testing.T) {
+	l := stubLocker(t, &stubStore{})
+	k := hold(t, l)
+	lost := l.loseIfLive(k, &LostError{Reason: LostTaken})
+	require.Equal(t, lost, context.Cause(k.lossContext()))
 }
 
 // No renewal starts once Release has begun, not even one that was due before.
@@ -218,6 +287,19 @@ func TestFinishedAcquisitionIsForgotten(t *testing.T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	require.Empty(t, l.acquiring.All())
+}
+
+// A Locker that always holds some lock never drops the whole index of owners.
+func TestReleasedLockLeavesTheIndexOfOwners(t *testing.T) {
+	l := stubLocker(t, &stubStore{})
+	stays, goes := hold(t, l), hold(t, l)
+	l.verifyOwner("nobody/1", false) // This builds the index.
+	require.NoError(t, goes.Release())
+	l.mu.Lock()
+	owners := slices.Collect(maps.Keys(l.watch.byOwner))
+	l.mu.Unlock()
+	require.Equal(t, []string{stays.Owner()}, owners)
+	require.NoError(t, stays.Release())
 }
 
 func TestIsFinal(t *testing.T) {

@@ -146,6 +146,31 @@ func TestShorterExtendRunsLate(t *testing.T) {
 	}
 }
 
+// A majority has confirmed each Extend, but the third instance may still execute any of them. It has no vote for a longer
+// lease than the shortest.
+func TestExtendOfUnknownFateOnAMinority(t *testing.T) {
+	const short, long = 10 * time.Second, 20 * time.Second
+	for _, unknown := range [][]time.Duration{{short}, {short, long}, {long, short}} {
+		virtualCase(t, unknown, 3, func(t *testing.T, x *fleet) {
+			l := x.locker(holdfast.WithoutRenewal())
+			k := x.hold(l, "k")
+			extend := func(ttl time.Duration) error {
+				defer time.Sleep(time.Second) // The minority replies too.
+				return storeOf(l).Extend(t.Context(), holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: ttl})
+			}
+			require.NoError(t, extend(long)) // This loads the script.
+			for _, ttl := range unknown {
+				x.proxies[2:].once(extending(k, ttl), faultproxy.ReplyError("upstream failure"))
+				require.NoError(t, extend(ttl))
+			}
+			x.proxies[:1].down()
+			require.NoError(t, extend(short))
+			require.ErrorIs(t, extend(long), errCeiling)
+			require.NoError(t, k.Release())
+		})
+	}
+}
+
 // An Extend whose fate is unknown on a majority: the shorter of both leases counts, before
 // and after the late requests have run, and a longer one is not believed any more. The
 // lock is held on by renewals all the time.

@@ -195,6 +195,16 @@ func TestFloorAfterReturn(t *testing.T) {
 	})
 }
 
+// Without its time an instance gets no floor, and might accept a token from before a restart.
+func TestNoFencedVoteWithoutAFloor(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.proxies.always(faultproxy.Command("TIME"), faultproxy.Refuse("NOPERM no time"))
+		err := tryErr(t, x.locker(), "k", holdfast.WithFencing())
+		requireUnavailable(t, err)
+		require.ErrorContains(t, err, "NOPERM no time")
+	})
+}
+
 // An instance that restarts while others wait gets no vote by their waiting, however often
 // they ask: here it is the majority's last.
 func TestRestartsWhileOthersWait(t *testing.T) {

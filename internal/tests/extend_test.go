@@ -149,6 +149,22 @@ func TestExtendAbandoned(t *testing.T) {
 	})
 }
 
+// Of several Extends without a reply, any may still be executed. So the shortest limits later leases.
+func TestExtendAbandonedTwice(t *testing.T) {
+	const short, long = 10 * time.Second, 20 * time.Second
+	for _, abandoned := range [][]time.Duration{{short, long}, {long, short}} {
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
+			s.inject("extend", nextCalls(2, newGate(t).holdRequest))
+			k := hold(t, fakeLocker(t, s), "k")
+			for _, ttl := range abandoned {
+				require.ErrorIs(t, k.Extend(timeoutAfter(t, time.Second), ttl), ErrUnavailable)
+			}
+			require.NoError(t, k.Extend(t.Context(), time.Minute))
+			require.Equal(t, validityOf(short, short/10), time.Until(k.ValidUntil()))
+		})
+	}
+}
+
 // One lost reply to an Extend to a shorter lease does not cost the lock.
 func TestExtendLostReply(t *testing.T) {
 	fakeBubble(t, func(t *testing.T, s *fakeStore) {

@@ -38,6 +38,39 @@ func TestLossAtValidUntil(t *testing.T) {
 	}
 }
 
+// The watchdog postpones the end of its first lock beyond that of the second, which must still end in time.
+func TestLossIsNotDelayedByAnotherLock(t *testing.T) {
+	for name, postpone := range map[string]func(t *testing.T, first *Lock, cancel func()){
+		"Extend":                  func(t *testing.T, first *Lock, _ func()) { require.NoError(t, first.Extend(t.Context(), time.Minute)) },
+		"its context is canceled": func(_ *testing.T, _ *Lock, cancel func()) { cancel() }, // It now has until the end of its lease.
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				l := fakeLocker(t, s, WithoutRenewal())
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				first := holdIn(t, ctx, l, "first")
+				time.Sleep(time.Second)
+				second := hold(t, l, "second")
+				postpone(t, first, cancel)
+				expires(t, second)
+			})
+		})
+	}
+}
+
+// An inner Lock on the same grant knows of the loss as soon as the outer one does, before its own context is canceled.
+func TestLossOfAReentrantLockIsKnownAtOnce(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		l := fakeLocker(t, s, WithoutCancel())
+		outer := hold(t, l, "k")
+		inner := holdIn(t, outer.Context(), l, "k", Reentrant())
+		s.server.set("k", "somebody/else", time.Minute)
+		require.ErrorIs(t, outer.Extend(t.Context(), time.Minute), ErrLost)
+		require.ErrorIs(t, inner.Err(), ErrLost)
+	})
+}
+
 // A renewal that is confirmed after the end does not revive the lock, and its
 // key is compare-and-deleted, when its holder has had the margin to stop.
 func TestLateRenewalDoesNotRevive(t *testing.T) {

@@ -267,6 +267,21 @@ func TestGrantWithoutToken(t *testing.T) {
 	})
 }
 
+// A holder must not rely on permits that the store has not numbered.
+func TestGrantWithoutItsSlots(t *testing.T) {
+	for _, slots := range []*[]int{nil, {0}} {
+		fakeBubble(t, func(t *testing.T, s *fakeStore) {
+			s.inject("acquire", func(c *fakeCall) error {
+				err := c.run()
+				c.grant.Slots = slots
+				return err
+			})
+			l := fakeLocker(t, onlyKindAware{s})
+			acquire(t.Context(), l, "k", WithLimit(3), WithPlaces(2)).fails(t, ErrUnavailable, "one slot number for each")
+		})
+	}
+}
+
 // classifiedError says more of itself than its text.
 type classifiedError struct {
 	error

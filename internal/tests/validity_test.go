@@ -96,6 +96,17 @@ func TestValidityOfAShortLeaseEndsDuringItsRenewal(t *testing.T) {
 	})
 }
 
+// The rest of a lease is no lock if its renewal finds somebody else's value.
+func TestShortLeaseIsTakenBeforeItsRenewal(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", func(c *fakeCall) error {
+			defer s.server.set("k", "somebody/else", time.Minute)
+			return leftOfLease(time.Second)(c)
+		})
+		tryAcquire(t.Context(), fakeLocker(t, s), "k").fails(t, ErrUnavailable, "before it could be renewed")
+	})
+}
+
 // handOverAfter hands "k" to a waiter when the server has run a script of that waiter, and the reply is still in flight.
 func (s *rushStage) handOverAfter(script string) *Lock {
 	k := hold(s.t, s.nearby, "k")
@@ -189,5 +200,18 @@ func TestGrantAfterItsValidityIsNoLock(t *testing.T) {
 		tryAcquire(t.Context(), fakeLocker(t, stoppedCaller{s}), "k").fails(t, ErrUnavailable, "granted too late")
 		time.Sleep(slack)
 		require.Zero(t, s.server.left("k"), "it is released before its lease ends")
+	})
+}
+
+// Close cannot cancel or release a lock that is not live yet, so it must not become live afterwards.
+func TestGrantAfterCloseIsNoLock(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", delayReply(time.Second))
+		l := fakeLocker(t, stoppedCaller{s})
+		got := acquiring(t.Context(), l, "k")
+		time.Sleep(slack)
+		require.NoError(t, l.Close())
+		(<-got).fails(t, ErrClosed)
+		require.Zero(t, s.server.left("k"))
 	})
 }
