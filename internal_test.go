@@ -145,6 +145,17 @@ func TestErrNeedsNoTimer(t *testing.T) {
 	})
 }
 
+// Close has dropped a lock, and the process is stopped before Close cancels the context.
+func TestErrOfADroppedLockWhoseContextIsNotCanceledYet(t *testing.T) {
+	l := stubLocker(t, &stubStore{})
+	k := hold(t, l)
+	l.mu.Lock()
+	l.drop(k, over)
+	k.until.Store(int64(clock.Now()))
+	l.mu.Unlock()
+	require.ErrorIs(t, k.Err(), ErrLost)
+}
+
 // stubSource is a [fencing.Source] that always has a token.
 type stubSource struct{}
 
