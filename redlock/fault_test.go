@@ -146,6 +146,24 @@ func TestShorterExtendRunsLate(t *testing.T) {
 	}
 }
 
+// An instance has no vote for a longer lease while a shorter one is in flight to it, because that may be executed last.
+func TestShorterExtendInFlightTakesTheVote(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const short, long = 10 * time.Second, 20 * time.Second
+		l := x.locker(holdfast.WithoutRenewal())
+		k := x.hold(l, "k")
+		time.Sleep(time.Second) // An instance is asked only when it has replied to the acquisition.
+		held := x.proxies[2:].once(extending(k, short), faultproxy.HoldRequest())
+		require.NoError(t, k.Extend(t.Context(), short))
+		held.await(t)
+		x.proxies[:1].down()
+		err := storeOf(l).Extend(t.Context(), holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: long})
+		require.ErrorIs(t, err, errShortening)
+		held.lift()
+		require.NoError(t, k.Release())
+	})
+}
+
 // A majority has confirmed each Extend, but the third instance may still execute any of them. It has no vote for a longer
 // lease than the shortest.
 func TestExtendOfUnknownFateOnAMinority(t *testing.T) {
@@ -158,7 +176,7 @@ func TestExtendOfUnknownFateOnAMinority(t *testing.T) {
 				defer time.Sleep(time.Second) // The minority replies too.
 				return storeOf(l).Extend(t.Context(), holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: ttl})
 			}
-			require.NoError(t, extend(long)) // This loads the script.
+			time.Sleep(time.Second) // An instance is asked only when it has replied to the acquisition.
 			for _, ttl := range unknown {
 				x.proxies[2:].once(extending(k, ttl), faultproxy.ReplyError("upstream failure"))
 				require.NoError(t, extend(ttl))
