@@ -300,16 +300,17 @@ func TestFinishedAcquisitionIsForgotten(t *testing.T) {
 	require.Empty(t, l.acquiring.All())
 }
 
-// A Locker that always holds some lock never drops the whole index of owners.
-func TestReleasedLockLeavesTheIndexOfOwners(t *testing.T) {
+// The watchdog of a Locker that always holds some lock must forget each of the others.
+func TestReleasedLockIsForgotten(t *testing.T) {
 	l := stubLocker(t, &stubStore{})
 	stays, goes := hold(t, l), hold(t, l)
-	l.verifyOwner("nobody/1", false) // This builds the index.
+	l.verifyOwner("nobody/1", false) // This builds the index of owners.
 	require.NoError(t, goes.Release())
 	l.mu.Lock()
-	owners := slices.Collect(maps.Keys(l.watch.byOwner))
+	owners, renewals := slices.Collect(maps.Keys(l.watch.byOwner)), l.watch.renewals.Len()
 	l.mu.Unlock()
 	require.Equal(t, []string{stays.Owner()}, owners)
+	require.Equal(t, 1, renewals)
 	require.NoError(t, stays.Release())
 }
 

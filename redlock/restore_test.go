@@ -110,6 +110,20 @@ func TestRefusalsOfDifferentMomentsAreNoLoss(t *testing.T) {
 	})
 }
 
+// The refusal of an instance counts again once the lock has been restored there.
+func TestEarlierRestoreHidesNoLoss(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		time.Sleep(time.Second)
+		x.servers[2:].do(t, "del", "k")
+		x.everywhere(k)
+		time.Sleep(time.Second)
+		x.servers[1:].do(t, "del", "k")
+		time.Sleep(10 * time.Second) // This is the time until the next renewal.
+		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
+	})
+}
+
 // requests calls do at random intervals, each time in a goroutine of its own, until stop is called.
 func requests(t *testing.T, meanInterval time.Duration, do func(ctx context.Context, n int)) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
