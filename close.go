@@ -183,13 +183,15 @@ func (k *Lock) givenUp() bool { return k.release.progress.unresolved() || k.stag
 
 // releaseLast releases a lock whose holder has not, for a Close that began at start.
 func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
+	end := start.Add(closeLimit)
+	l.awaitDetach(k, end)
 	l.mu.Lock()
 	givenUp, lease := k.givenUp(), k.lease()
 	l.mu.Unlock()
 	if givenUp {
 		return
 	}
-	now, end := clock.Now(), start.Add(closeLimit)
+	now := clock.Now()
 	k.endHold(now, ErrClosed)
 	var err error
 	switch {
@@ -211,6 +213,13 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unreleased[k] = err
+}
+
+// awaitDetach waits for a Detach of k that is in flight, but not beyond end. giveUp would wait for it without a limit.
+func (l *Locker) awaitDetach(k *Lock, end clock.Instant) {
+	ctx, cancel := context.WithTimeout(context.Background(), end.Sub(clock.Now()))
+	defer cancel()
+	l.waitFor(ctx, func() bool { return k.release.progress != releaseDetaching })
 }
 
 // observeUnreleased calls Observer.Released for the locks whose release nothing will retry any more.

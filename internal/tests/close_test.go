@@ -330,3 +330,19 @@ func TestCloseAfterASuccessThatFollowsALoss(t *testing.T) {
 		require.Zero(t, time.Since(start))
 	})
 }
+
+// The holder detaches its lock at the end of its margin, and the server does not reply.
+func TestCloseKeepsItsLimitBesideADetach(t *testing.T) {
+	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+		l, start := newTestLocker(t, n.client(t)), time.Now()
+		k := hold(t, l, "k")
+		n.Hang()
+		detached := inBackground(func() error {
+			time.Sleep(2 * time.Second)
+			return k.Detach()
+		})
+		requireError(t, l.Close(), ErrUnavailable, `"k"`)
+		require.Equal(t, 5*time.Second, time.Since(start).Round(100*time.Millisecond))
+		require.ErrorIs(t, <-detached, ErrUnavailable)
+	})
+}
