@@ -4,6 +4,7 @@
 SHELL = /bin/sh
 
 FUZZTIME = 10s
+STORE = OneRedis|Majority
 FROM = 1
 SEEDS = 1000
 TRACE = 0
@@ -18,7 +19,7 @@ help:
 	@echo "make test-server SERVER=  the tests on another server, such as /opt/valkey/bin/valkey-server"
 	@echo "make cover                how much of the library the tests of make test run"
 	@echo "make fuzz                 each fuzz target for FUZZTIME=$(FUZZTIME); FUZZ= selects targets by name"
-	@echo "make simulate             SEEDS=$(SEEDS) random histories of failovers, from seed FROM=$(FROM); TRACE=1 or 2 prints them"
+	@echo "make simulate             SEEDS=$(SEEDS) random histories of each STORE=$(STORE), from seed FROM=$(FROM); TRACE=1 or 2 prints them"
 	@echo "make lint                 gofmt, go vet and golangci-lint, in all modules; actionlint"
 	@echo "make fmt                  format all Go files"
 	@echo "make bench                the benchmark beside other libraries, 45 minutes; bench-quick: one short round"
@@ -50,7 +51,7 @@ fuzz:
 	@.ci/fuzz "$(FUZZTIME)" "$(FUZZ)"
 
 simulate:
-	@internal/lab/proof/simulation/run -test.run 'TestHistories$$' -from $(FROM) -seeds $(SEEDS) -trace $(TRACE) -tolerate $(TOLERATE)
+	@internal/lab/proof/simulation/run -test.run 'Test($(STORE))$$' -from $(FROM) -seeds $(SEEDS) -majority-seeds $(SEEDS) -trace $(TRACE) -tolerate $(TOLERATE)
 
 lint:
 	@.ci/lint

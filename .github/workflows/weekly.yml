@@ -34,10 +34,13 @@ jobs:
               govulncheck ./... ./cmd/holdfast/... ./contrib/gocronlock/... ./contrib/otelholdfast/... ./fencing/s3fence/... ./store/etcd/... ./store/redigo/... ./store/rueidis/... ./store/valkey/... ./store/zookeeper/...
           - name: fuzz
             run: make redis fuzz FUZZTIME=1m
-          - name: simulation with fresh seeds
+          - name: simulation of one Redis with fresh seeds
             go: "1.26" # it changes the runtime
             # Each violation is printed. The job fails only if there are many, because a few are to be expected.
-            run: make simulate FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
+            run: make simulate STORE=OneRedis FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
+          - name: simulation of a majority with fresh seeds
+            go: "1.26"
+            run: make simulate STORE=Majority FROM="$(date +%s)" SEEDS=10000 TOLERATE=10
           - name: all fleets
             run: go test -C internal/lab/proof ./fleet -all -timeout 30m
           - name: beside all releases

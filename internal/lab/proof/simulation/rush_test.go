@@ -49,7 +49,7 @@ func (h *history) beginRush(d world.Dice) {
 	if !h.rushes {
 		return
 	}
-	const key, wait, work, length = "sale", 100 * ms, 15 * ms, 700 * ms
+	const key, wait, work, length = "sale", 100 * ms, 20 * ms, 700 * ms
 	h.fault("rush")
 	kind := world.Pick(d, []struct {
 		share judge.Share
@@ -58,9 +58,9 @@ func (h *history) beginRush(d world.Dice) {
 		{judge.Whole, nil},
 		{judge.Whole, []holdfast.Option{holdfast.WithFencing()}},
 		{judge.Whole, []holdfast.Option{holdfast.WithFencing(), holdfast.WithoutRenewal()}},
-		{judge.Half, []holdfast.Option{holdfast.WithFencing(), holdfast.WithLimit(2)}},
+		{judge.Half, []holdfast.Option{holdfast.WithFencing()}},
 	}...)
-	request := fleet.HoldShare(key, kind.share, wait, work, kind.opts...)
+	request := fleet.Hold(key, kind.share, wait, work, kind.opts...).Run
 	for range 2 {
 		if p := h.fleet.Pick(d); p != nil {
 			p.Run(d.Fork(), fleet.Requests(request, 8*ms, length))
@@ -71,7 +71,7 @@ func (h *history) beginRush(d world.Dice) {
 	latecomer := d.Fork()
 	h.After(length, func() {
 		if p := h.fleet.Pick(latecomer); p != nil {
-			p.Run(latecomer, fleet.Lock(key, kind.share, work, kind.opts...))
+			p.Run(latecomer, fleet.Lock(key, kind.share, work, kind.opts...).Run)
 		}
 	})
 	time.Sleep(d.Between(2*wait, length))

@@ -1,0 +1,65 @@
+package simulation
+
+import (
+	"slices"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+)
+
+// This file says when one Redis owes the promises of promises_test.go: before the first fault, and once it has recovered
+// from the last. It runs on virtual time.
+
+// silentAfter is when an idle Locker must be silent. Its cleanup "checks again after 1, 2 and 4 s", and it "keeps checking for
+// 15 s after it last used the server".
+const silentAfter = 7*sec + 15*sec + 2*settling
+
+func (h *history) lockServers() (primaries []*servers.Server) {
+	for _, sh := range h.shards {
+		primaries = append(primaries, sh.primary)
+	}
+	return primaries
+}
+
+func (h *history) serves(host *world.Host, _ string, during world.Span) bool {
+	// A connection that has gone silent shows that only when it is next used.
+	hasSilentConns := world.Span{From: h.Began, To: during.To}.Meets(h.silences[host]...)
+	return h.judge.WasCalm(during) && !hasSilentConns
+}
+
+func (h *history) couldDelete(p *fleet.Process, _ *servers.Server, during world.Span) bool {
+	return h.serves(p.Host, "", during)
+}
+
+func (h *history) couldGrant(c *judge.Call, during world.Span) bool {
+	// A new connection logs in, identifies its server and loads a script, with a round trip for each.
+	needed := max(100*ms, 80*h.shardOf(c.Key).primary.Distance())
+	hadTime := c.To.Sub(c.From) >= needed || (c.Err != nil && c.Wait == 0)
+	return hadTime && h.serves(c.Host, c.Key, during) && !h.meetsGrace(during) && !during.Meets(h.promises.leftovers[c.Key]...)
+}
+
+// mayOverrun holds for a call that begins a grace period: "It waits even beyond its WithWait, provided that the period ends
+// while TryAcquire would still wait."
+func (h *history) mayOverrun(c *judge.Call) bool {
+	// The grace period ends a little later for a process than on the server.
+	return h.meetsGrace(world.Span{From: c.From.Add(-settling), To: c.To}) && c.To.Sub(c.From) <= c.Limit+5*sec
+}
+
+func (h *history) meetsGrace(during world.Span) bool {
+	return slices.ContainsFunc(h.reigns, func(r *reign) bool { return r.grace.To.After(r.grace.From) && during.Meets(r.grace) })
+}
+
+// checkSilence is told of each command. The client's own traffic with the Sentinels does not count.
+func (h *history) checkSilence(s *servers.Server, from *world.Host, name string, _ []string, _ bool) {
+	lately := world.Before(time.Now(), silentAfter)
+	if !h.judge.IsIdle(from, lately) || slices.Contains(h.sentinels, s) {
+		return
+	}
+	p := h.process(from.Name + "/")
+	if p.IsServing() && h.serves(from, "", lately) {
+		h.judge.Report(noisy, "", from.Name+" sends "+name+" to "+s.Name)
+	}
+}

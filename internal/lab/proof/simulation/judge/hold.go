@@ -1,0 +1,95 @@
+package judge
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+)
+
+// Share is how much of a lock a holder takes.
+type Share int
+
+// The shares.
+const (
+	Reader Share = iota // nothing, but it excludes Whole
+	Half
+	Whole
+)
+
+// Hold is the time in which a process relies on a lock.
+type Hold struct {
+	world.Span
+	Host  *world.Host
+	Lock  *holdfast.Lock
+	Share Share
+	TTL   time.Duration // the shortest that it has had
+	Tick  time.Time     // zero: it is no run of a job
+
+	MinHold  time.Duration
+	Fixed    bool // It is not renewed.
+	Unqueued bool // It has WithoutQueue.
+
+	Err        error     // of the lock, at the end
+	Broken     bool      // an operator has called Break for it
+	Detached   bool      // it has ended by Detach
+	ReleasedAt time.Time // when Release, Detach or Do has returned
+	allWell    bool      // Release, Detach or Do has returned nil
+
+	// KeptUntil is how long the key may stay after the hold, if it was detached, left to expire, or has a minimum hold.
+	KeptUntil time.Time
+
+	marginEnd time.Time // It is zero until the lock's context is canceled.
+}
+
+func (h *Hold) String() string {
+	owner := h.Lock.Owner()
+	return fmt.Sprintf("%s of %s (%s)", h.Lock.Key(), h.Host.Name, owner[len(owner)-4:])
+}
+
+// KeepsKeyAfter reports whether the process has relied on the lock after t, or has left its key in the store on purpose.
+func (h *Hold) KeepsKeyAfter(t time.Time) bool {
+	return h.To.IsZero() || !h.To.Before(t) || h.KeptUntil.After(t)
+}
+
+// BeginMargin says that the lock's context has been canceled. The holder may go on for a tenth of the TTL.
+func (h *Hold) BeginMargin() {
+	// A paused process learns late that the validity has ended.
+	overdue := max(0, time.Since(h.Lock.ValidUntil()))
+	h.marginEnd = time.Now().Add(h.TTL/10 - overdue)
+}
+
+// isTrusted reports whether Err would return nil now. A call of that would make a paused process act.
+func (h *Hold) isTrusted() bool {
+	select {
+	case <-h.Lock.Context().Done():
+		return false
+	default:
+		return h.isAtWork() && time.Now().Before(h.Lock.ValidUntil())
+	}
+}
+
+func (h *Hold) isAtWork() bool { return h.To.IsZero() && h.Host.DownAt.IsZero() }
+
+func (h *Hold) isTrustedOrInMargin() bool {
+	return h.isTrusted() || (h.isAtWork() && time.Now().Before(h.marginEnd))
+}
+
+func (h *Hold) isTrustedOrInMinHold() bool {
+	// The minimum hold counts from the grant, of which the caller learns a reply's time later.
+	const replyTime = 100 * time.Millisecond
+	wasKept := h.allWell && h.Err == nil
+	return h.isTrusted() || (wasKept && time.Since(h.From) < h.MinHold-replyTime)
+}
+
+// isLoss reports whether err says that this lock was lost. An outer lock is judged by itself, and a fixed lease has to run out.
+func (h *Hold) isLoss(err error) bool {
+	lost, ok := errors.AsType[*holdfast.LostError](err)
+	if !ok {
+		return errors.Is(err, holdfast.ErrLost)
+	}
+	ranOut := h.Fixed && lost.Kind() == holdfast.LossExpired
+	return lost.Key == h.Lock.Key() && !ranOut
+}
