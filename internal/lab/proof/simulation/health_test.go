@@ -34,18 +34,36 @@ func (h *history) couldDelete(p *fleet.Process, _ *servers.Server, during world.
 	return h.serves(p.Host, "", during)
 }
 
+func (h *history) keepsReleases(since time.Time) bool {
+	return !h.changedWithin(world.Span{From: since, To: time.Now()})
+}
+
 func (h *history) couldGrant(c *judge.Call, during world.Span) bool {
 	// A new connection logs in, identifies its server and loads a script, with a round trip for each.
 	needed := max(100*ms, 80*h.shardOf(c.Key).primary.Distance())
 	hadTime := c.To.Sub(c.From) >= needed || (c.Err != nil && c.Wait == 0)
-	return hadTime && h.serves(c.Host, c.Key, during) && !h.meetsGrace(during) && !during.Meets(h.promises.leftovers[c.Key]...)
+
+	// In a fleet that is too large, any dial can give a Locker a deadline. It then "asks for a lock only if a third of a
+	// grace period remains to find a successor".
+	if !hadTime || h.peers > maxLargeFleet || !h.serves(c.Host, c.Key, during) || h.meetsGrace(during) {
+		return false
+	}
+
+	// A key that should have been gone is a finding of its own.
+	return !slices.ContainsFunc(h.lockServers(), func(s *servers.Server) bool { return during.Meets(h.promises.leftovers[lockCopy{s, c.Key}]...) })
 }
 
-// mayOverrun holds for a call that begins a grace period: "It waits even beyond its WithWait, provided that the period ends
-// while TryAcquire would still wait."
 func (h *history) mayOverrun(c *judge.Call) bool {
-	// The grace period ends a little later for a process than on the server.
-	return h.meetsGrace(world.Span{From: c.From.Add(-settling), To: c.To}) && c.To.Sub(c.From) <= c.Limit+5*sec
+	overrun := c.To.Sub(c.From) - c.Limit
+
+	// A call "waits even beyond its WithWait, provided that the period ends while TryAcquire would still wait". The grace
+	// period ends a little later for a process than on the server.
+	if h.meetsGrace(world.Span{From: c.From.Add(-settling), To: c.To}) {
+		return overrun <= 5*sec
+	}
+
+	// During a fault, a call "can return about a second after its WithWait".
+	return overrun <= sec+100*ms && !h.judge.WasCalm(c.Span)
 }
 
 func (h *history) meetsGrace(during world.Span) bool {

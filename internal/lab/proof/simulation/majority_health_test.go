@@ -35,8 +35,11 @@ func (h *majorityHistory) couldDelete(p *fleet.Process, s *servers.Server, durin
 	return !during.Meets(h.failures(link{p.Host, s})...) && !during.Meets(h.health.processes[p.Host]...)
 }
 
+// keepsReleases is false, because a release has succeeded even if a minority has missed it.
+func (h *majorityHistory) keepsReleases(time.Time) bool { return false }
+
 func (h *majorityHistory) couldGrant(c *judge.Call, during world.Span) bool {
-	// The timeout includes "the time to connect", and "the first call of a new Locker" waits a little for all servers.
+	// The timeout includes "the time to connect", and the first call "waits up to 100 ms for the other servers".
 	first := h.judge.CallsBy(c.Host)[0]
 	if c.From.Sub(first.From) < settling || h.isDisturbed(c.Host, during) {
 		return false

@@ -1,11 +1,13 @@
 package simulation
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
@@ -46,6 +48,9 @@ type store interface {
 	// couldDelete reports whether nothing has kept a process from deleting its keys on a server, in a span that ends now.
 	couldDelete(p *fleet.Process, s *servers.Server, during world.Span) bool
 
+	// keepsReleases reports whether each of lockServers must have every release that has succeeded since a time.
+	keepsReleases(since time.Time) bool
+
 	// couldGrant reports whether the store had the time and the health to grant a free lock before the call returned.
 	couldGrant(c *judge.Call, during world.Span) bool
 
@@ -58,12 +63,21 @@ type promises struct {
 	judge *judge.Judge
 	fleet *fleet.Fleet
 
-	// leftovers has the times at which a key had an owner whose process had no use for it, for whatever reason.
-	leftovers map[string][]world.Span
+	// leftovers has the times at which a copy had an owner whose process had no use for it, for whatever reason.
+	leftovers map[lockCopy][]world.Span
+
+	// lateLeases has the times at which a lock that was left on purpose has stayed too long, after a fault.
+	lateLeases map[lockCopy][]world.Span
+}
+
+// lockCopy is a lock's key on one server.
+type lockCopy struct {
+	server *servers.Server
+	key    string
 }
 
 func watchPromises(w *world.World, s store, j *judge.Judge, f *fleet.Fleet) *promises {
-	ps := &promises{store: s, judge: j, fleet: f, leftovers: map[string][]world.Span{}}
+	ps := &promises{store: s, judge: j, fleet: f, leftovers: map[lockCopy][]world.Span{}, lateLeases: map[lockCopy][]world.Span{}}
 	w.Every(checkInterval, func() {
 		ps.checkKeys()
 		ps.checkFollowers()
@@ -91,21 +105,26 @@ func (ps *promises) checkKeys() {
 				continue
 			}
 			for _, owner := range ownersIn(data, name, time.Now().Add(-s.Behind)) {
-				ps.checkOwner(s, key, owner)
+				ps.checkOwner(lockCopy{s, key}, owner)
 			}
 		}
 	}
 }
 
-func (ps *promises) checkOwner(s *servers.Server, key, owner string) {
+func (ps *promises) checkOwner(at lockCopy, owner string) {
 	p := processOf(ps.fleet, owner)
 	if p == nil {
 		return
 	}
-	lately := world.Before(time.Now(), settling)
-	isInUse := slices.ContainsFunc(ps.judge.Calls(key), func(c *judge.Call) bool { return c.Host == p.Host && c.Uses(lately) })
+	lately, around := world.Before(time.Now(), settling), world.Span{From: time.Now().Add(-settling), To: time.Now().Add(checkInterval)}
+	isInUse := slices.ContainsFunc(ps.judge.Calls(at.key), func(c *judge.Call) bool { return c.Host == p.Host && c.Uses(lately) })
+	hold := ps.holdOf(at.key, owner)
+	isLeft := hold != nil && (hold.Abandoned || hold.Detached || hold.MinHold > 0)
+	if isLeft {
+		isInUse = hold.KeepsKeyAfter(lately.From)
+	}
 	if !isInUse || !p.DownAt.IsZero() {
-		ps.leftovers[key] = append(ps.leftovers[key], world.Span{From: lately.From, To: time.Now().Add(checkInterval)})
+		ps.leftovers[at] = append(ps.leftovers[at], around)
 	}
 	if isInUse || p.Killed {
 		return
@@ -117,19 +136,30 @@ func (ps *promises) checkOwner(s *servers.Server, key, owner string) {
 
 	// Nothing deletes a lock that is left on purpose. "A lease is always sent to the server as a duration", so a request
 	// that was delayed has started it late.
-	for _, h := range ps.judge.Holds(key) {
-		isLeft := h.ReleasedAt.IsZero() || h.Detached || h.MinHold > 0
-		if isLeft && isValueOf(owner, h) && h.From.Before(deleting.From) {
-			deleting.From = h.From
-		}
+	if isLeft && hold.From.Before(deleting.From) {
+		deleting.From = hold.From
 	}
-	if ps.store.couldDelete(p, s, deleting) {
-		ps.judge.Report(leftBehind, key, owner)
+
+	// Whatever has happened to the network, Close "names the keys which it could not give back".
+	wasHeld := hold != nil && !isLeft && !errors.Is(hold.Err, holdfast.ErrLost)
+	saidReleased := wasHeld && !p.DownAt.IsZero() && p.CloseErr == nil
+	switch {
+	case ps.store.couldDelete(p, at.server, deleting), saidReleased && ps.store.keepsReleases(hold.From):
+		ps.judge.Report(leftBehind, at.key, owner)
+	case isLeft:
+		ps.lateLeases[at] = append(ps.lateLeases[at], around)
 	}
 }
 
-// isValueOf reports whether the value of a key stems from a hold.
-func isValueOf(value string, h *judge.Hold) bool { return baseOf(value) == baseOf(h.Lock.Owner()) }
+// holdOf returns the hold from which the value of a key stems, or nil.
+func (ps *promises) holdOf(key, owner string) *judge.Hold {
+	for _, h := range slices.Backward(ps.judge.Holds(key)) {
+		if baseOf(h.Lock.Owner()) == baseOf(owner) {
+			return h
+		}
+	}
+	return nil
+}
 
 // baseOf returns an owner value without its suffixes.
 func baseOf(owner string) string {

@@ -174,7 +174,7 @@ func (r *round) giveUp(k *holdfast.Lock) {
 	h, leaseEnd := r.holds[at], time.Now().Add(slices.Max(append([]time.Duration{r.ttl}, r.extensions...)))
 	switch {
 	case r.ending == abandons && r.stop.Err() == nil:
-		h.KeptUntil = leaseEnd
+		h.Abandoned, h.KeptUntil = true, leaseEnd
 	case r.ending == detaches && r.stop.Err() == nil && !r.d.OneIn(4):
 		r.p.fleet.detached[k.Key()], h.Detached, h.KeptUntil = h, true, leaseEnd
 		j.Released(h, j.Within(r.p.Host, "Detach", callLimit, k.Detach))

@@ -34,6 +34,7 @@ type Hold struct {
 
 	Err        error     // of the lock, at the end
 	Broken     bool      // an operator has called Break for it
+	Abandoned  bool      // It was left to expire.
 	Detached   bool      // it has ended by Detach
 	ReleasedAt time.Time // when Release, Detach or Do has returned
 	allWell    bool      // Release, Detach or Do has returned nil
