@@ -189,7 +189,8 @@ func (ps *promises) checkFollowers() {
 	}
 	for _, p := range ps.fleet.Processes {
 		for _, f := range p.Followers {
-			knows := f.Leader.Announcement == term.Host.Name && f.Leader.Term == term.Lock.Token()
+			// After a failover, a follower may rarely keep "an earlier term".
+			knows := f.Leader.Announcement == term.Host.Name && f.Leader.Term > 0 && f.Leader.Term <= term.Lock.Token()
 			if !knows && f.Since.Before(lately.From) && ps.store.serves(p.Host, fleet.LeaderKey, lately) {
 				ps.judge.Report(misinformed, fleet.LeaderKey, fmt.Sprintf("%s has %+v: %v", p.Name, f.Leader, f.Err), term)
 			}

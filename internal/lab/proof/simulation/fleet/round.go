@@ -72,7 +72,7 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 
 func (r *round) acquireAll(ctx context.Context, key string, opts []holdfast.Option) {
 	first, second := r.ask(key), r.ask(secondKey)
-	first.Partial = true
+	first.Partial, second.Partial = true, true
 	if second.Limit > 0 {
 		// The first attempt for a key gets half a second, and so do the releases after a failure.
 		second.Limit += sec

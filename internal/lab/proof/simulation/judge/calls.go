@@ -25,7 +25,7 @@ type Call struct {
 	// Plain is set for an Acquire that nothing but the store and its own wait has ended.
 	Plain bool
 
-	// Partial is set if the call can have this key while it waits for another.
+	// Partial is set if the call is for several keys. It can have this one while it waits for another, or not have come to it.
 	Partial bool
 
 	Err  error
