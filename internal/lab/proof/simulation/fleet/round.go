@@ -43,6 +43,9 @@ func (r *round) run(parent context.Context) {
 	r.work()
 	for _, h := range r.holds {
 		r.p.end(h)
+
+		// Its key is in use until giveUp has come to it, and has returned.
+		h.KeptUntil = time.Now().Add(time.Duration(len(r.locks)) * callLimit)
 	}
 	for _, k := range slices.Backward(r.locks) {
 		r.giveUp(k)
@@ -180,8 +183,6 @@ func (r *round) giveUp(k *holdfast.Lock) {
 		j.Released(h, j.Within(r.p.Host, "Detach", callLimit, k.Detach))
 		_ = k.Release() // It is for a Detach that has failed.
 	default:
-		// The process is not idle, and the key not free, until Release has returned.
-		h.KeptUntil = time.Now().Add(callLimit)
 		j.Released(h, j.Within(r.p.Host, "Release", callLimit, k.Release))
 		h.KeptUntil = time.Now().Add(max(0, r.minHold-time.Since(h.From)))
 	}
