@@ -76,9 +76,9 @@ func (h *history) checkSilence(s *servers.Server, from *world.Host, name string,
 	if !h.judge.IsIdle(from, lately) || slices.Contains(h.sentinels, s) {
 		return
 	}
-	// "On a Cluster, an idle Locker may keep checking a former primary for two minutes."
-	checksFormer := h.topology == cluster && h.changedWithin(world.Before(lately.From, 2*time.Minute))
-	if !checksFormer && h.process(from.Name+"/").IsServing() && h.serves(from, "", lately) {
+	// "On a Cluster, an idle Locker may keep checking a node that has failed for about two minutes."
+	checksFailed := h.topology == cluster && h.changedWithin(world.Before(lately.From, 2*time.Minute))
+	if !checksFailed && h.process(from.Name+"/").IsServing() && h.serves(from, "", lately) {
 		h.judge.Report(noisy, "", from.Name+" sends "+name+" to "+s.Name)
 	}
 }
