@@ -32,8 +32,8 @@ func TestGraces(t *testing.T) {
 		concerns: func(h *history) bool { return h.fleet.TTL == 30*sec && !h.wrapped },
 		// A history that ended during its grace period could show no second holder.
 		minCalm: slices.Max(periods) + 2*sec,
-		// The waiters of a rush cost time, and the grace period protects them no differently.
-		withoutRushes: true,
+		// The waiters of a rush cost time, and the grace period protects them no differently. Batch workers meet no fault.
+		withoutBursts: true,
 	}
 	fmt.Println("| Grace period | Histories | with two holders | with a lost lock |\n|---|--:|--:|--:|")
 	for _, period := range periods {
