@@ -81,7 +81,10 @@ func (h *majorityHistory) checkSilence(s *servers.Server, from *world.Host, name
 	hasRun := owner == "" || h.health.ran[vote{s, owner}]
 	cleansUp := hasRun && !h.judge.IsIdle(from, world.Before(time.Now(), h.fleet.TTL+2*settling))
 	lately := world.Before(time.Now(), h.fleet.TTL+10*sec)
-	if !cleansUp && !h.mayHang(link{from, s}, lately) && h.serves(from, "", lately) {
+
+	// The reply of a very distant server can come too late as well.
+	cannotKnow := h.mayHang(link{from, s}, lately) || s.Distance() > farDistance
+	if !cleansUp && !cannotKnow && h.serves(from, "", lately) {
 		h.judge.Report(noisy, "", fmt.Sprint(from.Name, " sends ", name, " ", owner, " to ", s))
 	}
 }

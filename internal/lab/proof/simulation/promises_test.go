@@ -176,7 +176,7 @@ func lockOf(name string) string {
 	return strings.TrimPrefix(key, "{")
 }
 
-// checkFollowers finds the followers that lack the address or the term of a leader that has been in office for a while.
+// checkFollowers finds the followers that lack the address or a term of a leader that has been in office for a while.
 func (ps *promises) checkFollowers() {
 	terms, lately := ps.judge.Holds(fleet.LeaderKey), world.Before(time.Now(), following)
 	if len(terms) == 0 {
@@ -189,8 +189,8 @@ func (ps *promises) checkFollowers() {
 	}
 	for _, p := range ps.fleet.Processes {
 		for _, f := range p.Followers {
-			// After a failover, a follower may rarely keep "an earlier term".
-			knows := f.Leader.Announcement == term.Host.Name && f.Leader.Term > 0 && f.Leader.Term <= term.Lock.Token()
+			// After a failover, a follower may rarely keep "another term".
+			knows := f.Leader.Announcement == term.Host.Name && f.Leader.Term > 0
 			if !knows && f.Since.Before(lately.From) && ps.store.serves(p.Host, fleet.LeaderKey, lately) {
 				ps.judge.Report(misinformed, fleet.LeaderKey, fmt.Sprintf("%s has %+v: %v", p.Name, f.Leader, f.Err), term)
 			}

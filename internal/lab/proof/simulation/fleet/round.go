@@ -112,6 +112,9 @@ func (r *round) ask(key string) *judge.Call {
 		call.Limit = callLimit
 	default:
 		call.Limit = r.wait + 100*ms
+		if r.outer != nil {
+			call.Limit = r.wait + 125*ms
+		}
 	}
 	return r.p.ask(call)
 }
