@@ -52,7 +52,8 @@ func (h *majorityHistory) couldGrant(c *judge.Call, during world.Span) bool {
 		}
 
 		// "If Redis is far away, allow at least ten times the round-trip time." A round trip is up to four distances.
-		hadTime := c.To.Sub(c.From) >= 40*s.Distance() || (c.Err != nil && c.Wait == 0)
+		// A single attempt ends with the timeout for a reply, which a very distant server can miss.
+		hadTime := c.To.Sub(c.From) >= 40*s.Distance() || (c.Err != nil && c.Wait == 0 && s.Distance() <= farDistance)
 		if !hadTime {
 			tooFar = append(tooFar, s)
 		}
