@@ -58,12 +58,16 @@ func (h *history) mayOverrun(c *judge.Call) bool {
 
 	// A call "waits even beyond its WithWait, provided that the period ends while TryAcquire would still wait". The grace
 	// period ends a little later for a process than on the server.
-	if h.meetsGrace(world.Span{From: c.From.Add(-settling), To: c.To}) {
+	if c.Wait > 0 && h.meetsGrace(world.Span{From: c.From.Add(-settling), To: c.To}) {
 		return overrun <= 5*sec
 	}
 
-	// During a fault, a call "can return about a second after its WithWait".
-	return overrun <= sec+100*ms && !h.judge.WasCalm(c.Span)
+	// During a fault, a call "can return about a second after its time limit, or three with a wrapped client".
+	allowed := sec
+	if h.wrapped {
+		allowed = 3 * sec
+	}
+	return overrun <= allowed+100*ms && !h.judge.WasCalm(c.Span)
 }
 
 func (h *history) meetsGrace(during world.Span) bool {
@@ -76,7 +80,7 @@ func (h *history) checkSilence(s *servers.Server, from *world.Host, name string,
 	if !h.judge.IsIdle(from, lately) || slices.Contains(h.sentinels, s) {
 		return
 	}
-	// "On a Cluster, an idle Locker may keep checking a node that has failed for about two minutes."
+	// "On a Cluster, an idle Locker may keep checking nodes for about two minutes after one has failed."
 	checksFailed := h.topology == cluster && h.changedWithin(world.Before(lately.From, 2*time.Minute))
 	if !checksFailed && h.process(from.Name+"/").IsServing() && h.serves(from, "", lately) {
 		h.judge.Report(noisy, "", from.Name+" sends "+name+" to "+s.Name)

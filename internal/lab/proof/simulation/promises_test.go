@@ -20,6 +20,7 @@ const (
 	refused     judge.Kind = "a free lock is refused"
 	delayed     judge.Kind = "a free lock comes late"
 	leftBehind  judge.Kind = "a key is left behind"
+	unreported  judge.Kind = "a key outlives a Close that has returned nil"
 	misinformed judge.Kind = "a follower does not know the leader"
 	noisy       judge.Kind = "an idle process is not silent"
 )
@@ -141,10 +142,12 @@ func (ps *promises) checkOwner(at lockCopy, owner string) {
 	}
 
 	// Whatever has happened to the network, Close "names the keys which it could not give back".
-	wasHeld := hold != nil && !isLeft && !errors.Is(hold.Err, holdfast.ErrLost)
+	wasHeld := hold != nil && !isLeft && !errors.Is(errors.Join(hold.Err, hold.ReleaseErr), holdfast.ErrLost)
 	saidReleased := wasHeld && !p.DownAt.IsZero() && p.CloseErr == nil
 	switch {
-	case ps.store.couldDelete(p, at.server, deleting), saidReleased && ps.store.keepsReleases(hold.From):
+	case saidReleased && ps.store.keepsReleases(hold.From):
+		ps.judge.Report(unreported, at.key, owner)
+	case ps.store.couldDelete(p, at.server, deleting):
 		ps.judge.Report(leftBehind, at.key, owner)
 	case isLeft:
 		ps.lateLeases[at] = append(ps.lateLeases[at], around)
@@ -189,8 +192,10 @@ func (ps *promises) checkFollowers() {
 	}
 	for _, p := range ps.fleet.Processes {
 		for _, f := range p.Followers {
-			// After a failover, a follower may rarely keep "another term".
-			knows := f.Leader.Announcement == term.Host.Name && f.Leader.Term > 0
+			// A follower may rarely keep "another term", but only around a restart or a failover.
+			hadOnePrimary := ps.store.keepsReleases(term.From.Add(-judge.Recovery))
+			knowsTerm := f.Leader.Term == term.Lock.Token() || (f.Leader.Term > 0 && !hadOnePrimary)
+			knows := f.Leader.Announcement == term.Host.Name && knowsTerm
 			if !knows && f.Since.Before(lately.From) && ps.store.serves(p.Host, fleet.LeaderKey, lately) {
 				ps.judge.Report(misinformed, fleet.LeaderKey, fmt.Sprintf("%s has %+v: %v", p.Name, f.Leader, f.Err), term)
 			}

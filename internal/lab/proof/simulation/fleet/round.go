@@ -68,7 +68,11 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 		return
 	}
 	call := r.ask(key)
-	k, err := r.p.locker.Acquire(ctx, key, opts...)
+	acquire := r.p.locker.Acquire
+	if r.wait == 0 && !r.cancels {
+		acquire = r.p.locker.TryAcquire
+	}
+	k, err := acquire(ctx, key, opts...)
 	call.Plain = r.p.IsServing() && (r.outer == nil || r.outer.Err() == nil)
 	r.returned(call, k, err)
 }
@@ -79,6 +83,10 @@ func (r *round) acquireAll(ctx context.Context, key string, opts []holdfast.Opti
 	if second.Limit > 0 {
 		// The first attempt for a key gets half a second, and so do the releases after a failure.
 		second.Limit += sec
+	}
+	if r.wait == 0 {
+		// Each key gets an attempt of its own.
+		second.Limit += callLimit
 	}
 	first.Limit = 0
 	all, err := r.p.locker.AcquireAll(ctx, []string{key, secondKey}, opts...)

@@ -37,6 +37,7 @@ type Hold struct {
 	Abandoned  bool      // It was left to expire.
 	Detached   bool      // it has ended by Detach
 	ReleasedAt time.Time // when Release, Detach or Do has returned
+	ReleaseErr error     // what that has returned
 	allWell    bool      // Release, Detach or Do has returned nil
 
 	// KeptUntil is how long the key may stay after the hold, if it was detached, left to expire, or has a minimum hold.
