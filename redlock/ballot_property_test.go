@@ -182,7 +182,8 @@ func TestPropertyTimeoutsFollowTheDistanceWithinBounds(t *testing.T) {
 	})
 }
 
-func TestPropertySlotSearchTriesEachVacantSlotOnce(t *testing.T) {
+// The search tries each slot that any instance calls vacant. Only then it returns to those that a quorum calls vacant.
+func TestPropertySlotSearchTriesEachVacantSlotFirst(t *testing.T) {
 	for r := range randtest.Cases(500) {
 		limit, vote := 1+r.IntN(20), randtest.OneOf(r, quorum.Yes, quorum.No)
 		smallest, seen := 1+r.IntN(limit), map[byte]map[int]bool{'y': {}, 'n': {}}
@@ -205,6 +206,11 @@ func TestPropertySlotSearchTriesEachVacantSlotOnce(t *testing.T) {
 		delete(vacant, search.slot)
 		tried := 1
 		for ; search.next(b); tried++ {
+			if len(vacant) == 0 {
+				others := slices.DeleteFunc(slices.Clone(b.answers), func(a answer) bool { return a.callsVacant(search.slot) })
+				require.Less(t, 2*len(others), len(b.answers), "slot %d is tried again without a quorum", search.slot)
+				continue
+			}
 			require.Contains(t, vacant, search.slot)
 			delete(vacant, search.slot)
 		}

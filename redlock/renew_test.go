@@ -122,6 +122,7 @@ func (x *fleet) refuseScriptLoad() {
 	x.proxies.always(faultproxy.Command("SCRIPT"), faultproxy.Refuse("OOM command not allowed when used memory > 'maxmemory'."))
 }
 
+// This test and the next run on virtual time.
 func TestLockIsKeptOnServersTooFullToLoadAScript(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		k := x.hold(x.locker(), "k")
