@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/store/etcd
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270103161750-ea5b6a5e4383
+	github.com/holdfast-go/holdfast v0.0.0-20270103162536-8097a79ebe41
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
