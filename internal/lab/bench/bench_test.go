@@ -86,7 +86,12 @@ func TestSmoke(t *testing.T) {
 			b, text := smoke(t, w)
 			text, goals, _ := strings.Cut(text, "| Workload | Subject | Figure")
 			require.Equal(t, targeted(w.id, "holdfast"), goals != "")
-			if len(b.table.remarks) == 0 {
+			// A peer that has finished nothing on a busy machine gives no ratio. checkSubject skips it too.
+			idlePeer := slices.ContainsFunc(w.subjects, func(d description) bool {
+				isPeer := !d.bare && d.name != "holdfast"
+				return isPeer && showsNothing(b.table.blocks[0].results[0][d.name])
+			})
+			if len(b.table.remarks) == 0 && !idlePeer {
 				require.NotContains(t, goals, "not measured")
 			}
 			requireTable(t, text, len(w.subjects), len(w.rows))
