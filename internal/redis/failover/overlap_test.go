@@ -70,12 +70,18 @@ type pausedGuard struct {
 	pause  func()
 	after  bool
 	paused atomic.Bool
+
+	// successorDelay is how long a later connection to the successor needs to get ready after its identification.
+	successorDelay time.Duration
 }
 
 func (g *pausedGuard) Identify(ctx context.Context, conn wire.Conn) error {
 	assert.False(g.test, conn.WasIdentified(), "the guard would think that a proxy has moved the connection")
 	switch {
 	case g.paused.Swap(true):
+		if conn.Addr() == "b" {
+			defer time.Sleep(g.successorDelay)
+		}
 	case g.after:
 		defer g.pause()
 	default:
@@ -118,6 +124,9 @@ type overlap struct {
 	leadsTo         string // The connection leads to this primary.
 	passedBefore    bool   // The guard has accepted it before the adoption.
 	resumesInMiddle bool   // It continues during the adoption, and not afterwards.
+
+	// successorDelay is how long the other connection needs to get ready after the adoption.
+	successorDelay time.Duration
 }
 
 func TestRenewalThatConnectsDuringAnAdoptionReachesTheSuccessor(t *testing.T) {
@@ -126,6 +135,7 @@ func TestRenewalThatConnectsDuringAnAdoptionReachesTheSuccessor(t *testing.T) {
 		"passed before, ready in the middle": {leadsTo: "a", passedBefore: true, resumesInMiddle: true},
 		"asked in the middle":                {leadsTo: "a", resumesInMiddle: true},
 		"asked after":                        {leadsTo: "a"},
+		"refused before the other is ready":  {leadsTo: "a", passedBefore: true, resumesInMiddle: true, successorDelay: ms},
 		"one to the successor stays":         {leadsTo: "b", resumesInMiddle: true},
 	} {
 		t.Run(name, func(t *testing.T) { synctest.Test(t, o.run) })
@@ -144,6 +154,8 @@ func (o overlap) run(t *testing.T) {
 	address := &movingServer{first: o.leadsTo}
 	adapter := &route.Adapter{Server: func(string) route.Server { return address }}
 	adapter.Kind, adapter.Inner = wire.Single, wire.Single
+	// If the renewal's connection is refused before the other one is ready, the renewal dials again, as with a real client.
+	adapter.Retry = route.Retry{DialAttempts: 2, DialBackoff: func(int) time.Duration { return 100 * ms }}
 	owner := route.Owner{Context: t.Context(), Group: new(group.Group)}
 	tracker, _ := New(adapter, owner, store)
 	tracker.timing = defaultTiming
@@ -152,7 +164,7 @@ func (o overlap) run(t *testing.T) {
 	tracker.guards = []*guard{g}
 	owner.NewGuard = func(l wire.Link) wire.Guard {
 		g.link = l
-		return &pausedGuard{guard: g, test: t, after: o.passedBefore, pause: func() { <-resumed }}
+		return &pausedGuard{guard: g, test: t, after: o.passedBefore, pause: func() { <-resumed }, successorDelay: o.successorDelay}
 	}
 	router := route.New(adapter, owner)
 	defer router.Close(time.Minute)
@@ -162,7 +174,9 @@ func (o overlap) run(t *testing.T) {
 	time.Sleep(ms)
 	require.NoError(t, g.link.Check(t.Context(), true))
 	resume()
-	assert.Equal(t, wire.Reply{Value: []any{"b"}}, <-renewal)
+	reply := <-renewal
+	require.NoError(t, reply.Err)
+	assert.Equal(t, []any{"b"}, reply.Value)
 	if o.leadsTo == "b" {
 		assert.EqualValues(t, 2, address.dials.Load(), "one dial is the renewal's, and one the check's")
 	}
