@@ -215,7 +215,7 @@ func (l *Locker) releaseLast(k *Lock, start clock.Instant) {
 	l.unreleased[k] = err
 }
 
-// awaitDetach waits for a Detach of k that is in flight, but not beyond end. giveUp would wait for it without a limit.
+// awaitDetach waits for a Detach of k that is in flight, but not beyond end. If it fails, Close still has to release the lock.
 func (l *Locker) awaitDetach(k *Lock, end clock.Instant) {
 	ctx, cancel := context.WithTimeout(context.Background(), end.Sub(clock.Now()))
 	defer cancel()

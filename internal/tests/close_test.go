@@ -346,3 +346,23 @@ func TestCloseKeepsItsLimitBesideADetach(t *testing.T) {
 		require.ErrorIs(t, <-detached, ErrUnavailable)
 	})
 }
+
+// The holder calls Release just when Close has decided to release the lock itself, and the server does not reply.
+func TestCloseKeepsItsLimitBesideALastMomentRelease(t *testing.T) {
+	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+		closeWarns := make(chan struct{})
+		l := newTestLocker(t, n.client(t), logBy(sync.OnceFunc(func() {
+			close(closeWarns)
+			time.Sleep(time.Millisecond)
+		})))
+		k, start := hold(t, l, "k"), time.Now()
+		n.Hang()
+		released := inBackground(func() error {
+			<-closeWarns
+			return k.Release()
+		})
+		requireError(t, l.Close(), ErrUnavailable, `"k"`)
+		require.Equal(t, 5*time.Second, time.Since(start).Round(100*time.Millisecond))
+		require.ErrorIs(t, <-released, ErrUnavailable)
+	})
+}
