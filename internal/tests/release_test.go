@@ -82,7 +82,7 @@ func TestFailedReleaseIsForgotten(t *testing.T) {
 			s.inject("release", failWith(errDead)) // The background gets no reply.
 		},
 		"the background succeeds": func(_ *testing.T, s *fakeStore, _ *Lock) { s.inject("release", nil) },
-		"the lease expires":       func(*testing.T, *fakeStore, *Lock) { time.Sleep(defaultTTL) },
+		"the lease expires":       func(*testing.T, *fakeStore, *Lock) { time.Sleep(defaultTTL + slack) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			fakeBubble(t, func(t *testing.T, s *fakeStore) {
