@@ -32,7 +32,7 @@ type conn struct {
 	ctx     context.Context // ends when it is closed
 	cancel  context.CancelFunc
 	wake    chan struct{} // one element: there are changes
-	replied chan struct{} // one element: a confirmation has been received
+	replied chan struct{} // one element: a confirmation or a refusal has been received
 
 	changes  []change
 	channels int
