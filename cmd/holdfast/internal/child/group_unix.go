@@ -267,7 +267,13 @@ func (g *group) inForeground() bool {
 }
 
 // terminate asks all to end, also who is suspended.
-func (g *group) terminate() { send(g.halt(false), syscall.SIGTERM, syscall.SIGCONT) }
+func (g *group) terminate() {
+	halted := g.halt(false)
+
+	// A program in a session of its own is still a worker after its parent has ended. No parent can start another one now.
+	g.recordSessions()
+	send(halted, syscall.SIGTERM, syscall.SIGCONT)
+}
 
 // terminateRemaining is terminate for those that have not been sent SIGTERM yet.
 func (g *group) terminateRemaining() {

@@ -47,7 +47,7 @@ type Supervisor struct {
 	TimedOut  bool // MaxHold has stopped the command
 	Final     bool // a signal has asked for the end, or the command cannot be started
 	refused   bool // it was told that somebody cannot be ended
-	overdue   bool // the same, while the locks were still held
+	overdue   bool // The user was warned of a process that keeps running beyond MaxHold, under the locks.
 }
 
 // Status is how a command has ended.
@@ -133,7 +133,6 @@ func (s *Supervisor) lose() {
 // timeOut begins to stop the command, because MaxHold is over. Its locks are still held.
 func (s *Supervisor) timeOut() {
 	s.TimedOut = true
-	s.group.recordSessions() // A program in a session of its own is still a worker after its parent has been stopped.
 	s.beginStop(s.OnLimit)
 }
 
