@@ -25,23 +25,29 @@ const info = "redis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:%d\r\nuptim
 
 func startFleet(n int) (*fleet, error) {
 	f := &fleet{}
-	for i := range n {
+	for range n {
 		m, err := miniredis.Run()
 		if err != nil {
 			f.close()
 			return nil, err
 		}
 		m.ClockTTL(true) // its keys expire as those of a real server do
-		m.Server().SetPreHook(func(c *server.Peer, command string, _ ...string) (answered bool) {
-			if !strings.EqualFold(command, "info") {
-				return false
-			}
-			c.WriteBulk(fmt.Sprintf(info, i))
-			return true
-		})
-		f.servers, f.clients = append(f.servers, m), append(f.clients, redis.NewClient(&redis.Options{Addr: m.Addr()}))
+		f.add(m, redis.NewClient(&redis.Options{Addr: m.Addr()}))
 	}
 	return f, nil
+}
+
+// add makes a server a member of the fleet, which reaches it through client.
+func (f *fleet) add(m *miniredis.Miniredis, client *redis.Client) {
+	id := len(f.servers)
+	m.Server().SetPreHook(func(c *server.Peer, command string, _ ...string) (answered bool) {
+		if !strings.EqualFold(command, "info") {
+			return false
+		}
+		c.WriteBulk(fmt.Sprintf(info, id))
+		return true
+	})
+	f.servers, f.clients = append(f.servers, m), append(f.clients, client)
 }
 
 func (f *fleet) locker(opts ...holdfast.Option) *holdfast.Locker {

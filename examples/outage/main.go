@@ -35,7 +35,15 @@ func main() {
 func run(address string, majority bool) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	s, err := openShop(ctx, os.Stdout, majority)
+	var servers *fleet
+	if majority {
+		var err error
+		servers, err = startFleet(5)
+		if err != nil {
+			return err
+		}
+	}
+	s, err := openShop(ctx, os.Stdout, servers)
 	if err != nil {
 		return err
 	}

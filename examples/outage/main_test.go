@@ -9,11 +9,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/leaktest"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -37,13 +40,27 @@ func (o *output) String() string {
 }
 
 func TestBreakingTheLockThatThePageNamesEndsTheOutage(t *testing.T) {
-	t.Run("in memory", func(t *testing.T) { endOutage(t, false) })
-	t.Run("on a majority", func(t *testing.T) { endOutage(t, true) })
+	t.Run("in memory", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { endOutage(t, nil) })
+	})
+	t.Run("on a majority", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { endOutage(t, fleetWithoutSockets(t, 5)) })
+	})
 }
 
-func endOutage(t *testing.T, majority bool) {
+// fleetWithoutSockets is like [startFleet], but works on virtual time.
+func fleetWithoutSockets(t *testing.T, n int) *fleet {
+	f, network := &fleet{}, faultproxy.NewMemory()
+	for i := range n {
+		addr := fmt.Sprint("127.0.0.1:", i+1)
+		f.add(memredis.Miniredis(t, network, addr), memredis.Client(t, network, addr))
+	}
+	return f
+}
+
+func endOutage(t *testing.T, f *fleet) {
 	var out output
-	s, err := openShop(t.Context(), &out, majority)
+	s, err := openShop(t.Context(), &out, f)
 	require.NoError(t, err)
 	defer s.close()
 	admin := s.locker("admin")

@@ -23,16 +23,10 @@ type shop struct {
 	services sync.WaitGroup
 }
 
-// openShop starts the services, which run until close.
-func openShop(ctx context.Context, out io.Writer, majority bool) (*shop, error) {
-	s := &shop{log: log.New(out, "", log.Ltime)}
-	if majority {
-		var err error
-		s.fleet, err = startFleet(5)
-		if err != nil {
-			return nil, err
-		}
-	}
+// openShop starts the services, which run until close. They keep their locks on the fleet, or in memory if that is nil.
+// The shop closes the fleet.
+func openShop(ctx context.Context, out io.Writer, f *fleet) (*shop, error) {
+	s := &shop{fleet: f, log: log.New(out, "", log.Ltime)}
 	ctx, s.stop = context.WithCancel(ctx)
 	s.startHealthyWork(ctx)
 	if err := s.startOutage(ctx); err != nil {
