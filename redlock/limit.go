@@ -107,7 +107,10 @@ func (s *slotSearch) next(b *ballot) bool {
 		return false
 	}
 	slot, found := s.bestUntried(b)
-	if !found {
+
+	// Rivals that have split the votes would return to the same slot together, and split them again. They need a random pause.
+	votesWereSplit := b.count.Yes > 0
+	if !found && !votesWereSplit {
 		slot, found = s.vacatedSinceRefusal(b)
 	}
 	if found {

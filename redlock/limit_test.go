@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/quorum"
 )
 
 // The schedule in the comment of KeepsKinds; also after larger limits, whose holders leave the low slots free.
@@ -182,4 +183,20 @@ func TestPermitIsFoundInASlotThatWasRefusedBefore(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 	})
+}
+
+// Rivals that have split the votes on each slot all find the first one vacant again. If they returned to it at once, they
+// would split its votes again.
+func TestSlotSearchDoesNotReturnAfterSplitVotes(t *testing.T) {
+	for ownVote, returns := range map[quorum.Vote]bool{quorum.No: true, quorum.Yes: false} {
+		b := &ballot{count: quorum.Count{Of: 3}}
+		for _, vote := range []quorum.Vote{ownVote, quorum.No, quorum.No} {
+			reply := new(request)
+			reply.vacant = "yn"
+			b.answers = append(b.answers, answer{vote: vote, from: reply})
+			b.count.Add(vote)
+		}
+		search := slotSearch{limit: 2, slot: 1, refused: []int{0}}
+		require.Equal(t, returns, search.next(b), "with the vote %v", ownVote)
+	}
 }
