@@ -282,3 +282,27 @@ func TestDeadSubscriptionIsReplacedSoonAfterAFullServer(t *testing.T) {
 		})
 	}
 }
+
+// A shard of a Ring is full, so the operator adds another.
+func TestRefusedSubscriptionFollowsItsKeyToAnotherServer(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *miniredis.Miniredis) {
+		nets := servers(t, 2)
+		full, roomy := nets[0], nets[1]
+		full.refuseSubscriptions()
+		ring := ringClient(t, nets[:1])
+		follow(t, newTestLocker(t, ring), "leader")
+		time.Sleep(5 * time.Second)
+
+		// One of the two ways to name the shards moves the key to the new one.
+		for _, names := range [][2]string{{"shard0", "shard1"}, {"shard1", "shard0"}} {
+			ring.SetAddrs(map[string]string{names[0]: roomy.Addr(), names[1]: full.Addr()})
+			shard, err := ring.GetShardClientForKey("leader")
+			require.NoError(t, err)
+			if shard.Options().Addr == roomy.Addr() {
+				break
+			}
+		}
+		time.Sleep(time.Minute)
+		require.NotEmpty(t, roomy.m.PubSubChannels(""))
+	})
+}

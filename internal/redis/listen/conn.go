@@ -37,6 +37,7 @@ type conn struct {
 	changes  []change
 	channels int
 	leaving  map[string]int // unsubscribed from, and not yet confirmed
+	openedAt clock.Instant
 	heardAt  clock.Instant
 	probe    string // the channel that was asked for as a sign of life; "": none
 	probedAt clock.Instant
@@ -63,8 +64,9 @@ type change struct {
 func (l *Listener) connect(server wire.Subscriber, sharded bool) *conn {
 	c := l.conns[server]
 	if c == nil {
+		now := clock.Now()
 		c = &conn{
-			server: server, sharded: sharded, leaving: map[string]int{}, heardAt: clock.Now(),
+			server: server, sharded: sharded, leaving: map[string]int{}, openedAt: now, heardAt: now,
 			wake: make(chan struct{}, 1), replied: make(chan struct{}, 1),
 		}
 		l.noteConnect()

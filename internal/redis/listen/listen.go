@@ -33,6 +33,9 @@ const (
 	maxMisses        = 2
 	missesLast       = 10 * time.Second
 	resubscribeAfter = time.Second
+
+	// relocateAfter is how old a connection must be before it is replaced because a full server refuses all its channels.
+	relocateAfter = time.Minute
 )
 
 // Config tells a Listener where to listen and whom to tell. No lock is held while its functions run.
@@ -278,7 +281,11 @@ func (l *Listener) sweep() {
 		case c == nil:
 			l.subscribe(ch, now)
 		case ch.mayBeRefused() && now >= max(ch.retry, c.retryAt):
-			c.retryRefused(ch, now)
+			if l.isUseless(c, now) {
+				l.close(c) // Its channels may belong to another server by now.
+			} else {
+				c.retryRefused(ch, now)
+			}
 		case c.probe == "" && now >= c.heardAt.Add(l.quietLimit):
 			c.probe, c.probedAt = ch.name, now
 			c.send(change{ch.name, true})
@@ -290,6 +297,20 @@ func (l *Listener) sweep() {
 	if l.sweeping = len(l.channels) > 0 && l.ctx.Err() == nil; l.sweeping {
 		time.AfterFunc(sweepEvery, l.sweep)
 	}
+}
+
+// isUseless reports whether c is old, its server is still full, and none of its subscriptions works; mu is held.
+func (l *Listener) isUseless(c *conn, now clock.Instant) bool {
+	stillFull := c.retryAt != 0
+	if !stillFull || now < c.openedAt.Add(relocateAfter) {
+		return false
+	}
+	for _, ch := range l.channels {
+		if ch.conn == c && ch.failures == 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // unsubscribe forgets a channel; mu is held.
