@@ -613,3 +613,26 @@ func TestConfigCache(t *testing.T) {
 	second, _ := cache.get(&base, lists[0])
 	require.Same(t, first, second)
 }
+
+// The timer that warns of a long hold would keep a released lock in memory.
+func TestReleaseStopsTheHoldWarning(t *testing.T) {
+	k, err := stubLocker(t, &stubStore{}).Acquire(t.Context(), "k", WithoutRenewal(), WithMaxHold(time.Hour))
+	require.NoError(t, err)
+	require.NoError(t, k.Extend(t.Context(), 2*time.Hour))
+	require.NoError(t, k.Release())
+	require.False(t, k.extra.holdWarning.Stop(), "the timer was still running")
+}
+
+// A lease that ends before the sleeping watchdog would wake up is reported lost in time.
+func TestShortLeaseWakesTheWatchdog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := stubLocker(t, &stubStore{})
+		long := hold(t, l)
+		synctest.Wait()
+		short, err := l.Acquire(t.Context(), "short", WithoutRenewal(), WithTTL(maxSleep/2))
+		require.NoError(t, err)
+		time.Sleep(maxSleep / 2)
+		require.ErrorIs(t, context.Cause(short.ctx), ErrLost)
+		require.NoError(t, long.Release())
+	})
+}
