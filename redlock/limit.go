@@ -109,14 +109,19 @@ func (s *slotSearch) next(b *ballot) bool {
 	slot, found := s.bestUntried(b)
 
 	// Rivals that have split the votes would return to the same slot together, and split them again. They need a random pause.
-	votesWereSplit := b.count.Yes > 0
-	if !found && !votesWereSplit {
+	if !found && !b.isSplitWithUs() {
 		slot, found = s.vacatedSinceRefusal(b)
 	}
 	if found {
 		s.slot, s.refused = slot, append(s.refused, s.slot)
 	}
 	return found
+}
+
+// isSplitWithUs reports whether a try that has failed got some votes, and no rival has a quorum.
+func (b *ballot) isSplitWithUs() bool {
+	_, rival, votes := b.rivals()
+	return b.count.Yes > 0 && votes[rival] < quorum.Needed(b.count.Of)
 }
 
 // bestUntried returns the untried slot that most of the refusals in b call vacant.

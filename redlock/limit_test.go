@@ -188,15 +188,26 @@ func TestPermitIsFoundInASlotThatWasRefusedBefore(t *testing.T) {
 // Rivals that have split the votes on each slot all find the first one vacant again. If they returned to it at once, they
 // would split its votes again.
 func TestSlotSearchDoesNotReturnAfterSplitVotes(t *testing.T) {
-	for ownVote, returns := range map[quorum.Vote]bool{quorum.No: true, quorum.Yes: false} {
-		b := &ballot{count: quorum.Count{Of: 3}}
-		for _, vote := range []quorum.Vote{ownVote, quorum.No, quorum.No} {
-			reply := new(request)
-			reply.vacant = "yn"
-			b.answers = append(b.answers, answer{vote: vote, from: reply})
-			b.count.Add(vote)
+	const us = ""
+	for name, row := range map[string]struct {
+		owners  []string // Each server has given its vote for slot 1 to this owner.
+		returns bool
+	}{
+		"split between us and two rivals": {[]string{us, "a", "b"}, false},
+		"held without one copy":           {[]string{us, "a", "a"}, true},
+		"held with all copies":            {[]string{"a", "a", "a"}, true},
+	} {
+		b := &ballot{count: quorum.Count{Of: len(row.owners)}}
+		for _, owner := range row.owners {
+			a := answer{vote: quorum.Yes, from: new(request)}
+			a.from.vacant = "yn"
+			if owner != us {
+				a.vote, a.value, a.err = quorum.No, owner, &holdfast.HeldError{}
+			}
+			b.answers = append(b.answers, a)
+			b.count.Add(a.vote)
 		}
 		search := slotSearch{limit: 2, slot: 1, refused: []int{0}}
-		require.Equal(t, returns, search.next(b), "with the vote %v", ownVote)
+		require.Equal(t, row.returns, search.next(b), name)
 	}
 }
