@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -17,7 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // Close releases what is held, ends the contexts and the waits; further calls do
@@ -364,5 +367,27 @@ func TestCloseKeepsItsLimitBesideALastMomentRelease(t *testing.T) {
 		requireError(t, l.Close(), ErrUnavailable, `"k"`)
 		require.Equal(t, 5*time.Second, time.Since(start).Round(100*time.Millisecond))
 		require.ErrorIs(t, <-released, ErrUnavailable)
+	})
+}
+
+// The holder calls Detach just when Close has decided to release the lock itself, and the server refuses that.
+func TestCloseReleasesAfterAFailedLastMomentDetach(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		closeWarns := make(chan struct{})
+		l := newTestLocker(t, n.client(t), logBy(sync.OnceFunc(func() {
+			close(closeWarns)
+			time.Sleep(time.Millisecond)
+		})))
+		k := hold(t, l, "k")
+		isDetach := func(cmd []string) bool { return slices.Contains(cmd, lua.Detach) }
+		n.Inject(faultproxy.Rule{Match: isDetach, Do: faultproxy.Refuse("NOPERM this user has no permission for this script")})
+		n.Slow(100 * time.Millisecond)
+		detached := inBackground(func() error {
+			<-closeWarns
+			return k.Detach()
+		})
+		require.NoError(t, l.Close())
+		require.ErrorContains(t, <-detached, "NOPERM")
+		require.False(t, m.Exists("k"))
 	})
 }
