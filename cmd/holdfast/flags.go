@@ -161,7 +161,7 @@ func holderFlags() []flagSpec {
 		name: "ttl", value: durationValue, summary: "how long the lock stays held if this host dies (default 30s)",
 		set: func(i *invocation, text string) (err error) { i.ttl, err = input.ParseDuration(text); return err },
 	}, {
-		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL after a lost lock or --max-hold",
+		name: "grace", value: durationValue, summary: "the time between SIGTERM and SIGKILL when holdfast stops the command",
 		details: "Default: 5s, or a third of the TTL if that is shorter. If COMMAND is a script that is\ninterrupted, holdfast also waits this long before it sends SIGTERM to the\nprograms that the script leaves behind.",
 		set:     func(i *invocation, text string) (err error) { i.grace, err = input.ParseNonNegative(text); return err },
 	}, {

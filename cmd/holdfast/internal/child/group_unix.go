@@ -270,7 +270,7 @@ func (g *group) inForeground() bool {
 func (g *group) terminate() {
 	halted := g.halt(false)
 
-	// A program in a session of its own is still a worker after its parent has ended. No parent can start another one now.
+	// A program in a session of its own is still a worker after its parent has ended. A halted parent starts no further one.
 	g.recordSessions()
 	send(halted, syscall.SIGTERM, syscall.SIGCONT)
 }
