@@ -11,11 +11,11 @@ import (
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
-// startPastTheLimit starts a script that runs setUp, and then ignores SIGTERM until [scriptRun.finish]. It returns once the script
-// has got that far and --max-hold is over. If the limit has come first, it starts again with a longer one.
+// startPastTheLimit starts a script that runs setUp, and then outlasts SIGTERM until [scriptRun.finish]. It returns once the script
+// has got that far and has received the SIGTERM of --max-hold. If the limit has come first, it starts again with a longer one.
 func startPastTheLimit(t *testing.T, setUp string, wrapper ...string) *scriptRun {
 	t.Helper()
-	script := `echo $$ >script; ` + setUp + `; trap "" TERM; echo yes >ready; until test -e finish; do sleep 0.02; done`
+	script := `echo $$ >script; ` + setUp + `; trap "echo yes >ready" TERM; until test -e finish; do sleep 0.02; done`
 	for limit := 200 * time.Millisecond; limit < patience; limit *= 2 {
 		r := &scriptRun{t: t, server: redistest.Start(t), dir: t.TempDir(), wrapper: wrapper}
 		log, err := os.Create(filepath.Join(r.dir, "log"))

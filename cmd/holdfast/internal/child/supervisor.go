@@ -133,6 +133,7 @@ func (s *Supervisor) lose() {
 // timeOut begins to stop the command, because MaxHold is over. Its locks are still held.
 func (s *Supervisor) timeOut() {
 	s.TimedOut = true
+	s.group.recordSessions() // The command may end during the message, and its workers would then look like daemons.
 	s.beginStop(s.OnLimit)
 }
 
