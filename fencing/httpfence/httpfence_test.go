@@ -298,6 +298,44 @@ func TestNoName(t *testing.T) {
 	require.Contains(t, log.String(), "/stock/shoe")
 }
 
+// failingMarks is a store that calls before, and then fails.
+type failingMarks struct {
+	fencing.Marks
+	before func()
+}
+
+func (m failingMarks) Raise(context.Context, string, fencing.Check) (fencing.Claim, error) {
+	m.before()
+	return fencing.Claim{}, errors.New("the table is missing")
+}
+
+// The operator learns the cause of a 503, and the client does not. A stale token and a hang-up are not logged.
+func TestCauseOf503IsLogged(t *testing.T) {
+	var log bytes.Buffer
+	before := slog.Default()
+	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+	t.Cleanup(func() { slog.SetDefault(before) })
+	put := func(ctx context.Context, gate *fencing.Gate, status int) (reply string) {
+		r, w := httptest.NewRequestWithContext(ctx, "PUT", "/shoe", nil), httptest.NewRecorder()
+		r.Header.Set(httpfence.Header, "1")
+		httpfence.Middleware(gate, byPath)(http.HandlerFunc(ignore)).ServeHTTP(w, r)
+		require.Equal(t, status, w.Code)
+		return w.Body.String()
+	}
+
+	entered := newGate(t)
+	require.NoError(t, entered.Enter(t.Context(), "/shoe", 2))
+	put(t.Context(), entered, 409)
+	leaving, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	broken := newGate(t, fencing.WithMarks(failingMarks{before: hangUp}))
+	put(leaving, broken, 503)
+	require.Empty(t, log.String())
+
+	require.NotContains(t, put(t.Context(), broken, 503), "the table is missing")
+	require.Contains(t, log.String(), "the table is missing")
+}
+
 // closer is a transport that tells when it is to close its connections.
 type closer struct {
 	http.RoundTripper
