@@ -118,6 +118,15 @@ func (s *SQLStore) now() string {
 	return "CAST(strftime('%s', 'now') AS INTEGER)"
 }
 
+// statementStart is like now, but constant during a statement. PostgreSQL uses no index for a comparison with
+// clock_timestamp, which is volatile. Writes use now, so that a wait for a table's lock does not backdate their records.
+func (s *SQLStore) statementStart() string {
+	if s.dialect == sqldb.PostgreSQL {
+		return "CAST(EXTRACT(EPOCH FROM statement_timestamp()) AS BIGINT)"
+	}
+	return s.now()
+}
+
 // statement writes the placeholders of a statement, ?, as the database has them, and the
 // words TABLE and NOW.
 func (s *SQLStore) statement(text string) string {
@@ -257,8 +266,9 @@ const purgeBatch = 500
 // Purge deletes the results that are older than age, by the clock of the database, and returns
 // how many. After that their ids run again, so age must be longer than any repetition can
 // take to come. What is in progress or unknown stays. It reads the whole table, unless you make
-// an index on since, but locks only the rows that it deletes, 500 in a transaction. Its errors are
-// the driver's, wrapped; n then counts what was deleted before. On MySQL and MariaDB it needs autocommit.
+// an index on since, which helps on all databases but SQLite. It locks only the rows that it
+// deletes, 500 in a transaction. Its errors are the driver's, wrapped; n then counts what was
+// deleted before. On MySQL and MariaDB it needs autocommit.
 func (s *SQLStore) Purge(ctx context.Context, age time.Duration) (n int64, err error) {
 	if age < 0 {
 		return 0, fmt.Errorf("once: purge: age %v: must not be below 0", age)
@@ -268,7 +278,7 @@ func (s *SQLStore) Purge(ctx context.Context, age time.Duration) (n int64, err e
 		seconds++
 	}
 	// One DELETE with this condition would make InnoDB lock every row and gap that it scans.
-	old := "state = 'done' AND since < NOW - " + strconv.FormatInt(seconds, 10)
+	old := "state = 'done' AND since < " + s.statementStart() + " - " + strconv.FormatInt(seconds, 10)
 	for from := any(""); ; {
 		var deleted int64
 		ids, err := s.selectBatch(ctx, old, from)

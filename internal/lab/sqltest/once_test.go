@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing/once"
@@ -179,6 +181,42 @@ func TestOncePurgeLocksNoOthers(t *testing.T) {
 			require.EqualValues(e, 2, e.int("SELECT COUNT(*) FROM "+table))
 			e.exec("TRUNCATE TABLE " + table)
 		}
+	})
+}
+
+// queryLog is a [pgx.QueryTracer] that records the queries of one goroutine.
+type queryLog []pgx.TraceQueryStartData
+
+func (l *queryLog) TraceQueryStart(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryStartData) context.Context {
+	*l = append(*l, query)
+	return ctx
+}
+
+func (*queryLog) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+// PostgreSQL finds the few old results of a large table through the index that Purge's comment advises.
+func TestOncePurgeUsesIndex(t *testing.T) {
+	t.Parallel()
+	run(t, "postgres", postgres, func(e *env) {
+		config, err := pgx.ParseConfig(e.dsn)
+		require.NoError(e, err)
+		var queries queryLog
+		config.Tracer = &queries
+		e.db = stdlib.OpenDB(*config)
+		defer e.db.Close()
+		s, table, index := e.onceStore(), "once"+e.suffix, "by_since"+e.suffix
+		e.exec("INSERT INTO " + table + " SELECT n, 'done', '', CASE WHEN n <= 10 THEN 0 ELSE EXTRACT(EPOCH FROM now()) END, ''" +
+			" FROM generate_series(1, 10000) n")
+		e.exec("CREATE INDEX " + index + " ON " + table + " (since)")
+		e.exec("ANALYZE " + table)
+
+		queries = nil
+		n, err := s.Purge(e.Context(), time.Hour)
+		require.NoError(e, err)
+		require.EqualValues(e, 10, n)
+		search, plan := queries[0], ""
+		require.NoError(e, e.db.QueryRowContext(e.Context(), "EXPLAIN (FORMAT JSON) "+search.SQL, search.Args...).Scan(&plan))
+		require.Contains(e, plan, index)
 	})
 }
 
