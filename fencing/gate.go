@@ -29,8 +29,8 @@ const (
 // Its memory is one entry for each resource that it has seen, which a restart forgets: a
 // stale token is then let through if it comes before the newer one. [WithMarks] gives it a
 // store that outlasts the process, and bounds its memory. A check of a token that it knows
-// already asks the store nothing; where several processes guard the same resource, use
-// [AskEachTime].
+// already asks the store nothing. So if several processes guard the same resource, use
+// [AskEachTime], and check the token again where the work writes.
 type Gate struct {
 	marks  Marks
 	ask    bool

@@ -22,6 +22,8 @@ func newShop() *shop { return &shop{stock: map[string]int{"shoe": 1}} }
 
 // handler serves the shop. With fenced it checks the tokens of requests that change something.
 func (s *shop) handler(fenced bool) (http.Handler, error) {
+	// This gate protects only one process, which is enough for a stock in memory. For a service with replicas, follow
+	// "A service with replicas" in fencing/httpfence/README.md.
 	gate, err := fencing.NewGate() // with fencing.WithMarks it forgets nothing in a restart
 	if err != nil {
 		return nil, err

@@ -357,8 +357,10 @@ func TestNilPanics(t *testing.T) {
 // saveStock stands for a write to a database.
 func saveStock(ctx context.Context, sku string) error { return ctx.Err() }
 
-// A service that keeps stock, and refuses who has lost the lock meanwhile.
+// A service that keeps stock, runs as one process, and refuses who has lost the lock meanwhile.
 func ExampleMiddleware() {
+	// This gate protects only one process. With replicas, or in a rolling deployment, a former holder can write
+	// through another process: follow "A service with replicas" in this package's README instead.
 	gate, err := fencing.NewGate() // add fencing.WithMarks, and a restart forgets nothing
 	if err != nil {
 		return

@@ -1,8 +1,13 @@
 // Package httpfence carries fencing tokens over HTTP: a [Transport] sends the token of a
 // request's context, and a [Middleware] in front of a handler refuses stale ones.
 //
+// The middleware alone protects only a service that runs as one process. With several replicas, even just during a
+// rolling deployment, a former holder can write through another replica, unless you use [the setup for replicas].
+//
 // A token in a header is a claim, not a proof of who sends it: authenticate clients first.
 // Whoever can send one of his own choice can shut all others out of a resource.
+//
+// [the setup for replicas]: https://github.com/holdfast-go/holdfast/blob/main/fencing/httpfence/README.md#a-service-with-replicas
 package httpfence
 
 import (
