@@ -211,6 +211,29 @@ func TestTaskWithoutItsLockFailsTheRun(t *testing.T) {
 	}
 }
 
+// gocron never calls a job's Locker on a scheduler that has an elector.
+func TestTaskBesideAnElectorNamesTheCause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		locker, log := replica(t, &server), make(logLines, 10)
+		elector := gocronlock.NewElector(locker, "scheduler")
+		go func() { _ = elector.Run(t.Context()) }()
+		l := gocronlock.NewLocker(locker, eachMinute(t))
+		l.Logger = slog.New(slog.NewTextHandler(log, nil))
+		task := l.Task("report", func(context.Context) error { t.Error("the function runs without its lock"); return nil })
+		s, err := gocron.NewScheduler(gocron.WithDistributedElector(elector))
+		require.NoError(t, err)
+		_, err = s.NewJob(gocron.DurationJob(time.Minute), task, gocron.WithName("report"), gocron.WithDistributedJobLocker(l))
+		require.NoError(t, err)
+		s.Start()
+		sleep(time.Minute)
+		require.NoError(t, s.Shutdown())
+
+		require.Len(t, log, 1)
+		require.Regexp(t, "job not run.*without an elector", <-log)
+	})
+}
+
 // uncancelingLocker passes another context to Lock than the job's.
 type uncancelingLocker struct{ gocron.Locker }
 

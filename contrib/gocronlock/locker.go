@@ -82,6 +82,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 // lost, and has the planned time for [holdfast.TickFrom]. If fn fails or panics, the tick stays due.
 //
 // name must be that of [gocron.WithName]. Otherwise fn is not called, the run fails, and a warning is logged.
+// The same happens on a scheduler that has an elector, because gocron then ignores all Lockers.
 //
 // Other tasks work too, but gocron does not pass on their results, so each of their runs counts as a success.
 func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
@@ -94,7 +95,8 @@ func (l *Locker) Task(name string, fn func(context.Context) error) gocron.Task {
 			r.result = fn(r.ctx)
 			return r.result
 		}
-		err := fmt.Errorf("gocronlock: job %q was started without its lock: give gocron this Locker, and give the job WithName(%[1]q)", name)
+		err := fmt.Errorf("gocronlock: job %q was started without its lock: give gocron this Locker, give the job WithName(%[1]q), "+
+			"and use a scheduler without an elector, because gocron otherwise ignores all Lockers", name)
 		l.warn("job not run", name, err)
 		if r != nil {
 			r.result = err
