@@ -16,7 +16,8 @@
 // token seen, and raises it. The lock is held until the transaction ends. So of two holders
 // the second waits for the end of the first, and whoever is older is refused: all that the
 // transaction writes is fenced, in whatever tables. Whoever writes without Raise is not
-// checked at all, and a rollback to a savepoint from before Raise takes it back.
+// checked at all, and a rollback to a savepoint from before Raise takes it back. On MySQL
+// and MariaDB, a statement that commits implicitly, such as TRUNCATE, ends the protection too.
 //
 // Make Raise the first statement of the transaction, before all reads. A transaction that
 // has read before may hold a snapshot from before an older holder's last write, and would
