@@ -29,7 +29,7 @@ func TestLongHoldOutlastsAFailedReading(t *testing.T) {
 	inMiniredis(t, hook, func(t *testing.T, locker *holdfast.Locker) {
 		stuck, err := locker.Acquire(t.Context(), "stuck", holdfast.WithTTL(time.Hour))
 		require.NoError(t, err)
-		require.NoError(t, stuck.Detach())
+		defer stuck.Release()
 		time.Sleep(10 * time.Minute)
 		page := New(locker)
 		require.Equal(t, longHold, view(t, page).lock(t, "stuck").Problem)

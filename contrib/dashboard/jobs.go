@@ -55,10 +55,13 @@ func (r *reader) jobsCall(l listing) func(context.Context) ([]holdfast.JobInfo, 
 	}
 }
 
-// hasJob reports whether key is that of a job.
-func (r *reading) hasJob(key string) bool {
-	_, found := slices.BinarySearchFunc(r.jobs.value, key, func(j holdfast.JobInfo, key string) int { return cmp.Compare(j.Key, key) })
-	return found
+// job returns the job with this key, if the reading has it.
+func (r *reading) job(key string) (holdfast.JobInfo, bool) {
+	at, found := slices.BinarySearchFunc(r.jobs.value, key, func(j holdfast.JobInfo, key string) int { return cmp.Compare(j.Key, key) })
+	if !found {
+		return holdfast.JobInfo{}, false
+	}
+	return r.jobs.value[at], true
 }
 
 // jobsOf returns all jobs, those with a problem first.

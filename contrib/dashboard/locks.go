@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -15,8 +13,9 @@ type lock struct {
 	Key     name    `json:"key"`
 	Kind    string  `json:"kind"`
 	Problem problem `json:"problem,omitempty"`
+	Tick    *tick   `json:"tick,omitempty"` // nil unless it is the lock of a job's tick
 
-	Holders     []holder `json:"holders"` // the oldest first; never empty
+	Holders     []holder `json:"holders"` // the oldest first, but kept ones last; never empty
 	HolderCount int      `json:"holderCount"`
 	Waiters     []waiter `json:"waiters,omitempty"` // the next first
 	WaiterCount int      `json:"waiterCount"`
@@ -33,6 +32,7 @@ type holder struct {
 	Host     string  `json:"host,omitempty"`
 	PID      int     `json:"pid,omitempty"`
 	Labels   []label `json:"labels,omitempty"`
+	Kept     bool    `json:"kept,omitempty"` // it has released the lock, which stays for a minimum hold
 }
 
 type label struct {
@@ -48,14 +48,25 @@ type waiter struct {
 	HoldCount int    `json:"holdCount"`
 }
 
-// The kinds of locks that are expected to be old.
+// The kinds of locks that may be old.
 const (
-	kindLeader = "leader"
-	kindJob    = "job"
-	kindKept   = "kept"
+	kindLeader   = "leader"
+	kindJob      = "job"
+	kindKept     = "kept"
+	kindDetached = "detached"
 )
 
-func (l lock) mayBeOld() bool { return l.Kind == kindLeader || l.Kind == kindJob || l.Kind == kindKept }
+// mayBeOld reports whether a lock is healthy at any age.
+func (l lock) mayBeOld() bool {
+	switch l.Kind {
+	case kindLeader, kindJob, kindKept:
+		return true
+	case kindDetached:
+		// A detached lock is meant to outlast its request. But it may also have been forgotten, which matters once it is wanted.
+		return l.WaiterCount == 0
+	}
+	return false
+}
 
 // problem is the worst thing that is wrong with a lock or a job.
 type problem string
@@ -83,12 +94,13 @@ func lockOf(found *reading, info holdfast.LockInfo, h *history, cfg config) lock
 	l := lock{
 		Key:         nameOf(info.Key),
 		Kind:        kindOf(found, info),
+		Tick:        tickOf(found, info),
 		Holders:     holdersOf(info, h),
 		HolderCount: len(info.Holders),
 		Waiters:     waitersOf(info),
 		WaiterCount: len(info.Waiters),
 	}
-	l.Problem = problemOf(l, cfg)
+	l.Problem = problemOf(found, l, cfg)
 	if found.deadlocked[info.Key] {
 		l.Problem = inDeadlock
 	}
@@ -97,12 +109,25 @@ func lockOf(found *reading, info holdfast.LockInfo, h *history, cfg config) lock
 
 func olderFirst(a, b holder) int { return cmp.Compare(b.Age.Value, a.Age.Value) }
 
-func problemOf(l lock, cfg config) problem {
+// keptLast orders those who still work under a lock before those who have released it.
+func keptLast(a, b holder) int {
+	switch {
+	case a.Kept == b.Kept:
+		return 0
+	case a.Kept:
+		return 1
+	}
+	return -1
+}
+
+// problemOf judges a lock by its oldest holder that has not released it, and by its queue.
+func problemOf(found *reading, l lock, cfg config) problem {
 	oldest, limit := l.Holders[0], toMillis(cfg.longHold)
 	switch {
 	case oldest.NoExpiry:
 		return noExpiry
-	case l.Kind == kindLeader: // its waiters are the other candidates
+	case l.Kind == kindLeader, hasStandbys(found, l, cfg):
+		// Its waiters are the other replicas, which are there to take over.
 		return ""
 	case l.WaiterCount >= cfg.longQueue:
 		return longQueue
@@ -116,14 +141,15 @@ func problemOf(l lock, cfg config) problem {
 
 func kindOf(found *reading, info holdfast.LockInfo) string {
 	_, leads := found.leaders[info.Key]
+	inUse := slices.ContainsFunc(info.Holders, func(h holdfast.HolderInfo) bool { return !h.Kept })
 	switch h := info.Holders[0]; {
-	case h.Kept:
+	case !inUse:
 		return kindKept
 	case h.Detached:
-		return "detached"
+		return kindDetached
 	case leads || h.Leads:
 		return kindLeader
-	case isJob(found, info.Key):
+	case isJob(found, info):
 		return kindJob
 	case h.Limit > 0:
 		taken := 0
@@ -146,18 +172,6 @@ func kindName(k holdfast.Kind) string {
 	return "exclusive"
 }
 
-// isJob reports whether key is that of a job, or the lock of one of its ticks: "KEY:tick:TIME".
-func isJob(found *reading, key string) bool {
-	const infix = ":tick:"
-	if at := strings.LastIndex(key, infix); at > 0 {
-		if _, err := time.Parse(time.RFC3339, key[at+len(infix):]); err == nil {
-			return true
-		}
-		key = key[:at] // an auxiliary lock of a job
-	}
-	return found.hasJob(key)
-}
-
 func holdersOf(info holdfast.LockInfo, past *history) (holders []holder) {
 	for _, h := range info.Holders {
 		view := holder{
@@ -170,13 +184,16 @@ func holdersOf(info holdfast.LockInfo, past *history) (holders []holder) {
 			Token:    int64(h.Token),
 			Host:     printable(h.Host),
 			PID:      h.PID,
+			Kept:     h.Kept,
 		}
 		for _, key := range slices.Sorted(maps.Keys(h.Labels)) {
 			view.Labels = append(view.Labels, label{printable(key), printable(h.Labels[key])})
 		}
 		holders = append(holders, view)
 	}
-	slices.SortFunc(holders, func(a, b holder) int { return cmp.Or(olderFirst(a, b), cmp.Compare(a.Owner.ID, b.Owner.ID)) })
+	slices.SortFunc(holders, func(a, b holder) int {
+		return cmp.Or(keptLast(a, b), olderFirst(a, b), cmp.Compare(a.Owner.ID, b.Owner.ID))
+	})
 	return slices.Clone(first(holders, maxHolders))
 }
 

@@ -79,6 +79,8 @@ type reading struct {
 	diagnosis  outcome[*holdfast.Diagnosis]
 	primaries  []newPrimary
 	inspectErr error // the first; such a lock has only what List returns
+
+	latestTicks map[runner]time.Time // among the locks
 }
 
 // read returns the current state of the store.
@@ -92,6 +94,7 @@ func (r *reader) read() *state {
 	found.deadlocks = r.findDeadlocks(found.listing)
 	found.deadlocked = deadlockedKeys(found)
 	r.readDetails(found)
+	found.latestTicks = latestTicks(found.locks)
 	r.history.record(found, time.Now())
 	took := time.Since(found.started)
 
