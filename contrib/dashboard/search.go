@@ -50,7 +50,7 @@ func (h *handler) search(ctx context.Context, s *state, filter string) *matches 
 	}
 	for _, l := range s.all {
 		isExact := slices.ContainsFunc(exact, func(e lock) bool { return e.Key == l.Key })
-		if isExact || !l.matchesAll(words, prefix) {
+		if isExact || !l.matchesAll(s.found.locks[string(l.Key.ID)], words, prefix) {
 			continue
 		}
 		m.Count++
@@ -62,8 +62,8 @@ func (h *handler) search(ctx context.Context, s *state, filter string) *matches 
 }
 
 // matchesAll reports whether each word is a part of the lock's texts, or a pattern for its key. The prefix is optional.
-func (l lock) matchesAll(words []string, prefix string) bool {
-	texts, key := strings.ToLower(strings.Join(l.texts(), "\n")), string(l.Key.ID)
+func (l lock) matchesAll(info holdfast.LockInfo, words []string, prefix string) bool {
+	texts, key := strings.ToLower(strings.Join(l.texts(info), "\n")), string(l.Key.ID)
 	for _, word := range words {
 		isPart := strings.Contains(texts, strings.ToLower(word))
 		beginsFullKey := prefix != "" && strings.HasPrefix(prefix+key, word) && len(word) >= len(prefix)
@@ -74,16 +74,17 @@ func (l lock) matchesAll(words []string, prefix string) bool {
 	return true
 }
 
-func (l lock) texts() []string {
+// texts returns what a filter searches. The holders and waiters come from info, because l has only the first few.
+func (l lock) texts(info holdfast.LockInfo) []string {
 	texts := []string{l.Key.Text, l.Kind, string(l.Problem)}
-	for _, h := range l.Holders {
-		texts = append(texts, h.Name, h.Host)
-		for _, label := range h.Labels {
-			texts = append(texts, label.Name+"="+label.Value)
+	for _, h := range info.Holders {
+		texts = append(texts, printable(h.Holder), printable(h.Host))
+		for name, value := range h.Labels {
+			texts = append(texts, printable(name)+"="+printable(value))
 		}
 	}
-	for _, w := range l.Waiters {
-		texts = append(texts, w.Name)
+	for _, w := range info.Waiters {
+		texts = append(texts, printable(w.Holder))
 	}
 	return texts
 }

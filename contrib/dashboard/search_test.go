@@ -59,6 +59,24 @@ func TestFilterSearchesAllLocks(t *testing.T) {
 	})
 }
 
+func TestFilterFindsHoldersAndWaitersThatAreNotListed(t *testing.T) {
+	inWorld(t, func(w world) {
+		for range maxHolders {
+			w.hold(w.process("reader"), "catalog", holdfast.Shared())
+		}
+		time.Sleep(time.Second)
+		w.hold(w.process("youngest"), "catalog", holdfast.Shared(), holdfast.WithLabels(map[string]string{"tenant": "acme"}))
+		for range maxWaiters {
+			w.queue(w.Context(), w.process("writer"), "catalog")
+		}
+		w.queue(w.Context(), w.process("latecomer"), "catalog")
+		page := New(w.locker)
+		for filter, count := range map[string]int{"youngest": 1, "tenant=acme": 1, "latecomer": 1, "stranger": 0} {
+			require.Equal(w, count, viewWith(w, page, url.Values{"filter": {filter}}).Matches.Count, filter)
+		}
+	})
+}
+
 func TestLongFilterIsRefused(t *testing.T) {
 	inWorld(t, func(w world) {
 		wordy := strings.Repeat("a ", maxFilterWords) + "a"
