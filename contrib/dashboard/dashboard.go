@@ -12,7 +12,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
@@ -40,7 +39,9 @@ func WithBreaking() Option {
 }
 
 // WithLongHold makes the page report a problem if a lock is held, or a call waits, for longer than d. The default is
-// one minute. It panics unless d is positive.
+// one minute. Leaders and jobs may hold their locks for longer, and their other replicas may wait for longer. A lock that
+// only stays for [holdfast.WithMinHold] is no long hold, nor is a detached lock without waiters. WithLongHold panics unless
+// d is positive.
 func WithLongHold(d time.Duration) Option {
 	if d <= 0 {
 		panic(fmt.Sprintf("dashboard: WithLongHold(%v): must be positive", d))
@@ -48,8 +49,8 @@ func WithLongHold(d time.Duration) Option {
 	return optionFunc(func(c *config) { c.longHold = d })
 }
 
-// WithLongQueue makes the page report a problem if a lock has n or more waiters. The default is 10. It panics unless n
-// is positive.
+// WithLongQueue makes the page report a problem if a lock has n or more waiters. The default is 10. Replicas that
+// stand by for a leader or for a running job do not count. WithLongQueue panics unless n is positive.
 func WithLongQueue(n int) Option {
 	if n <= 0 {
 		panic(fmt.Sprintf("dashboard: WithLongQueue(%d): must be positive", n))
@@ -106,8 +107,7 @@ type handler struct {
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// ServeHTTP routes by the query, because the handler cannot know which paths reach it. The page's own requests begin with
-// a word without a value, so that what a login leaves in the URL, such as state=x, is not mistaken for one.
+// ServeHTTP routes by the query, because the handler cannot know which paths reach it.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Security-Policy", contentSecurityPolicy)
@@ -116,16 +116,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header.Set("Referrer-Policy", "same-origin")
 	header.Set("Cache-Control", "no-store")
 
-	route, _, _ := strings.Cut(r.URL.RawQuery, "&")
-	switch query := r.URL.Query(); {
-	case route == "break":
+	switch {
+	case asksForBreak(r):
 		h.serveBreak(w, r)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		methodNotAllowed(w, "GET, HEAD")
-	case route == "state":
+	case asksForState(r):
 		h.serveState(w, r)
-	case query.Has("file") && len(query) == 1:
-		serveFile(w, r, query.Get("file"))
+	case asksForFile(r):
+		serveFile(w, r, r.URL.Query().Get("file"))
 	default:
 		serveFile(w, r, "index.html")
 	}

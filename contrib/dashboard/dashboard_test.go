@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"regexp"
 	"testing"
 
@@ -39,10 +40,48 @@ func TestWorksWhereverItIsMounted(t *testing.T) {
 
 func TestQueryOfALoginShowsThePage(t *testing.T) {
 	inWorld(t, func(w world) {
-		for _, query := range []string{"state=x&code=y", "code=y&state=x", "state=", "break=1", "file=a&next=b", "filter=order"} {
+		for _, query := range []string{
+			"state=x&code=y", "code=y&state=x", "state=", "break=1", "file=a&next=b", "filter=order",
+			"code=y&filter=order&state=x", "filter=order&state=", "filter=order&lock=7&state=x",
+		} {
 			require.Equal(w, "text/html; charset=utf-8", get(New(w.locker), "/?"+query).Header().Get("Content-Type"), query)
 		}
 	})
+}
+
+func TestWorksBehindAProxyThatRewritesTheQuery(t *testing.T) {
+	encode := func(query string) string {
+		values, _ := url.ParseQuery(query) // The page's queries are valid.
+		return values.Encode()
+	}
+	for name, rewrite := range map[string]func(string) string{
+		"encodes and sorts": encode,
+		"adds in front":     func(query string) string { return "auth=x&" + query },
+		"adds a state":      func(query string) string { return encode("state=x&auth=y&" + query) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w world) {
+				w.hold(w.process("worker"), "order")
+				page := New(w.locker, WithBreaking())
+				proxy := http.HandlerFunc(func(reply http.ResponseWriter, r *http.Request) {
+					r.URL.RawQuery = rewrite(r.URL.RawQuery)
+					page.ServeHTTP(reply, r)
+				})
+				require.Contains(w, get(proxy, "/").Header().Get("Content-Type"), "text/html")
+				require.Contains(w, get(proxy, "/?file=app.js").Header().Get("Content-Type"), "text/javascript")
+				order := viewWith(w, proxy, url.Values{"filter": {""}, "lock": {""}}).lock(w, "order")
+
+				foreign := breakOf(w, order)
+				foreign.Header.Set("Sec-Fetch-Site", "cross-site")
+				require.Equal(w, http.StatusForbidden, send(proxy, foreign).Code)
+				asGet := breakOf(w, order)
+				asGet.Method = http.MethodGet
+				send(proxy, asGet)
+				require.Len(w, w.server.Locks(), 1)
+				require.Equal(w, http.StatusNoContent, send(proxy, breakOf(w, order)).Code)
+			})
+		})
+	}
 }
 
 func TestServesOnlyItsFiles(t *testing.T) {
