@@ -123,6 +123,9 @@ func (l *Locker) Close() error {
 	l.drain(max(end.Sub(clock.Now()), time.Millisecond)) // it must hear of the end, also when all time is used up
 	l.warnings.flush(end)
 	l.closeErr = l.unreleasedError(locks)
+
+	// Closing l.closed cancels all releases in the background, so no goroutine should wait to retry one.
+	l.settler.Finish(clock.Now())
 	close(l.closed)
 	return l.closeErr
 }

@@ -188,8 +188,21 @@ func (s *Settler) takeDue() (due []*Entry, sleep time.Duration, more bool) {
 		s.open.Remove(e)
 		due = append(due, e)
 	}
+	s.dropLate()
 	s.running = len(due)+s.open.Len()+len(s.rounds) > 0
 	return due, s.open.Next(now.Add(maxPause)).Sub(now), s.running
+}
+
+// dropLate forgets the open entries if none is due before the end that Finish has set. They would never be tried, and
+// the goroutine that waits for them would outlive the Locker. mu is held.
+func (s *Settler) dropLate() {
+	if s.last == 0 || s.open.Next(s.last) < s.last {
+		return
+	}
+	for _, e := range slices.Clone(s.open.All()) {
+		s.open.Remove(e)
+		s.endPatience(e)
+	}
 }
 
 // send gives entries to the rounds of their servers.

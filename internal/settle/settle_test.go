@@ -229,3 +229,23 @@ func TestExpeditedReleaseDoesNotWaitForTheBacklog(t *testing.T) {
 		}
 	}
 }
+
+// A try that would come after the end that Finish has set is never made, so no goroutine waits for it.
+func TestNothingWaitsBeyondTheEnd(t *testing.T) {
+	for name, e := range map[string]Entry{
+		"first try":    {Lease: store.Lease{TTL: time.Minute}, Delay: time.Second},
+		"further look": {Lease: store.Lease{TTL: time.Minute}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFrozenServer(t)
+				f.replyWith(0, nil)
+				f.Finish(clock.Now().Add(lookAgain / 2))
+				f.Add(e)
+				time.Sleep(lookAgain / 2)
+				synctest.Wait()
+				require.Zero(t, f.config.Group.Running())
+			})
+		})
+	}
+}
