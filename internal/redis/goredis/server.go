@@ -118,10 +118,8 @@ func sendLimited(ctx context.Context, limiter redis.Limiter, next wire.Sender, c
 		return wire.FailAll(len(cmds), refusal.Unsent(err))
 	}
 	replies := next.SendAll(ctx, cmds)
-	err := wire.FirstError(replies)
-	if _, inGrace := contract.GraceEnd(err); inGrace {
-		err = nil
-	} else if err != nil && errors.Is(err, ctx.Err()) { // a circuit breaker may compare it
+	err := firstFailure(replies)
+	if err != nil && errors.Is(err, ctx.Err()) { // a circuit breaker may compare it
 		err = ctx.Err()
 	}
 	_ = refusal.Contain(func() error { // the commands have their replies either way
@@ -129,6 +127,21 @@ func sendLimited(ctx context.Context, limiter redis.Limiter, next wire.Sender, c
 		return nil
 	})
 	return replies
+}
+
+// firstFailure returns the first error that a Limiter should count, or nil. A healthy server also refuses locks during its
+// grace period, and replies with NOSCRIPT. A circuit breaker that counted NOSCRIPT would refuse the EVAL that cures it.
+func firstFailure(replies []wire.Reply) error {
+	for _, r := range replies {
+		if r.Err == nil {
+			continue
+		}
+		_, inGrace := contract.GraceEnd(r.Err)
+		if !inGrace && !refusal.Has(r.Err, "NOSCRIPT") {
+			return r.Err
+		}
+	}
+	return nil
 }
 
 // pubSub is a [wire.PubSub].

@@ -101,3 +101,18 @@ func TestLimiter(t *testing.T) {
 		require.Equal(t, 1, r.Count("hello"))
 	})
 }
+
+// A circuit breaker that counted NOSCRIPT as a failure would refuse the EVAL that cures it.
+func TestLimiterSeesNoFailureInAnUnknownScript(t *testing.T) {
+	bubble(t, func(t *testing.T, r *rig) {
+		limit, unknown := new(limiter), wire.New("evalsha", "da39a3ee5e6b4b0d3255bfef95601890afd80709", 0)
+		r.options.Limiter = limit
+		l, _ := r.connect()
+		require.ErrorContains(t, l.ordinary.Send(t.Context(), unknown).Err, "NOSCRIPT")
+		require.Equal(t, []error{nil}, limit.results)
+
+		r.Inject(faultproxy.Rule{Match: faultproxy.Command("incr"), Do: faultproxy.Refuse("OOM no memory")})
+		l.ordinary.SendAll(t.Context(), []wire.Command{unknown, wire.New("incr", "n")})
+		require.ErrorContains(t, limit.results[1], "OOM")
+	})
+}
