@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/plain"
 	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 	"github.com/holdfast-go/holdfast/store/group"
 )
@@ -75,6 +76,10 @@ const (
 	// wrong. That is logged, once for all of them.
 	silenceLogged = attemptLimit
 	silenceAgain  = 10 * time.Minute
+
+	// silenceLoggedByAwaiter is when a waiter logs an outage of a store that has its own queue, such as etcd. Two
+	// attempts and the Await between them have to time out first.
+	silenceLoggedByAwaiter = 3 * silenceLogged
 
 	// maxRetryGap is the longest wait between two failed attempts that count as one outage. After a longer
 	// one, in a queue, the server may have answered others in the meantime.
@@ -174,6 +179,14 @@ func (l *Locker) warnOfSilence(cfg *config, key string, since clock.Instant, err
 		cfg.log().Warn(msg,
 			"key", strings.TrimPrefix(key, cfg.prefix), "for", now.Sub(since).Round(time.Second), "error", plain.Error(err))
 	})
+}
+
+// warnOfJobOutage is warnOfSilence for a job that retries outside the queue. It logs no sooner than a waiter would.
+func (l *Locker) warnOfJobOutage(cfg *config, since clock.Instant, err error) {
+	if supports[store.Awaiter](l) && clock.Now().Sub(since) < silenceLoggedByAwaiter {
+		return
+	}
+	l.warnOfSilence(cfg, cfg.prefix+cfg.job, since, err)
 }
 
 // warnOfLongHold logs, once, that a lock has used up four fifths of the cap on its hold; l.mu is held.

@@ -101,6 +101,8 @@ func (e jobEngine) Warn(w job.Warning) {
 
 func (e jobEngine) LogFailure(text string, err error) { e.cfg.warn(e.cfg.job, "", text, err) }
 
+func (e jobEngine) LogOutage(since clock.Instant, err error) { e.l.warnOfJobOutage(e.cfg, since, err) }
+
 // jobLock is a [job.Lock].
 type jobLock struct{ *Lock }
 

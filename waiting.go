@@ -131,9 +131,16 @@ func (a *acquisition) othersQueue() (busy bool) {
 func (a *acquisition) waitForAnswer() error {
 	ctx, _, done := a.waitContext()
 	defer done()
+	since := clock.Early()
 	for n := 1; ; n++ {
 		err := a.makeAttempt(attempt{op: opAcquire})
-		if errors.Is(err, ErrNotAcquired) || !a.keepsWaiting(err) || !bound.Sleep(ctx, schedule.Pause(n)) {
+		if errors.Is(err, ErrNotAcquired) || !a.keepsWaiting(err) {
+			return err
+		}
+		if a.k.config.job != "" && a.lastSeen.Failure != nil {
+			a.l.warnOfJobOutage(a.k.config, since, a.lastSeen.Failure)
+		}
+		if !bound.Sleep(ctx, schedule.Pause(n)) {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -104,6 +105,53 @@ func TestCloseWhileHanging(t *testing.T) {
 		require.LessOrEqual(t, time.Since(begun), 5*time.Second)
 		require.ErrorIs(t, context.Cause(k.Context()), holdfast.ErrClosed)
 	})
+}
+
+// The holder's release times out just when Close gives up. A retry that is left waiting would make synctest panic.
+func TestCloseLeavesNoRetryBehind(t *testing.T) {
+	for range 50 { // The two timers fire in any order.
+		synctest.Test(t, func(t *testing.T) {
+			l, s := New(quiet)
+			done := make(chan error)
+			go func() {
+				done <- l.Do(t.Context(), "k", func(ctx context.Context) error {
+					<-ctx.Done()
+					return context.Cause(ctx)
+				})
+			}()
+			synctest.Wait()
+			s.Hang()
+			require.ErrorIs(t, l.Close(), holdfast.ErrUnavailable)
+			require.ErrorIs(t, <-done, holdfast.ErrClosed)
+		})
+	}
+}
+
+// The holder outlasts Close, and its release then fails. Nothing is left to retry it.
+func TestReleaseAfterCloseLeavesNoRetryBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, s := New(quiet)
+		k := hold(t, l)
+		s.Refuse(errors.New("down"))
+		<-k.Context().Done()
+		require.NoError(t, l.Close())
+		require.Error(t, k.Release())
+	})
+}
+
+// On a store with a queue of its own, as on etcd and ZooKeeper, a job logs an outage no sooner than a waiter does.
+func TestJobLogsOnlyALongOutage(t *testing.T) {
+	for outage, logged := range map[time.Duration]bool{14 * time.Second: false, 20 * time.Second: true} {
+		synctest.Test(t, func(t *testing.T) {
+			var log strings.Builder
+			l, s := New(holdfast.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+			s.Hang()
+			time.AfterFunc(outage, s.Answer)
+			require.NoError(t, l.Do(t.Context(), "report", context.Cause, holdfast.EachTick(time.Hour), holdfast.WithWait(time.Minute)))
+			require.NoError(t, l.Close())
+			require.Equal(t, logged, strings.Contains(log.String(), "no answer from the server"), "after %v", outage)
+		})
+	}
 }
 
 // Refuse answers all with the error of the caller; a wait goes on, unless the error is final.

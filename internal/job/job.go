@@ -44,6 +44,9 @@ type Engine interface {
 
 	// LogFailure logs an error that is retried.
 	LogFailure(text string, err error)
+
+	// LogOutage logs that all calls to the store have failed since then, if that is long ago. err is the latest error.
+	LogOutage(since clock.Instant, err error)
 }
 
 // Request asks for one lock.

@@ -399,12 +399,16 @@ func (j *job) waitContext(ctx context.Context) (waits context.Context, done func
 
 // retry calls try, and again after a failure for as long as WithWait says.
 func (j *job) retry(ctx context.Context, op string, try func() error) error {
+	since := clock.Early()
 	err := try()
 	if err != nil && j.Wait > 0 {
 		waits, done := j.waitContext(ctx)
 		defer done()
 		for n := 1; err != nil && !fault.IsFinal(err) && bound.Sleep(waits, schedule.Pause(n)); n++ {
 			err = try()
+			if err != nil && !fault.IsFinal(err) && waits.Err() == nil {
+				j.engine.LogOutage(since, err)
+			}
 		}
 		if err != nil && errors.Is(context.Cause(waits), fault.ErrClosed) {
 			return fault.ErrClosed

@@ -221,6 +221,19 @@ func TestTicksOutlastTheirPrimary(t *testing.T) {
 	})
 }
 
+// A job that waits through a long grace period does not take it for an outage.
+func TestJobLogsNoOutageInAGracePeriod(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		var log bytes.Buffer
+		p := e.process(WithGrace(20*time.Second), WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		e.crashTo(e.lag())
+		require.NoError(t, p.Do(t.Context(), "report", noWork, EachTick(time.Hour), WithWait(time.Minute)))
+		require.NoError(t, p.Close())
+		require.Contains(t, log.String(), "new primary")
+		require.NotContains(t, log.String(), "keeps trying")
+	})
+}
+
 // A holder's calls work as usual when they are what finds the new primary.
 func TestHoldersCallFindsNewPrimary(t *testing.T) {
 	for name, call := range map[string]func(*testing.T, *Lock){

@@ -20,6 +20,7 @@ import (
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // events is an Observer that writes down what it is told.
@@ -226,6 +227,28 @@ func TestSilenceIsLogged(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.String(), "no answer"))
 		require.Contains(t, log.String(), down.Error())
 	})
+}
+
+// A job logs a failing server like any other waiter, whether it cannot read its record or cannot take its lock.
+func TestSilenceIsLoggedForJobs(t *testing.T) {
+	for name, script := range map[string]string{"record": lua.Tick, "lock": ""} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				var log bytes.Buffer
+				c := memClient(t, m)
+				c.AddHook(redistest.Hook(func(cmds []redis.Cmder, send func() error) error {
+					if cmds[0].Name() == "set" || (script != "" && runs(cmds[0], script)) {
+						return errDead
+					}
+					return send()
+				}))
+				l := newTestLocker(t, c, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+				require.ErrorIs(t, l.Do(t.Context(), "report", noWork, EachTick(time.Hour), WithWait(time.Minute)), ErrUnavailable)
+				require.NoError(t, l.Close())
+				require.Regexp(t, `^time=\S+:0[5-9]\..*no answer from the server.* key=report .*\n$`, log.String())
+			})
+		})
+	}
 }
 
 // Short outages are not logged, and a long one is counted from its own start.
