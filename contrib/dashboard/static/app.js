@@ -140,11 +140,14 @@ function openedID() {
   return /^#([\w-]+)$/.exec(location.hash)?.[1] ?? "";
 }
 
+/** Changes parts of the page's URL. replaceState refuses to drop a password from it, and location.href may lack that. */
+function replaceInURL(parts) {
+  history.replaceState(null, "", Object.assign(new URL(document.URL), parts));
+}
+
 /** Puts the filter into the URL, and asks the server after a pause in the typing. */
 function filterChanged() {
-  const url = new URL(location.href);
-  url.search = byId("filter").value && new URLSearchParams({ filter: byId("filter").value });
-  history.replaceState(null, "", url);
+  replaceInURL({ search: byId("filter").value && new URLSearchParams({ filter: byId("filter").value }) });
   page.request?.abort();
   clearTimeout(page.timer);
   page.timer = setTimeout(refresh, typingPause);
@@ -162,7 +165,7 @@ function renderDetail() {
 }
 
 function closeDetail() {
-  history.replaceState(null, "", location.href.split("#")[0]);
+  replaceInURL({ hash: "" });
   byId("detail").close();
   update(byId("detail-notice"));
 }
