@@ -74,6 +74,9 @@ func TestWorksBehindAProxyThatRewritesTheQuery(t *testing.T) {
 				foreign := breakOf(w, order)
 				foreign.Header.Set("Sec-Fetch-Site", "cross-site")
 				require.Equal(w, http.StatusForbidden, send(proxy, foreign).Code)
+				asForm := breakOf(w, order)
+				asForm.Header.Set("Content-Type", "text/plain")
+				require.Equal(w, http.StatusUnsupportedMediaType, send(proxy, asForm).Code)
 				asGet := breakOf(w, order)
 				asGet.Method = http.MethodGet
 				send(proxy, asGet)

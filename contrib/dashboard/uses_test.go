@@ -112,6 +112,43 @@ func TestStandbysAreNoProblemAroundARun(t *testing.T) {
 	})
 }
 
+// The page promises both: the run in progress goes on, and so does the next one, which waits for the job's key.
+func TestBreakOfATickCancelsNoScheduledRun(t *testing.T) {
+	inWorld(t, func(w world) {
+		runs := make(chan context.Context, 2)
+		run := func(ctx context.Context) error {
+			runs <- ctx
+			return forever(ctx)
+		}
+		w.callJob("report", run, "web-0")
+		time.Sleep(time.Hour)
+		w.callJob("report", run, "web-1")
+		for _, key := range []string{"report" + firstTick, "report:tick:2000-01-01T01:00:00Z"} {
+			require.True(w, view(w, New(w.locker)).lock(w, key).Tick.UsesJobKey)
+			w.breakLock(key)
+		}
+		time.Sleep(time.Minute)
+		earlier := <-runs
+		require.NoError(w, earlier.Err())
+
+		w.breakLock("report")
+		require.Error(w, earlier.Err())
+		require.NoError(w, (<-runs).Err())
+	})
+}
+
+func TestFunctionThatRunsUnderATickIsNotTakenForAScheduledRun(t *testing.T) {
+	inWorld(t, func(w world) {
+		locker := w.process("web-0")
+		lockOwnKey := func(ctx context.Context) error { return locker.Do(ctx, "sync", forever) }
+		go func() { // ends with the test's context
+			_ = locker.Do(w.Context(), "sync", lockOwnKey, holdfast.EachTick(time.Hour), holdfast.WithInspect())
+		}()
+		synctest.Wait()
+		require.Equal(w, &tick{Job: nameOf("sync"), Time: "2000-01-01T00:00:00Z"}, view(w, New(w.locker)).lock(w, "sync"+firstTick).Tick)
+	})
+}
+
 func TestKeyThatOnlyResemblesATicksIsJudgedAsAnyOther(t *testing.T) {
 	inWorld(t, func(w world) {
 		w.callJob("report", forever, "web-0")

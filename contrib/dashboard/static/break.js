@@ -1,8 +1,13 @@
 // Breaking a lock: the button, the question, and the request.
 "use strict";
 
-function breakButton(key, owner, style) {
-  return html("button", { class: style, "data-break": JSON.stringify({ key, owner }) }, "Break…");
+/** hold has a key and an owner. It also has what effectsOfBreak needs, unless it is an ordinary lock in use. */
+function breakButton(hold, style) {
+  return html("button", { class: style, "data-break": JSON.stringify(hold) }, "Break…");
+}
+
+function holdOf({ key, kind, tick, holderCount }, { owner, kept }) {
+  return { key, owner, kept, detached: kind === "detached", tick, hasOthers: holderCount > 1 };
 }
 
 /** Makes the buttons work. It calls onSent after each request, whatever the outcome. */
@@ -17,6 +22,7 @@ function enableBreaking(url, onSent) {
     hold = JSON.parse(button.dataset.break);
     update(byId("confirm-key"), hold.key.text);
     update(byId("confirm-owner"), hold.owner.text);
+    update(byId("confirm-effects"), effectsOfBreak(hold).map((effect) => html("p", {}, effect)));
     update(byId("confirm-error"));
     dialog.showModal();
   });

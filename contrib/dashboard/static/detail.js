@@ -9,7 +9,8 @@ function detailView(id, state, timeline) {
   return [
     html("header", {},
       html("h2", {}, key ? html("code", {}, key.text) : "Lock"),
-      lock && html("p", { class: "muted" }, kindView(lock), " ", problemBadge(lock))),
+      lock && html("p", { class: "muted" }, lock.kind, " ", problemBadge(lock)),
+      lock && purposeView(lock)),
     lock ? [holdersView(lock, state.canBreak), queueView(lock)] : html("section", {}, note(whyAbsent(state, opened))),
     html("section", {}, html("h3", {}, "Since this page was opened"), timeline.view(id)),
   ];
@@ -29,9 +30,11 @@ function holdersView(lock, canBreak) {
     html("h3", {}, plural(lock.holderCount, "holder")),
     lock.holders.map((holder) =>
       html("article", { class: "holder" },
-        html("header", {}, html("b", {}, holder.name), canBreak && breakButton(lock.key, holder.owner)),
+        html("header", {},
+          html("span", {}, html("b", {}, holder.name), holder.kept && html("span", { class: "muted" }, " · has released it")),
+          canBreak && breakButton(holdOf(lock, holder))),
         holderFacts(holder))),
-    omitted > 0 && note(`${plural(omitted, "younger holder")} not shown; run “holdfast inspect” to see all.`));
+    omitted > 0 && note(`${plural(omitted, "more holder")} not shown; run “holdfast inspect” to see all.`));
 }
 
 function holderFacts({ owner, age, host, pid, token, labels, ...lease }) {

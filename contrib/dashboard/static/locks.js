@@ -36,9 +36,9 @@ function lockTableView(state) {
 function lockRow(lock) {
   const [oldest] = lock.holders;
   return html("tr", {},
-    html("td", {}, lockLink(lock.key), " ", problemBadge(lock)),
+    html("td", {}, lockLink(lock.key), " ", problemBadge(lock), purposeView(lock)),
     html("td", {}, holdersInWords(lock)),
-    html("td", { class: "muted" }, kindView(lock)),
+    html("td", { class: "muted" }, lock.kind),
     html("td", {}, ageElement(oldest.age)),
     html("td", {}, leaseBar(oldest)),
     html("td", { class: lock.waiterCount > 0 ? "waiters" : "waiters none" }, lock.waiterCount.toLocaleString("en")));
@@ -49,11 +49,7 @@ function problemBadge(lockOrJob) {
   return problem && html("span", { class: `badge ${problem.level}` }, problem.label);
 }
 
-const kindHints = {
-  kept: "The holder has released this lock. The key stays until its minimum hold has passed.",
-  detached: "The holder has left this lock for another process to take over with Attach.",
-};
-
-function kindView(lock) {
-  return html("span", { title: kindHints[lock.kind] }, lock.kind);
+function purposeView(lock) {
+  const purpose = purposeOf(lock);
+  return purpose && html("small", { class: "purpose" }, purpose);
 }

@@ -194,5 +194,5 @@ function remedyView({ steps: [oldest], stuck }, canBreak) {
         stuck < youngDeadlock && "Wait a moment first: a new deadlock often ends by itself. ",
         !canBreak && ["This page is read-only: use ", html("code", {}, "holdfast break"), " with the owner ",
           html("code", { class: "copyable" }, oldest.owner.text)])),
-    canBreak && breakButton(oldest.key, oldest.owner, "danger"));
+    canBreak && breakButton({ key: oldest.key, owner: oldest.owner }, "danger"));
 }
