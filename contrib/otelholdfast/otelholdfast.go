@@ -119,6 +119,7 @@ func Instrument(opts ...Option) holdfast.Option {
 		CampaignStarted:   func(e holdfast.LockEvent) { o.addCampaigns(e, 1) },
 		CampaignEnded:     func(e holdfast.LockEvent) { o.addCampaigns(e, -1) },
 		JobChecked:        o.jobChecked,
+		JobWarned:         o.jobWarned,
 		PrimaryChanged:    o.metrics.primaryChanged,
 		ProtectionChanged: o.metrics.protectionChanged,
 	})
@@ -164,7 +165,7 @@ func (o *observer) waitEnded(ctx context.Context, e holdfast.WaitEnd) {
 	op.stopLinking()
 	o.metrics.waitEnded(ctx, op.series, e, outcome)
 	if e.Job && e.Err != nil && outcome != skipped { // JobChecked does not follow if the record could not be read
-		o.metrics.states.recordJob(o.subjectOf(op.series.name, e.Key), holdfast.JobStatus{Key: e.Key})
+		o.metrics.states.recordJob(o.subjectOf(op.series.name, e.Key), holdfast.JobStatus{Key: e.Key}, time.Time{})
 	}
 	endWait(op.span, e, outcome)
 }
@@ -204,8 +205,18 @@ func (o *observer) renewalEnded(ctx context.Context, e holdfast.Renewal) {
 	o.metrics.renewed(ctx, op.series, e)
 }
 
-func (o *observer) jobChecked(_ context.Context, e holdfast.JobStatus) {
-	o.metrics.states.recordJob(o.subjectOf(o.names.name(e.Key, true), e.Key), e)
+func (o *observer) jobChecked(ctx context.Context, e holdfast.JobStatus) {
+	o.metrics.states.recordJob(o.subjectOf(o.names.name(e.Key, true), e.Key), e, holdfast.TickFrom(ctx))
+}
+
+// jobWarned looks for the warning that a success in the future has made a call skip its job. Only that warning has the
+// detail "recorded", and it comes before the call's JobChecked.
+func (o *observer) jobWarned(e holdfast.JobWarning) {
+	for _, detail := range e.Details {
+		if success, isTime := detail.Value.Any().(time.Time); isTime && detail.Key == "recorded" {
+			o.metrics.states.recordMisdated(o.subjectOf(o.names.name(e.Key, true), e.Key), e.Key, success)
+		}
+	}
 }
 
 func (o *observer) addCampaigns(e holdfast.LockEvent, n int64) {

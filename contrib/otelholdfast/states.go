@@ -17,12 +17,16 @@ import (
 // maxJobs bounds the memory of a process that makes up keys of jobs without end.
 const maxJobs = 10_000
 
+// maxAhead is how far in the future the time of a success may be reported. EachTick rounds to the nearest tick, so a
+// healthy weekly job can be three and a half days ahead.
+const maxAhead = 4 * 24 * time.Hour
+
 // states is what the asynchronous instruments report: the state of jobs and leaders.
 type states struct {
 	keys nameSet // the keys that may be reported
 
 	mu      sync.Mutex
-	jobs    map[job]time.Time // the latest success
+	jobs    map[job]successes
 	leaders map[subject]leader
 }
 
@@ -41,6 +45,39 @@ type job struct {
 	key     string // It tells apart the jobs of a subject that has no key.
 }
 
+// successes is what this process knows of the successes of a job.
+type successes struct {
+	latest   time.Time // what the gauge reports
+	misdated time.Time // a success that the Locker has warned of, because it is in the future and makes calls skip the job
+}
+
+// afterCall returns what is known once a call has ended at now, and has found the success recorded. tick is that of
+// the call, or zero if the call was skipped at once.
+func (s successes) afterCall(recorded, tick, now time.Time) successes {
+	horizon := now.Add(maxAhead)
+
+	// This host's own clock was wrong when it saw the latest success, and has been set back since.
+	if s.latest.After(horizon) {
+		s.latest = time.Time{}
+	}
+
+	// A time beyond the horizon would silence the alert JobOverdue, so it is never reported. It comes from a wrong clock,
+	// or from EachTick with a long period. The job is up to date only if that success is the one of this call's tick.
+	if recorded.After(horizon) {
+		isOfAnotherTick := recorded.Equal(s.misdated) || tick.After(recorded)
+		if isOfAnotherTick {
+			return s
+		}
+		recorded = now
+	}
+
+	// The gauge does not go back: a slow call may have read the record earlier, or the record may have expired.
+	if recorded.After(s.latest) {
+		s.latest = recorded
+	}
+	return s
+}
+
 // leader counts the calls of Lead that are in progress, and those of them that lead.
 type leader struct{ campaigns, terms int64 }
 
@@ -50,7 +87,7 @@ var statesByMeter sync.Map
 
 // statesOf returns the states that a meter reports.
 func statesOf(meter metric.Meter) *states {
-	s := &states{jobs: make(map[job]time.Time), leaders: make(map[subject]leader)}
+	s := &states{jobs: make(map[job]successes), leaders: make(map[subject]leader)}
 	if reflect.ValueOf(meter).Comparable() {
 		if known, found := statesByMeter.LoadOrStore(meter, s); found {
 			return known.(*states)
@@ -86,16 +123,27 @@ func statesOf(meter metric.Meter) *states {
 	return s
 }
 
-func (s *states) recordJob(subj subject, status holdfast.JobStatus) {
+// recordJob notes the end of a call for tick, which is zero if it is not known.
+func (s *states) recordJob(subj subject, status holdfast.JobStatus, tick time.Time) {
+	s.updateJob(job{subj, status.Key}, func(known successes) successes {
+		return known.afterCall(status.LastSuccess, tick, time.Now().Round(0))
+	})
+}
+
+// recordMisdated notes that a success in the future has made a call skip its job.
+func (s *states) recordMisdated(subj subject, key string, success time.Time) {
+	s.updateJob(job{subj, key}, func(known successes) successes {
+		known.misdated = success
+		return known
+	})
+}
+
+func (s *states) updateJob(id job, update func(successes) successes) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id := job{subj, status.Key}
 	known, ok := s.jobs[id]
-	switch {
-	case !ok && len(s.jobs) >= maxJobs:
-	case ok && status.LastSuccess.Before(known): // a slow call read the record earlier, or it has expired
-	default:
-		s.jobs[id] = status.LastSuccess
+	if ok || len(s.jobs) < maxJobs {
+		s.jobs[id] = update(known)
 	}
 }
 
@@ -115,12 +163,12 @@ func (s *states) snapshot() (oldest map[subject]float64, terms map[subject]int64
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	oldest, terms = make(map[subject]float64), make(map[subject]int64)
-	for job, lastSuccess := range s.jobs {
+	for job, known := range s.jobs {
 		seconds := 0.0
-		if !lastSuccess.IsZero() {
-			seconds = float64(lastSuccess.UnixMilli()) / 1000
+		if !known.latest.IsZero() {
+			seconds = float64(known.latest.UnixMilli()) / 1000
 		}
-		if known, ok := oldest[job.subject]; !ok || seconds < known {
+		if other, ok := oldest[job.subject]; !ok || seconds < other {
 			oldest[job.subject] = seconds
 		}
 	}

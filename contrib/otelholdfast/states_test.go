@@ -66,3 +66,56 @@ func TestNameWithTooManyKeysReportsNone(t *testing.T) {
 		require.Equal(t, map[string]float64{"cron": now, "tenant": 0}, s.values("holdfast.job.last_success"))
 	})
 }
+
+const day = 24 * time.Hour
+
+// callReport calls a job, and returns the time that the gauge then reports.
+func (s service) callReport(tick holdfast.Option, result error) time.Time {
+	_ = s.Do(s.t.Context(), "report", func(context.Context) error { return result }, tick) // The call may be skipped.
+	return time.Unix(int64(s.values("holdfast.job.last_success")["report"]), 0)
+}
+
+func forTickIn(d time.Duration) holdfast.Option { return holdfast.ForTick(time.Now().Round(0).Add(d)) }
+
+func TestSuccessFarInTheFutureDoesNotHideAJobThatHasStopped(t *testing.T) {
+	for _, ahead := range []time.Duration{5 * day, 365 * day} {
+		inBubble(t, func(t *testing.T, s service) {
+			ran := time.Now()
+			require.WithinDuration(t, ran, s.callReport(forTickIn(ahead), nil), 0)
+			time.Sleep(time.Hour)
+			require.WithinDuration(t, ran, s.callReport(forTickIn(0), nil), 0, "the record makes this call skip the job")
+			require.Zero(t, newService(t, s.server).callReport(forTickIn(0), nil).Unix(), "a new process knows of no success")
+			require.WithinDuration(t, ran, s.callReport(forTickIn(ahead+time.Hour), errors.New("failed")), 0)
+
+			require.NoError(t, s.ForgetTick(t.Context(), "report"))
+			require.WithinDuration(t, time.Now(), s.callReport(forTickIn(0), nil), 0)
+		})
+	}
+}
+
+// EachTick rounds, so the tick of a healthy job can be half of its period ahead.
+func TestHealthyJobAheadOfTheClockIsNotOverdue(t *testing.T) {
+	for _, period := range []time.Duration{time.Minute, 7 * day, 30 * day, 365 * day} {
+		inBubble(t, func(t *testing.T, s service) {
+			tick := time.Now().Add(2 * period).Truncate(period)
+			time.Sleep(time.Until(tick.Add(time.Second - period/2)))
+			want := tick
+			if period > 7*day {
+				want = time.Now()
+			}
+			require.WithinDuration(t, want, s.callReport(holdfast.EachTick(period), nil), 0)
+			require.WithinDuration(t, want, newService(t, s.server).callReport(holdfast.EachTick(period), nil), 0)
+		})
+	}
+}
+
+func TestGaugeDoesNotGoBackAfterASlowRun(t *testing.T) {
+	inBubble(t, func(t *testing.T, s service) {
+		next := time.Now().Round(0).Add(time.Minute)
+		require.NoError(t, s.Do(t.Context(), "report", func(context.Context) error {
+			s.callReport(holdfast.ForTick(next), nil)
+			return nil
+		}, forTickIn(0)))
+		require.EqualValues(t, next.Unix(), s.values("holdfast.job.last_success")["report"])
+	})
+}
