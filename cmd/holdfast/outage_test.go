@@ -24,7 +24,10 @@ func TestDoctorReadsDownAfter(t *testing.T) {
 	expect(t, words("doctor --url "+set.Primary.Addr()), 0, "cannot read the Sentinels' settings", advice)
 
 	setDownAfter(maxDownAfter.Milliseconds(), set.Sentinels...)
-	expect(t, doctor, 0, "is replaced in time", "!"+advice)
+	expect(t, doctor, 0, "is short enough", "!is replaced", "!"+advice)
+
+	// One Sentinel cannot start a failover, and each of the others has its own setting.
+	expect(t, words("doctor --url redis+sentinel://"+set.SentinelAddrs()[0]+"/"+set.MasterName), 0, "the URL lists only 1", "!is short enough")
 
 	last := set.Sentinels[2]
 	setDownAfter(30000, last)

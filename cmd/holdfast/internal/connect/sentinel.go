@@ -21,27 +21,34 @@ func (t Target) openSentinel(addr string) *redis.SentinelClient {
 }
 
 // DownAfter returns the longest down-after-milliseconds of the Sentinels in the URL. If some cannot be read, it returns
-// the longest of the others, or 0, together with the first error.
+// the longest of the others, or 0, together with the first error. It also returns an error if the URL lists fewer
+// Sentinels than must agree on a failover, because each of the others has its own setting.
 func (t Target) DownAfter(ctx context.Context) (time.Duration, error) {
-	values, errs := make([]time.Duration, len(t.addrs)), make([]error, len(t.addrs))
+	values, quorums, errs := make([]time.Duration, len(t.addrs)), make([]int, len(t.addrs)), make([]error, len(t.addrs))
 	var wg sync.WaitGroup
 	for n, addr := range t.addrs {
-		wg.Go(func() { values[n], errs[n] = t.downAfterAt(ctx, addr) }) // ends with ctx
+		wg.Go(func() { values[n], quorums[n], errs[n] = t.settingsAt(ctx, addr) }) // ends with ctx
 	}
 	wg.Wait()
-	return slices.Max(values), cmp.Or(errs...)
+	err := cmp.Or(errs...)
+	if quorum := slices.Max(quorums); err == nil && len(t.addrs) < quorum {
+		err = fmt.Errorf("%d Sentinels must agree on a failover, but the URL lists only %d; list them all, separated by commas", quorum, len(t.addrs))
+	}
+	return slices.Max(values), err
 }
 
-func (t Target) downAfterAt(ctx context.Context, addr string) (time.Duration, error) {
+// settingsAt returns the down-after-milliseconds and the quorum of one Sentinel. The quorum is 0 if it reports none.
+func (t Target) settingsAt(ctx context.Context, addr string) (downAfter time.Duration, quorum int, err error) {
 	sentinel := t.openSentinel(addr)
 	defer func() { _ = sentinel.Close() }() // it has only read
 	settings, err := sentinel.Master(ctx, t.master).Result()
 	if err != nil {
-		return 0, fmt.Errorf("SENTINEL MASTER fails on %s (%w)", addr, err)
+		return 0, 0, fmt.Errorf("SENTINEL MASTER fails on %s (%w)", addr, err)
 	}
 	millis, err := strconv.ParseUint(settings["down-after-milliseconds"], 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%s reports no usable down-after-milliseconds (%w)", addr, err)
+		return 0, 0, fmt.Errorf("%s reports no usable down-after-milliseconds (%w)", addr, err)
 	}
-	return time.Duration(millis) * time.Millisecond, nil
+	quorum, _ = strconv.Atoi(settings["quorum"])
+	return time.Duration(millis) * time.Millisecond, quorum, nil
 }
