@@ -94,3 +94,23 @@ func TestKilledWhileCommandHasOtherUser(t *testing.T) {
 		killed(t, "sh", "-c", `setpriv --reuid=`+nobody+` --regid=`+nobody+` --clear-groups env -i PATH="$PATH" sh -c "$0" & wait`, tree)
 	})
 }
+
+// The kernel drops a signal that a container's process 1 does not handle, so holdfast cannot end by SIGINT there.
+func TestInterruptOfProcessOne(t *testing.T) {
+	t.Parallel()
+	self, err := os.Executable()
+	must(t, err)
+	inNamespace := func(args ...string) *exec.Cmd {
+		cmd := exec.CommandContext(t.Context(), "unshare", append(words("--map-root-user --pid --fork --mount-proc --kill-child"), args...)...)
+		cmd.Env = append(cmd.Environ(), "HOLDFAST_CHILD=holdfast")
+		return cmd
+	}
+	if err := inNamespace("true").Run(); err != nil {
+		t.Skipf("this user cannot create a PID namespace: %v", err)
+	}
+	cmd := inNamespace(self, "run", "k", "--url", redistest.Start(t).Addr(), "--", "sh", "-c", "kill -INT 1; exec sleep 600")
+	err = cmd.Run()
+	if code := cmd.ProcessState.ExitCode(); code != 130 {
+		t.Errorf("exit code %d: %v", code, err)
+	}
+}

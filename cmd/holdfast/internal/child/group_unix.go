@@ -58,7 +58,12 @@ func CatchSIGPIPE() {
 
 // InterruptSelf ends this process by SIGINT. An exit status would tell a shell that the interrupt was
 // dealt with: it would go on with its script.
+//
+// In a container's process 1 it returns at once. The kernel would drop the signal, and Go's runtime would then exit with 2.
 func InterruptSelf() {
+	if os.Getpid() == 1 {
+		return
+	}
 	signal.Reset(os.Interrupt)
 	_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
 	time.Sleep(time.Second) // it comes before that, if it is not ignored
