@@ -61,7 +61,7 @@ func (r *runner) runTick(ctx context.Context) error {
 
 // afterRelease tells what has failed after the command, and returns what becomes of its exit status.
 func (i *invocation) afterRelease(status, failed error) error {
-	lossIsReported := exitCode(status) == exitLost && !errors.Is(status, errTimeLimit)
+	lossIsReported := errors.Is(status, errStoppedByLoss) || errors.Is(status, holdfast.ErrLost)
 	switch {
 	case failed == nil, lossIsReported:
 	case errors.Is(failed, holdfast.ErrLost):

@@ -1,11 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -20,7 +18,6 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/child"
-	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/redlock"
 )
@@ -44,21 +41,42 @@ type runner struct {
 	signals chan os.Signal
 	granted chan *child.Supervisor // from supervise to await
 	ended   chan error             // and back: the command's exit status
+
+	failures chan string // from the Locker's log to await: why a wait makes no progress
+}
+
+// newRunner returns a runner of the program at path. It must be closed.
+func (i *invocation) newRunner(path string) (*runner, error) {
+	r := &runner{
+		i: i, path: path, signals: make(chan os.Signal, signalBuffer),
+		granted: make(chan *child.Supervisor), ended: make(chan error), failures: make(chan string, 1),
+	}
+	var err error
+	r.locker, r.clients, err = i.lockerForRun(withFailureLog(r.failures))
+	if err != nil {
+		closeAll(r.clients)
+		return nil, err
+	}
+	return r, nil
+}
+
+func (r *runner) close() {
+	_ = r.locker.Close() // the locks have been released before
+	closeAll(r.clients)
 }
 
 // withRunner calls do, whose context ends if a signal comes while no command runs. do must release
 // what it takes: Close would wait for that.
-func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Context) error) (err error) {
-	r := &runner{i: i, signals: make(chan os.Signal, signalBuffer), granted: make(chan *child.Supervisor), ended: make(chan error)}
-	if r.path, err = exec.LookPath(i.argv[0]); err != nil {
+func (i *invocation) withRunner(ctx context.Context, do func(*runner, context.Context) error) error {
+	path, err := exec.LookPath(i.argv[0])
+	if err != nil {
 		return i.cannotRun(err)
 	}
-	r.locker, r.clients, err = i.lockerForRun()
-	defer closeAll(r.clients)
+	r, err := i.newRunner(path)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = r.locker.Close() }() // the locks have been released before
+	defer r.close()
 
 	child.CatchSIGPIPE()
 	child.NotifyUnlessIgnored(r.signals, child.TerminatingSignals)
@@ -81,7 +99,7 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 	}()
 	timer := time.NewTimer(silence)
 	defer timer.Stop()
-	told, notes := display.Advice(""), make(chan display.Advice, 1)
+	report, checks := waitReport{i: r.i}, make(chan pingResult, 1)
 	for {
 		select {
 		case err := <-done:
@@ -94,6 +112,10 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 					r.i.warnf("%s", problem)
 				}
 			}
+			select {
+			case <-r.failures: // The lock has been granted since this failure.
+			default:
+			}
 			if r.ended <- status; !runsAgain(s, status) {
 				return <-done
 			}
@@ -104,12 +126,12 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 				return signalled(sig)
 			}
 		case <-timer.C:
-			go func(first bool) { notes <- r.unreachable(ctx, first) }(told == "") // ends with the clients' timeouts
-		case note := <-notes:
-			if (note == "") != (told == "") {
-				r.i.warnf("still waiting: %s", cmp.Or(note, "all servers answer again"))
-			}
-			told = note
+			withCause := report.lastPing.note == ""
+			go func() { checks <- r.pingAll(ctx, withCause) }() // ends with the clients' timeouts
+		case failure := <-r.failures:
+			report.attemptsFail(failure)
+		case result := <-checks:
+			report.pinged(result)
 			timer.Reset(silence)
 		}
 	}
@@ -146,8 +168,9 @@ func (r *runner) supervise(held context.Context, locks ...*holdfast.Lock) (*chil
 	}
 }
 
-// errTimeLimit is the status of a command that --max-hold has stopped. It has the exit code of a loss, but its locks are still held.
-var errTimeLimit error = &exitError{code: exitLost}
+// errStoppedByLoss is the status of a command that was stopped because its lock was lost, which has been reported. The exit
+// code alone does not tell that: the time limit has the same one, and so may the command.
+var errStoppedByLoss error = &exitError{code: exitLost}
 
 // run runs the command of s, and returns its exit status as an error.
 func (r *runner) run(s *child.Supervisor) error {
@@ -156,9 +179,9 @@ func (r *runner) run(s *child.Supervisor) error {
 	case err != nil:
 		return r.i.cannotRun(err)
 	case s.Lost:
-		return &exitError{code: exitLost}
+		return errStoppedByLoss
 	case s.TimedOut:
-		return errTimeLimit
+		return &exitError{code: exitLost}
 	case ended.Err != nil:
 		return &exitError{code: exitFailed, err: ended.Err}
 	case ended.Signal != nil:
@@ -172,35 +195,15 @@ func runsAgain(s *child.Supervisor, status error) bool {
 	return s.Leads && status != nil && !s.Final && exitCode(status) != exitCode(signalled(syscall.SIGHUP))
 }
 
-// unreachable reports which servers do not reply, and with withCause also why.
-func (r *runner) unreachable(ctx context.Context, withCause bool) display.Advice {
-	var all []string
-	for n, c := range r.clients {
-		err := c.Ping(ctx).Err()
-		if err == nil || redis.HasErrorPrefix(err, "NOPERM") { // locks need no PING
-			continue
-		}
-		t := r.i.targets[n]
-		text := r.i.secrets.Redact(fmt.Sprintf("%s: %v", t.Name, err))
-		if withCause {
-			if cause := t.Cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
-				text = fmt.Sprintf("%s (%s)", cause, text)
-			}
-		}
-		all = append(all, text)
-	}
-	return display.Advice(strings.Join(all, "; "))
-}
-
 // lockerForRun makes the Locker. The clients are to be closed, also with an error.
-func (i *invocation) lockerForRun() (l *holdfast.Locker, clients []redis.UniversalClient, err error) {
+func (i *invocation) lockerForRun(log holdfast.Option) (l *holdfast.Locker, clients []redis.UniversalClient, err error) {
 	// The margin is the time between the end of validity and the earliest end of the lease:
 	// with room for the grace the command has ended before the lock can be somebody else's.
 	margin := max(i.ttl/10, min(i.graceOf()+killSpare, i.ttl/2))
 	opts := []holdfast.Option{
 		holdfast.WithPrefix(i.prefix), holdfast.WithTTL(i.ttl), holdfast.WithMargin(margin),
 		holdfast.WithMaxHold(holdfast.Unlimited),
-		holdfast.WithLogger(slog.New(slog.DiscardHandler)), // the command reports all that itself
+		log,
 		holdfast.WithObserver(holdfast.Observer{JobWarned: i.warnOfTick}),
 	}
 	if i.wait >= 0 {

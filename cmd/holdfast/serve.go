@@ -164,7 +164,7 @@ func serve(ctx context.Context, i *invocation) error {
 // pageLocker returns a Locker on one server, or on a majority.
 func (i *invocation) pageLocker(clients []redis.UniversalClient) (*holdfast.Locker, error) {
 	if len(clients) == 1 {
-		return holdfast.New(clients[0], holdfast.WithPrefix(i.prefix))
+		return holdfast.New(clients[0], holdfast.WithPrefix(i.prefix), withReaderLog())
 	}
 	opts := []holdfast.Option{holdfast.WithPrefix(i.prefix)}
 	if i.durable { // which matters to the server checks
