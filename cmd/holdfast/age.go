@@ -22,16 +22,24 @@ const (
 // addHoldTimes fills in since when the listed locks are held, which only Inspect reports. A lock that is not
 // inspected within limit, or has changed hands meanwhile, stays as it is.
 func (s *server) addHoldTimes(ctx context.Context, infos []holdfast.LockInfo, limit time.Duration) {
+	s.inspectEach(ctx, worthInspecting(infos), limit, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
+		if inspected.Owner == lock.Owner {
+			lock.Holders = inspected.Holders
+		}
+	})
+}
+
+// inspectEach inspects several locks at a time, and calls update for each that it could read within limit.
+func (s *server) inspectEach(ctx context.Context, locks []*holdfast.LockInfo, limit time.Duration, update func(lock *holdfast.LockInfo, inspected holdfast.LockInfo)) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	locks := worthInspecting(infos)
 	var wg sync.WaitGroup
 	for first := range min(parallelInspections, len(locks)) {
 		wg.Go(func() { // ends with ctx
 			for n := first; n < len(locks) && ctx.Err() == nil; n += parallelInspections {
 				inspected, err := s.locker.Inspect(ctx, locks[n].Key)
-				if err == nil && inspected.Owner == locks[n].Owner {
-					locks[n].Holders = inspected.Holders
+				if err == nil {
+					update(locks[n], inspected)
 				}
 			}
 		})
@@ -55,7 +63,8 @@ func worthInspecting(infos []holdfast.LockInfo) (locks []*holdfast.LockInfo) {
 // age is for how long a lock has been held. It is negative if the holder's clock is ahead.
 type age struct {
 	time.Duration
-	exact bool // else it counts from the request, and so includes the wait
+	exact  bool   // else it counts from the request, and so includes the wait
+	holder string // This holder has had the lock for so long.
 }
 
 // ageOf returns the age of the oldest hold.
@@ -63,7 +72,7 @@ func ageOf(info holdfast.LockInfo, now time.Time) (oldest age, known bool) {
 	for _, h := range info.Holders {
 		start := cmp.Or(h.Since, h.Requested)
 		if !start.IsZero() && (!known || now.Sub(start) > oldest.Duration) {
-			oldest, known = age{now.Sub(start), !h.Since.IsZero()}, true
+			oldest, known = age{now.Sub(start), !h.Since.IsZero(), h.Holder}, true
 		}
 	}
 	if oldest.Duration > -clockTolerance {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
@@ -54,7 +55,7 @@ func holdersID(info holdfast.LockInfo) string {
 }
 
 // holderRows is the table of the holders of a lock that is not exclusive.
-func holderRows(holders []holdfast.HolderInfo) [][]string {
+func holderRows(holders []holdfast.HolderInfo, now time.Time) [][]string {
 	rows := [][]string{{"SLOT", "OWNER", "TTL", "TOKEN", "DETAILS"}}
 	bySlot := func(a, b holdfast.HolderInfo) int { return slices.Compare(a.Slots, b.Slots) }
 	for _, h := range slices.SortedStableFunc(slices.Values(holders), bySlot) {
@@ -62,7 +63,7 @@ func holderRows(holders []holdfast.HolderInfo) [][]string {
 		for _, slot := range h.Slots {
 			slots = append(slots, strconv.Itoa(slot))
 		}
-		for _, row := range details(h) {
+		for _, row := range detailsWithAge(h, now) {
 			told = append(told, strings.ToLower(row[0])+" "+row[1])
 		}
 		token := "-"
@@ -70,6 +71,18 @@ func holderRows(holders []holdfast.HolderInfo) [][]string {
 			token = strconv.FormatInt(int64(h.Token), 10)
 		}
 		rows = append(rows, []string{listCell(slots), display.QuoteCell(h.Owner), ttlText(h.TTL), token, listCell(told)})
+	}
+	return rows
+}
+
+// detailsWithAge is details with the holder's age, which tells one that hangs from the others.
+func detailsWithAge(h holdfast.HolderInfo, now time.Time) [][]string {
+	rows, age := details(h), []string{"AGE", ageText(holdfast.LockInfo{Holders: []holdfast.HolderInfo{h}}, now)}
+	switch {
+	case !h.Since.IsZero():
+		return slices.Insert(rows, 1, age) // It follows SINCE.
+	case !h.Requested.IsZero():
+		return slices.Insert(rows, 0, age)
 	}
 	return rows
 }

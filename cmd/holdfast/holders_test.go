@@ -1,7 +1,9 @@
 package main
 
 import (
+	"regexp"
 	"testing"
+	"time"
 
 	"github.com/holdfast-go/holdfast"
 )
@@ -23,4 +25,25 @@ func TestHoldersID(t *testing.T) {
 	if id(false, "a") == id(true, "a") {
 		t.Error("a writer that becomes a reader is missed")
 	}
+}
+
+func TestEachPermitHasItsOwnAge(t *testing.T) {
+	onBothSites(t, func(s *site) {
+		// The lease of the newer holder ends sooner, so that it comes first among the holders.
+		s.acquire(s.replica("old", holdfast.WithTTL(25*time.Second), holdfast.WithRenewEvery(time.Second)), "exports", holdfast.WithLimit(3))
+		time.Sleep(20 * time.Second)
+		s.acquire(s.replica("new", holdfast.WithTTL(15*time.Second)), "exports", holdfast.WithLimit(3))
+		time.Sleep(3 * time.Second)
+		for line, want := range map[string][]string{
+			"ls":              {`old \+1 .* ≤23`},
+			"inspect exports": {`old/.* age ≤23`, `new/.* age ≤3`},
+		} {
+			out := s.holdfast(line)
+			for _, pattern := range want {
+				if !regexp.MustCompile(pattern).MatchString(out) {
+					s.Errorf("%s: want %s:\n%s", line, pattern, out)
+				}
+			}
+		}
+	})
 }

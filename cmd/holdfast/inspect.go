@@ -56,7 +56,7 @@ func inspect(ctx context.Context, i *invocation) error {
 			line.FullKey, line.Similar, line.Incomplete = i.prefix+info.Key, q.similar, q.incomplete
 			return i.printJSON(line)
 		}
-		return i.printLock(info, q)
+		return i.printLock(ctx, s, info, q)
 	}
 	err := i.printMajority(ctx, read, show)
 	if !errors.Is(err, errNoMajority) {
@@ -84,8 +84,8 @@ func newInspectJSON(server string, info holdfast.LockInfo) inspectJSON {
 	return all
 }
 
-// printLock writes a lock and its waiters for readers. q is the search for a free lock.
-func (i *invocation) printLock(info holdfast.LockInfo, q *search) error {
+// printLock writes a lock and its waiters for readers. s gives the time, and q is the search for a free lock.
+func (i *invocation) printLock(ctx context.Context, s *server, info holdfast.LockInfo, q *search) error {
 	rows := [][]string{{"KEY", display.QuoteCell(info.Key)}}
 	var told [][]string
 	switch kind := kindOf(info); {
@@ -97,7 +97,7 @@ func (i *invocation) printLock(info holdfast.LockInfo, q *search) error {
 		told = details(info.Holders[0])
 	default:
 		rows = append(rows, []string{"HOLDERS", fmt.Sprintf("%d (%s)", len(info.Holders), kindText(kind))})
-		if err := cmp.Or(terminal.Table(i.stdout, rows), terminal.Table(i.stdout, holderRows(info.Holders))); err != nil {
+		if err := cmp.Or(terminal.Table(i.stdout, rows), terminal.Table(i.stdout, holderRows(info.Holders, s.now(ctx)))); err != nil {
 			return err
 		}
 		rows = nil

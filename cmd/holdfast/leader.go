@@ -1,18 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"strconv"
 	"sync"
-
-	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
-	"github.com/holdfast-go/holdfast/redlock"
 )
 
 // leaderJSON is what leader prints.
@@ -32,7 +29,7 @@ func leader(ctx context.Context, i *invocation) error {
 		defer cancel()
 		l, err := s.locker.Leader(limited, key)
 		if err == nil && l.Announcement == "" && len(i.targets) > 1 {
-			l.Announcement = s.announcementOnMajority(limited, i.prefix+key, l.Owner)
+			l = i.withMajorityTerm(limited, s, key, l)
 		}
 		vacant := errors.Is(err, holdfast.ErrNotHeld)
 		if vacant && majorityHasLeader() {
@@ -70,16 +67,15 @@ func (i *invocation) majorityHasLeader(ctx context.Context, key string) bool {
 	return err == nil
 }
 
-// announcementOnMajority returns what owner has announced if the server is one of a majority, and else "".
-func (s *server) announcementOnMajority(ctx context.Context, key, owner string) string {
-	// Nothing is taken, so it does not matter since when the server is up.
-	alone, err := redlock.New([]redis.UniversalClient{s.client}, redlock.WithDurableInstances(), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+// withMajorityTerm adds the term and the announcement to a leader that was read from s, if s is one server of a majority.
+func (i *invocation) withMajorityTerm(ctx context.Context, s *server, key string, l holdfast.Leader) holdfast.Leader {
+	instance, err := i.asInstance(s)
 	if err != nil {
-		return ""
+		return l
 	}
-	defer func() { _ = alone.Close() }() // it holds nothing
-	if l, err := alone.Leader(ctx, key); err == nil && l.Owner == owner {
-		return l.Announcement
+	found, err := instance.locker.Leader(ctx, key)
+	if err == nil && found.Owner == l.Owner {
+		l.Term, l.Announcement = cmp.Or(found.Term, l.Term), found.Announcement
 	}
-	return ""
+	return l
 }

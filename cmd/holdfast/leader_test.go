@@ -1,10 +1,12 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -37,4 +39,18 @@ func TestLeaderGoesByTheMajority(t *testing.T) {
 	must(t, servers[1].Admin().Del(t.Context(), "lock:k").Err())
 	expect(t, text, exitFailed, "nobody leads")
 	expect(t, json, exitFailed, "nobody leads")
+}
+
+func TestLeaderShowsTheTerm(t *testing.T) {
+	onBothSites(t, func(s *site) {
+		l := s.replica("web")
+		go func() { _ = l.Lead(s.Context(), "scheduler", untilCanceled) }() // ends with the test's context
+		time.Sleep(time.Second)
+		elected, err := l.Leader(s.Context(), "scheduler")
+		must(s.T, err)
+		want := fmt.Sprintf(`"term":%d`, elected.Term)
+		if out := s.holdfast("leader scheduler --json"); strings.Count(out, want) != len(s.addrs) {
+			s.Errorf("want %s for each server:\n%s", want, out)
+		}
+	})
 }

@@ -65,6 +65,9 @@ func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Ti
 	if !i.json {
 		rows := [][]string{{"KEY", "HOLDER", "TTL", "AGE", "WAITERS"}}
 		for _, info := range infos {
+			if oldest, known := ageOf(info, now); known {
+				info.Holder = oldest.holder // Of several holders, the row names the one whose age it shows.
+			}
 			rows = append(rows, []string{
 				display.QuoteCell(info.Key), holdersText(info, display.QuoteCell), ttlText(info.TTL), ageText(info, now), strconv.Itoa(len(info.Waiters)),
 			})

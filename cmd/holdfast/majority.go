@@ -64,14 +64,27 @@ func (i *invocation) majorityOptions(nodeTimeout time.Duration) []holdfast.Optio
 // readLocks reads locks from one server, or from all as one.
 type readLocks func(context.Context, *server) ([]holdfast.LockInfo, error)
 
-// readAsInstance reads one server as a member of a majority, whose queues and labels have keys of their own.
-func (i *invocation) readAsInstance(ctx context.Context, s *server, read readLocks) ([]holdfast.LockInfo, error) {
+// asInstance returns s as a member of a majority, whose queues and labels have keys of their own. The result is closed
+// with s, so that watch does not connect again for each poll.
+func (i *invocation) asInstance(s *server) (*server, error) {
+	if s.instance != nil {
+		return s.instance, nil
+	}
 	locker, err := redlock.New([]redis.UniversalClient{s.client}, i.majorityOptions(i.timeout)...)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = locker.Close() }() // it holds nothing
-	infos, err := read(ctx, &server{s.Target, s.client, locker})
+	s.instance = &server{Target: s.Target, client: s.client, locker: locker}
+	return s.instance, nil
+}
+
+// readAsInstance reads one server as a member of a majority.
+func (i *invocation) readAsInstance(ctx context.Context, s *server, read readLocks) ([]holdfast.LockInfo, error) {
+	instance, err := i.asInstance(s)
+	if err != nil {
+		return nil, err
+	}
+	infos, err := read(ctx, instance)
 	if err != nil {
 		return infos, &instanceError{s.Name, err}
 	}
@@ -120,6 +133,26 @@ func (i *invocation) addMajorityDetails(ctx context.Context, s *server, infos []
 			info.Since, info.Host, info.PID, info.Labels, info.Holders = more.Since, more.Host, more.PID, more.Labels, more.Holders
 		}
 	}
+}
+
+// addMajorityWaiters adds the waiters in a majority's queues to locks that were read from one of several servers. Unlike
+// addMajorityDetails, it does not repeat the read, which for watch may be a slow scan. It returns how many locks it has inspected.
+func (i *invocation) addMajorityWaiters(ctx context.Context, s *server, infos []holdfast.LockInfo) int {
+	if len(i.targets) < 2 {
+		return 0
+	}
+	instance, err := i.asInstance(s)
+	if err != nil {
+		return 0 // A server such as a Cluster cannot be a member of a majority.
+	}
+	locks := make([]*holdfast.LockInfo, len(infos))
+	for n := range infos {
+		locks[n] = &infos[n]
+	}
+	instance.inspectEach(ctx, locks, i.timeout, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
+		lock.Waiters = append(lock.Waiters, inspected.Waiters...)
+	})
+	return len(locks)
 }
 
 // printMajority prints one answer for all servers, and names those that are silent or disagree. show also gets the first
@@ -183,24 +216,38 @@ func disagreement(agreed, own []holdfast.LockInfo) string {
 // waitersOutsideQueues says why somebody may wait on a majority without an entry, or returns "". Those with
 // an entry listen on a second channel.
 func (i *invocation) waitersOutsideQueues(ctx context.Context, s *server) string {
-	const free, queued = "holdfast:free:", "holdfast:queued:"
+	const (
+		free, queued = "holdfast:free:", "holdfast:queued:"
+		noPermission = "PUBSUB has failed, so waiters that are in no queue could not be checked: this user needs the permission +pubsub"
+
+		// A process joins and leaves the two channels one after the other, and in between seems to wait outside the
+		// queue. So a key counts only if it looks like that several times in a row.
+		checks, checkInterval = 4, 100 * time.Millisecond
+	)
 	var keys, channels []string
-	listened := s.client.PubSubChannels(ctx, free+"*")
-	for _, channel := range listened.Val() {
+	listened, err := s.client.PubSubChannels(ctx, free+"*").Result()
+	if err != nil {
+		return noPermission
+	}
+	for _, channel := range listened {
 		if key, ok := strings.CutPrefix(channel, free+i.prefix); ok {
 			keys, channels = append(keys, key), append(channels, channel, queued+i.prefix+key)
 		}
 	}
-	counts, err := s.client.PubSubNumSub(ctx, channels...).Result()
-	if err != nil || listened.Err() != nil {
-		return "PUBSUB has failed, so waiters that are in no queue could not be checked: this user needs the permission +pubsub"
-	}
-	for n, key := range keys {
-		if counts[channels[2*n]] > counts[channels[2*n+1]] {
-			return "somebody waits for " + display.QuoteWord(key) + " outside the queues, where deadlocks cannot be detected " +
-				"(that waiter uses an older holdfast or WithoutQueue, or has no permissions for queues). " +
-				"If that waiter is stuck, find the lock's holder with \"holdfast inspect\""
+	for n := range checks {
+		if n > 0 {
+			time.Sleep(checkInterval)
+		}
+		counts, err := s.client.PubSubNumSub(ctx, channels...).Result()
+		if err != nil {
+			return noPermission
+		}
+		keys = slices.DeleteFunc(keys, func(key string) bool { return counts[free+i.prefix+key] <= counts[queued+i.prefix+key] })
+		if len(keys) == 0 {
+			return ""
 		}
 	}
-	return ""
+	return "somebody waits for " + display.QuoteWord(keys[0]) + " outside the queues, where deadlocks cannot be detected " +
+		"(that waiter uses an older holdfast or WithoutQueue, or has no permissions for queues). " +
+		"If that waiter is stuck, find the lock's holder with \"holdfast inspect\""
 }

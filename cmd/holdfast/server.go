@@ -20,6 +20,8 @@ type server struct {
 	connect.Target
 	client redis.UniversalClient
 	locker *holdfast.Locker
+
+	instance *server // This is the result of asInstance, and nil before its first call.
 }
 
 func (i *invocation) connect(t connect.Target) (*server, error) {
@@ -28,12 +30,12 @@ func (i *invocation) connect(t connect.Target) (*server, error) {
 
 func openServer(t connect.Target, prefix string, timeout time.Duration) (*server, error) {
 	client := t.Open(timeout)
-	locker, err := holdfast.New(client, holdfast.WithPrefix(prefix))
+	locker, err := holdfast.New(client, holdfast.WithPrefix(prefix), withReaderLog())
 	if err != nil {
 		_ = client.Close() // nothing was sent
 		return nil, err
 	}
-	return &server{t, client, locker}, nil
+	return &server{Target: t, client: client, locker: locker}, nil
 }
 
 // place says where a command has looked.
@@ -55,6 +57,9 @@ func (s *server) partialView(ctx context.Context) []string {
 }
 
 func (s *server) close() {
+	if s.instance != nil {
+		_ = s.instance.locker.Close() // it holds nothing
+	}
 	_ = s.locker.Close() // it holds nothing
 	_ = s.client.Close()
 }

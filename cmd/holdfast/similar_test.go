@@ -161,7 +161,7 @@ func TestSearchGivesUp(t *testing.T) {
 	defer s.close()
 	server.Stop()
 	defer server.Cont()
-	must(t, i.printLock(holdfast.LockInfo{Key: "order:7"}, i.searchLock(t.Context(), s, "order:7")))
+	must(t, i.printLock(t.Context(), s, holdfast.LockInfo{Key: "order:7"}, i.searchLock(t.Context(), s, "order:7")))
 	if got := stdout.String(); !strings.Contains(got, "gave up after 10ms") || !strings.Contains(got, "under this exact key") {
 		t.Error(got)
 	}

@@ -75,6 +75,9 @@ const (
 	// costPerKey is more than a server spends on one key, whether it scans it or reads it as a lock. It keeps the
 	// latency of the network out of the cost.
 	costPerKey = 10 * time.Microsecond
+
+	// costPerInspection is about what a server of a majority spends on the scripts of one Inspect.
+	costPerInspection = 100 * time.Microsecond
 )
 
 // poller reads the locks that match a pattern again and again. It scans a small server for each read, and surveys a large one.
@@ -82,6 +85,9 @@ type poller struct {
 	server  *server
 	pattern string
 	survey  *holdfast.Survey // nil: the server is small
+
+	// addWaiters, if not nil, completes the locks of each read, and returns how many it has inspected for that.
+	addWaiters func(context.Context, *server, []holdfast.LockInfo) int
 
 	locks   []holdfast.LockInfo // of the latest read
 	readDue time.Time
@@ -109,6 +115,10 @@ func (p *poller) poll(ctx context.Context) ([]holdfast.LockInfo, error) {
 	locks, cost, err := read(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if p.addWaiters != nil {
+		inspected := p.addWaiters(ctx, p.server, locks)
+		cost += time.Duration(inspected) * costPerInspection
 	}
 	p.locks, p.readDue = locks, time.Now().Add(restFactor*cost)
 	return locks, nil

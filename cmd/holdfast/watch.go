@@ -72,6 +72,7 @@ func watch(ctx context.Context, i *invocation) error {
 		w.servers = append(w.servers, s)
 		if !w.single {
 			w.pollers[s] = newPoller(ctx, s, i.operands[0])
+			w.pollers[s].addWaiters = i.addMajorityWaiters
 		}
 	}
 	ticker := time.NewTicker(i.every)
@@ -173,7 +174,12 @@ func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, e
 	ctx, cancel := context.WithTimeout(ctx, w.i.timeout)
 	defer cancel()
 	info, err := s.locker.Inspect(ctx, w.i.operands[0])
-	return []holdfast.LockInfo{info}, err
+	if err != nil {
+		return nil, err
+	}
+	infos := []holdfast.LockInfo{info}
+	w.i.addMajorityWaiters(ctx, s, infos)
+	return infos, nil
 }
 
 // trouble says why the last look at a server has failed or is incomplete, or returns "".

@@ -172,7 +172,7 @@ func (t Target) currentTLS() *tls.Config {
 // dialer is [dialTLS] with the certificates that are current at each call.
 func (t Target) dialer() func(context.Context, string, string) (net.Conn, error) {
 	if t.tls == nil {
-		return nil
+		return t.Dial
 	}
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return dialTLS(t.currentTLS(), t.addrs)(ctx, network, addr)

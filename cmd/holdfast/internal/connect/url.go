@@ -41,6 +41,9 @@ type Target struct {
 	sentinelUser, SentinelPassword string
 
 	options *redis.Options // of a single server: what its URL sets after the "?"
+
+	// Dial replaces the network of a target without TLS, so that tests can run on virtual time. It is normally nil.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
 // Topology is the kind of deployment that a URL names.
