@@ -29,8 +29,9 @@ func (s *server) addHoldTimes(ctx context.Context, infos []holdfast.LockInfo, li
 	})
 }
 
-// inspectEach inspects several locks at a time, and calls update for each that it could read within limit.
-func (s *server) inspectEach(ctx context.Context, locks []*holdfast.LockInfo, limit time.Duration, update func(lock *holdfast.LockInfo, inspected holdfast.LockInfo)) {
+// inspectEach inspects several locks at a time, and calls update for each that it could read. It reports whether it
+// has finished within limit.
+func (s *server) inspectEach(ctx context.Context, locks []*holdfast.LockInfo, limit time.Duration, update func(lock *holdfast.LockInfo, inspected holdfast.LockInfo)) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -45,6 +46,7 @@ func (s *server) inspectEach(ctx context.Context, locks []*holdfast.LockInfo, li
 		})
 	}
 	wg.Wait()
+	return ctx.Err() == nil
 }
 
 // worthInspecting returns the locks that look most stuck: those with waiters, and then the oldest.
@@ -63,8 +65,7 @@ func worthInspecting(infos []holdfast.LockInfo) (locks []*holdfast.LockInfo) {
 // age is for how long a lock has been held. It is negative if the holder's clock is ahead.
 type age struct {
 	time.Duration
-	exact  bool   // else it counts from the request, and so includes the wait
-	holder string // This holder has had the lock for so long.
+	exact bool // else it counts from the request, and so includes the wait
 }
 
 // ageOf returns the age of the oldest hold.
@@ -72,13 +73,29 @@ func ageOf(info holdfast.LockInfo, now time.Time) (oldest age, known bool) {
 	for _, h := range info.Holders {
 		start := cmp.Or(h.Since, h.Requested)
 		if !start.IsZero() && (!known || now.Sub(start) > oldest.Duration) {
-			oldest, known = age{now.Sub(start), !h.Since.IsZero(), h.Holder}, true
+			oldest, known = age{now.Sub(start), !h.Since.IsZero()}, true
 		}
 	}
 	if oldest.Duration > -clockTolerance {
 		oldest.Duration = max(oldest.Duration, 0)
 	}
 	return oldest, known
+}
+
+// oldestAtWork returns the oldest holder that has not released a lock, or the oldest of all if they all have.
+func oldestAtWork(holders []holdfast.HolderInfo) holdfast.HolderInfo {
+	atWork := slices.DeleteFunc(slices.Clone(holders), func(h holdfast.HolderInfo) bool { return h.Kept })
+	if len(atWork) > 0 {
+		holders = atWork
+	}
+	return slices.MinFunc(holders, func(a, b holdfast.HolderInfo) int {
+		return cmp.Or(a.Since, a.Requested).Compare(cmp.Or(b.Since, b.Requested))
+	})
+}
+
+// holderAgeText is ageText for one holder.
+func holderAgeText(h holdfast.HolderInfo, now time.Time) string {
+	return ageText(holdfast.LockInfo{Holders: []holdfast.HolderInfo{h}}, now)
 }
 
 func ageText(info holdfast.LockInfo, now time.Time) string {

@@ -77,7 +77,7 @@ func holderRows(holders []holdfast.HolderInfo, now time.Time) [][]string {
 
 // detailsWithAge is details with the holder's age, which tells one that hangs from the others.
 func detailsWithAge(h holdfast.HolderInfo, now time.Time) [][]string {
-	rows, age := details(h), []string{"AGE", ageText(holdfast.LockInfo{Holders: []holdfast.HolderInfo{h}}, now)}
+	rows, age := details(h), []string{"AGE", holderAgeText(h, now)}
 	switch {
 	case !h.Since.IsZero():
 		return slices.Insert(rows, 1, age) // It follows SINCE.

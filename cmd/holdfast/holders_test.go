@@ -29,13 +29,17 @@ func TestHoldersID(t *testing.T) {
 
 func TestEachPermitHasItsOwnAge(t *testing.T) {
 	onBothSites(t, func(s *site) {
+		done := s.acquire(s.replica("done"), "exports", holdfast.WithLimit(3), holdfast.WithMinHold(time.Hour))
+		must(s.T, done.Release())
+		time.Sleep(10 * time.Second)
+
 		// The lease of the newer holder ends sooner, so that it comes first among the holders.
 		s.acquire(s.replica("old", holdfast.WithTTL(25*time.Second), holdfast.WithRenewEvery(time.Second)), "exports", holdfast.WithLimit(3))
 		time.Sleep(20 * time.Second)
 		s.acquire(s.replica("new", holdfast.WithTTL(15*time.Second)), "exports", holdfast.WithLimit(3))
 		time.Sleep(3 * time.Second)
 		for line, want := range map[string][]string{
-			"ls":              {`old \+1 .* ≤23`},
+			"ls":              {`old \+2 .* ≤23`},
 			"inspect exports": {`old/.* age ≤23`, `new/.* age ≤3`},
 		} {
 			out := s.holdfast(line)

@@ -65,11 +65,11 @@ func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Ti
 	if !i.json {
 		rows := [][]string{{"KEY", "HOLDER", "TTL", "AGE", "WAITERS"}}
 		for _, info := range infos {
-			if oldest, known := ageOf(info, now); known {
-				info.Holder = oldest.holder // Of several holders, the row names the one whose age it shows.
-			}
+			// The name, the TTL and the age in a row are those of one holder: the one that is most likely to hang.
+			h := oldestAtWork(info.Holders)
+			info.Holder = h.Holder
 			rows = append(rows, []string{
-				display.QuoteCell(info.Key), holdersText(info, display.QuoteCell), ttlText(info.TTL), ageText(info, now), strconv.Itoa(len(info.Waiters)),
+				display.QuoteCell(info.Key), holdersText(info, display.QuoteCell), ttlText(h.TTL), holderAgeText(h, now), strconv.Itoa(len(info.Waiters)),
 			})
 		}
 		return terminal.Table(i.stdout, rows)

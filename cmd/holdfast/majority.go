@@ -136,23 +136,19 @@ func (i *invocation) addMajorityDetails(ctx context.Context, s *server, infos []
 }
 
 // addMajorityWaiters adds the waiters in a majority's queues to locks that were read from one of several servers. Unlike
-// addMajorityDetails, it does not repeat the read, which for watch may be a slow scan. It returns how many locks it has inspected.
-func (i *invocation) addMajorityWaiters(ctx context.Context, s *server, infos []holdfast.LockInfo) int {
-	if len(i.targets) < 2 {
-		return 0
-	}
+// addMajorityDetails, it does not repeat the read, which for watch may be a slow scan. It reports false if time has run out.
+func (i *invocation) addMajorityWaiters(ctx context.Context, s *server, infos []holdfast.LockInfo) bool {
 	instance, err := i.asInstance(s)
 	if err != nil {
-		return 0 // A server such as a Cluster cannot be a member of a majority.
+		return true // A server such as a Cluster cannot be a member of a majority.
 	}
 	locks := make([]*holdfast.LockInfo, len(infos))
 	for n := range infos {
 		locks[n] = &infos[n]
 	}
-	instance.inspectEach(ctx, locks, i.timeout, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
+	return instance.inspectEach(ctx, locks, i.timeout, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
 		lock.Waiters = append(lock.Waiters, inspected.Waiters...)
 	})
-	return len(locks)
 }
 
 // printMajority prints one answer for all servers, and names those that are silent or disagree. show also gets the first

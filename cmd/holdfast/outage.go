@@ -57,7 +57,7 @@ func judgeDownAfter(d *holdfast.Diagnosis, downAfter time.Duration, err error) {
 		f.Text = fmt.Sprintf("Not known: %v. With Sentinel's defaults, a crash loses all locks that have the default TTL. %s", err, advice)
 	default:
 		f.Level, f.Unknown = holdfast.DiagnosisOK, false
-		f.Text = fmt.Sprintf("down-after-milliseconds is %d on the Sentinels in the URL, which is short enough for locks with the default TTL.",
-			downAfter.Milliseconds())
+		f.Text = fmt.Sprintf("down-after-milliseconds is %d on the Sentinels in the URL, which is short enough for locks with the default TTL. "+
+			"Each Sentinel has its own setting, so the URL should list them all.", downAfter.Milliseconds())
 	}
 }

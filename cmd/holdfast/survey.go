@@ -86,8 +86,9 @@ type poller struct {
 	pattern string
 	survey  *holdfast.Survey // nil: the server is small
 
-	// addWaiters, if not nil, completes the locks of each read, and returns how many it has inspected for that.
-	addWaiters func(context.Context, *server, []holdfast.LockInfo) int
+	// addWaiters, if not nil, inspects the locks of each read for further waiters. It reports false if time has run out.
+	addWaiters   func(context.Context, *server, []holdfast.LockInfo) bool
+	lacksWaiters bool // Time has run out in the latest call of addWaiters.
 
 	locks   []holdfast.LockInfo // of the latest read
 	readDue time.Time
@@ -117,8 +118,8 @@ func (p *poller) poll(ctx context.Context) ([]holdfast.LockInfo, error) {
 		return nil, err
 	}
 	if p.addWaiters != nil {
-		inspected := p.addWaiters(ctx, p.server, locks)
-		cost += time.Duration(inspected) * costPerInspection
+		p.lacksWaiters = !p.addWaiters(ctx, p.server, locks)
+		cost += time.Duration(len(locks)) * costPerInspection
 	}
 	p.locks, p.readDue = locks, time.Now().Add(restFactor*cost)
 	return locks, nil

@@ -72,7 +72,9 @@ func watch(ctx context.Context, i *invocation) error {
 		w.servers = append(w.servers, s)
 		if !w.single {
 			w.pollers[s] = newPoller(ctx, s, i.operands[0])
-			w.pollers[s].addWaiters = i.addMajorityWaiters
+			if len(i.targets) > 1 {
+				w.pollers[s].addWaiters = i.addMajorityWaiters
+			}
 		}
 	}
 	ticker := time.NewTicker(i.every)
@@ -178,7 +180,9 @@ func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, e
 		return nil, err
 	}
 	infos := []holdfast.LockInfo{info}
-	w.i.addMajorityWaiters(ctx, s, infos)
+	if len(w.servers) > 1 && !w.i.addMajorityWaiters(ctx, s, infos) {
+		return nil, &instanceError{s.Name, context.DeadlineExceeded}
+	}
 	return infos, nil
 }
 
@@ -186,6 +190,9 @@ func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, e
 func (w *watcher) trouble(s *server) string {
 	if w.failed[s.Name] == "" && !w.single && w.pollers[s].incomplete() != nil {
 		return "some locks may be missing: " + message(w.pollers[s].incomplete())
+	}
+	if w.failed[s.Name] == "" && !w.single && w.pollers[s].lacksWaiters {
+		return "some waiters may be missing: there was no time to read them all, so narrow the pattern or raise --timeout"
 	}
 	return w.failed[s.Name]
 }
