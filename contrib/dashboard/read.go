@@ -80,7 +80,7 @@ type reading struct {
 	primaries  []newPrimary
 	inspectErr error // the first; such a lock has only what List returns
 
-	latestTicks map[runner]time.Time // among the locks
+	latestTicks map[jobHolder]time.Time // among the locks
 }
 
 // read returns the current state of the store.

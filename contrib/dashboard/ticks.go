@@ -18,10 +18,9 @@ const maxRunStart = 5 * time.Second
 // runs under that lock. With [holdfast.OnSchedule], the function runs under the job's own key, and the tick's lock only
 // reserves the run for one replica while the others stand by in its queue.
 type tick struct {
-	Job  name   `json:"job"`
-	Time string `json:"time"`
+	Job name `json:"job"`
 
-	// UsesJobKey reports that the holder also holds the job's own key, or waits for it. It is false for ForTick and
+	// UsesJobKey reports that the holder also holds the job's own key, or waits for it. It is normally false for ForTick and
 	// EachTick, and for a run of OnSchedule that has lost that key. The store cannot tell those two apart.
 	UsesJobKey bool `json:"usesJobKey,omitempty"`
 
@@ -38,15 +37,15 @@ func parseTick(key string) (job string, planned time.Time, ok bool) {
 	return key[:at], planned, err == nil
 }
 
-// runner identifies a process that holds the lock of one of a job's ticks.
-type runner struct{ job, holder string }
+// jobHolder identifies a process that holds the lock of one of a job's ticks.
+type jobHolder struct{ job, holder string }
 
-// latestTicks returns the latest planned time that each runner has locked.
-func latestTicks(locks map[string]holdfast.LockInfo) map[runner]time.Time {
-	latest := make(map[runner]time.Time)
+// latestTicks returns the latest planned time that each jobHolder has locked.
+func latestTicks(locks map[string]holdfast.LockInfo) map[jobHolder]time.Time {
+	latest := make(map[jobHolder]time.Time)
 	for key, info := range locks {
 		job, planned, ok := parseTick(key)
-		if r := (runner{job, info.Holder}); ok && planned.After(latest[r]) {
+		if r := (jobHolder{job, info.Holder}); ok && planned.After(latest[r]) {
 			latest[r] = planned
 		}
 	}
@@ -59,12 +58,12 @@ func tickOf(found *reading, info holdfast.LockInfo) *tick {
 	if !ok {
 		return nil
 	}
-	return &tick{Job: nameOf(job), Time: tickText(planned), UsesJobKey: usesJobKey(found, info, job, planned), planned: planned}
+	return &tick{Job: nameOf(job), UsesJobKey: usesJobKey(found, info, job, planned), planned: planned}
 }
 
 // usesJobKey reports whether the call that holds a tick's lock also holds the job's own key, or waits for it.
 func usesJobKey(found *reading, tickLock holdfast.LockInfo, job string, planned time.Time) bool {
-	// OnSchedule never describes a tick's lock, so one that names its host has a function running under it.
+	// OnSchedule does not apply WithInspect or WithLabels to a tick's lock, so a lock with a host belongs to ForTick or EachTick.
 	if tickLock.Host != "" {
 		return false
 	}
@@ -73,8 +72,8 @@ func usesJobKey(found *reading, tickLock holdfast.LockInfo, job string, planned 
 	holds := slices.ContainsFunc(jobLock.Holders, func(h holdfast.HolderInfo) bool { return h.Holder == tickLock.Holder && !h.Kept })
 
 	// If the process has locked a later tick and does not wait for the job's key, it holds that key for the later run.
-	overtaken := found.latestTicks[runner{job, tickLock.Holder}].After(planned)
-	return waits || (holds && !overtaken)
+	hasLaterTick := found.latestTicks[jobHolder{job, tickLock.Holder}].After(planned)
+	return waits || (holds && !hasLaterTick)
 }
 
 // isJob reports whether info is the lock of a job's own key, or of one of its ticks.
@@ -83,7 +82,7 @@ func isJob(found *reading, info holdfast.LockInfo) bool {
 	_, isRecorded := found.job(info.Key)
 
 	// The jobs are read less often than the locks, so a new job may be known only by the lock of its tick.
-	_, isRunning := found.latestTicks[runner{info.Key, info.Holder}]
+	_, isRunning := found.latestTicks[jobHolder{info.Key, info.Holder}]
 	return isTick || isRecorded || isRunning
 }
 

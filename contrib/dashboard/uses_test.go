@@ -58,6 +58,13 @@ func replicas(n int) (names []string) {
 	return names
 }
 
+// On a large store, the page reads the jobs less often than the locks. It must not take a new job for a plain lock in between.
+func TestNewJobIsKnownByItsTick(t *testing.T) {
+	found := &reading{latestTicks: latestTicks(map[string]holdfast.LockInfo{"report" + firstTick: {Holder: "web"}})}
+	require.True(t, isJob(found, holdfast.LockInfo{Key: "report", Holder: "web"}))
+	require.False(t, isJob(found, holdfast.LockInfo{Key: "report", Holder: "another"}))
+}
+
 func TestStandbysOfAHealthyJobAreNoProblem(t *testing.T) {
 	for _, key := range []string{"report", "{eu}:report", "clock:tick:report"} {
 		for _, n := range []int{1, 2, 12} {
@@ -145,7 +152,7 @@ func TestFunctionThatRunsUnderATickIsNotTakenForAScheduledRun(t *testing.T) {
 			_ = locker.Do(w.Context(), "sync", lockOwnKey, holdfast.EachTick(time.Hour), holdfast.WithInspect())
 		}()
 		synctest.Wait()
-		require.Equal(w, &tick{Job: nameOf("sync"), Time: "2000-01-01T00:00:00Z"}, view(w, New(w.locker)).lock(w, "sync"+firstTick).Tick)
+		require.Equal(w, &tick{Job: nameOf("sync")}, view(w, New(w.locker)).lock(w, "sync"+firstTick).Tick)
 	})
 }
 
