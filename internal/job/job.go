@@ -45,7 +45,8 @@ type Engine interface {
 	// LogFailure logs an error that is retried.
 	LogFailure(text string, err error)
 
-	// LogOutage logs that all calls to the store have failed since then, if that is long ago. err is the latest error.
+	// LogOutage reports that every call to the store has failed since the given time. The engine logs that once the outage
+	// has lasted for some seconds. err is the latest error.
 	LogOutage(since clock.Instant, err error)
 }
 
