@@ -21,12 +21,13 @@ func withReaderLog() holdfast.Option {
 
 // withFailureLog is the log of run and lead. If a wait has got only errors for some seconds, it sends the latest one to
 // failures, unless that channel is full. It discards all other lines, because the command reports those events itself.
-func withFailureLog(failures chan<- string) holdfast.Option {
+func withFailureLog(failures chan<- error) holdfast.Option {
 	return holdfast.WithLogger(slog.New(logFilter{slog.NewTextHandler(io.Discard, nil), func(r slog.Record) bool {
-		failure, failed := attrOf(r, "error")
+		value, _ := attrOf(r, "error")
+		failure, failed := value.Any().(error)
 		if failed && hasAttr(r, "for") {
 			select {
-			case failures <- failure.String():
+			case failures <- failure:
 			default:
 			}
 		}

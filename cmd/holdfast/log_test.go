@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -11,15 +12,22 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/redlock"
 )
 
 // waitOn returns what a call of run or lead prints in its first minute, if the servers follow rule for so long.
 func waitOn(s *site, line string, rule faultproxy.Rule, outage time.Duration) string {
 	for n, addr := range s.addrs {
 		proxy := s.network.NewProxy(s.T, addr)
-		time.AfterFunc(outage, proxy.Inject(rule).Remove)
+		fault := proxy.Inject(rule)
+		time.AfterFunc(outage, func() {
+			fault.Remove()
+			fault.Release()
+		})
 		s.addrs[n] = proxy.Addr()
 	}
 	i, _, stderr := s.invocation(line)
@@ -40,6 +48,7 @@ func waitOn(s *site, line string, rule faultproxy.Rule, outage time.Duration) st
 }
 
 func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
+	everything := func([]string) bool { return true }
 	refuseWrites := faultproxy.Rule{Match: faultproxy.AnyOf("SET", "EVAL", "EVALSHA"), Do: faultproxy.Refuse("READONLY a replica")}
 	for name, c := range map[string]struct {
 		rule   faultproxy.Rule
@@ -49,7 +58,9 @@ func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
 		"replica":        {refuseWrites, time.Hour, "READONLY"},
 		"short failover": {refuseWrites, 4 * time.Second, ""},
 		"PING fails too": {faultproxy.Rule{Match: faultproxy.AnyOf("PING", "SET", "EVAL", "EVALSHA"), Do: faultproxy.Refuse("LOADING wait")}, time.Hour, "LOADING"},
-		"frozen":         {faultproxy.Rule{Do: faultproxy.Hang()}, time.Hour, "still waiting"},
+		"frozen":         {faultproxy.Rule{Match: everything, Do: faultproxy.Hang()}, time.Hour, "still waiting: 127.0.0.1:"},
+		"paused writes":  {faultproxy.Rule{Do: faultproxy.Hang()}, time.Hour, "still waiting"},
+		"stall":          {faultproxy.Rule{Match: everything, Do: faultproxy.HoldRequest()}, 6 * time.Second, ""},
 	} {
 		for _, flags := range []string{"--wait 1h", "--wait 1h --tick 1h", "--wait 1h --timeout 20s"} {
 			t.Run(name+" "+flags, func(t *testing.T) {
@@ -64,14 +75,28 @@ func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
 	}
 }
 
-// One server of three is down, which PING has reported. That does not explain why the others refuse the lock.
-func TestFailureIsPrintedBesideADeadMinority(t *testing.T) {
-	var stderr bytes.Buffer
-	report := waitReport{i: newInvocation(nil, nil, &stderr)}
-	report.pinged(pingResult{note: "a is down"})
-	report.attemptsFail("OOM")
-	if want := "holdfast: still waiting: a is down\nholdfast: still waiting: OOM\n"; stderr.String() != want {
-		t.Errorf("got %q", stderr.String())
+// PING has reported one server of three. That does not explain the failures of others, but a holder may.
+func TestFailureBesideADeadMinority(t *testing.T) {
+	down, full := redlock.NodeError{Err: errors.New("refused")}, redlock.NodeError{Err: refusal.Reply("OOM")}
+	held := redlock.NodeError{Err: &holdfast.HeldError{Key: "k"}}
+	for _, c := range []struct {
+		nodes   []redlock.NodeError
+		printed bool
+	}{
+		{[]redlock.NodeError{down, full}, true},
+		{[]redlock.NodeError{down, held}, false},
+		{[]redlock.NodeError{full, held}, false},
+		{[]redlock.NodeError{full, full, held}, true},
+	} {
+		var stderr bytes.Buffer
+		ping := pingResult{note: "a is down"}
+		report := waitReport{i: newInvocation(nil, nil, &stderr), lastPing: ping}
+		report.i.targets = make([]connect.Target, 3)
+		report.attemptsFail(&redlock.QuorumError{Needed: 2, Nodes: c.nodes})
+		report.pinged(ping)
+		if (stderr.Len() > 0) != c.printed {
+			t.Errorf("%v: %q", c.nodes, stderr.String())
+		}
 	}
 }
 

@@ -42,14 +42,14 @@ type runner struct {
 	granted chan *child.Supervisor // from supervise to await
 	ended   chan error             // and back: the command's exit status
 
-	failures chan string // from the Locker's log to await: why a wait makes no progress
+	failures chan error // from the Locker's log to await: why a wait makes no progress
 }
 
 // newRunner returns a runner of the program at path. It must be closed.
 func (i *invocation) newRunner(path string) (*runner, error) {
 	r := &runner{
 		i: i, path: path, signals: make(chan os.Signal, signalBuffer),
-		granted: make(chan *child.Supervisor), ended: make(chan error), failures: make(chan string, 1),
+		granted: make(chan *child.Supervisor), ended: make(chan error), failures: make(chan error, 1),
 	}
 	var err error
 	r.locker, r.clients, err = i.lockerForRun(withFailureLog(r.failures))
@@ -112,8 +112,11 @@ func (r *runner) await(ctx context.Context, do func(*runner, context.Context) er
 					r.i.warnf("%s", problem)
 				}
 			}
+
+			// The lock has been granted since any earlier failure.
+			report.failure = nil
 			select {
-			case <-r.failures: // The lock has been granted since this failure.
+			case <-r.failures:
 			default:
 			}
 			if r.ended <- status; !runsAgain(s, status) {

@@ -1,15 +1,20 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
+	"github.com/holdfast-go/holdfast/redlock"
 )
 
 // reportWait tells a user at a terminal for whom run or lead is about to wait.
@@ -59,18 +64,23 @@ func waitText(fullKey string, info holdfast.LockInfo) string {
 // pingResult says which servers do not reply to PING.
 type pingResult struct {
 	note       display.Advice // It names these servers, and is empty if all reply.
-	blocksLock bool           // Too few servers reply to grant a lock.
+	blocksLock bool           // So many servers are down, or have stalled, that no lock could be granted.
 }
 
 // pingAll reports which servers do not reply, and with withCause also why.
 func (r *runner) pingAll(ctx context.Context, withCause bool) pingResult {
 	var all []string
+	stalled := 0
 	for n, c := range r.clients {
+		t, sent := r.i.targets[n], time.Now()
 		err := c.Ping(ctx).Err()
 		if err == nil || redis.HasErrorPrefix(err, "NOPERM") { // locks need no PING
+			// On a Cluster, a slow PING says nothing of the lock's shard, because any member can reply.
+			if time.Since(sent) >= silence && t.Kind != connect.Cluster {
+				stalled++
+			}
 			continue
 		}
-		t := r.i.targets[n]
 		text := r.i.secrets.Redact(fmt.Sprintf("%s: %v", t.Name, err))
 		if withCause {
 			if cause := t.Cause(ctx, err, r.i.timeout, r.i.secrets); cause != "" {
@@ -79,35 +89,52 @@ func (r *runner) pingAll(ctx context.Context, withCause bool) pingResult {
 		}
 		all = append(all, text)
 	}
-	return pingResult{note: display.Advice(strings.Join(all, "; ")), blocksLock: 2*len(all) >= len(r.clients)}
+	return pingResult{note: display.Advice(strings.Join(all, "; ")), blocksLock: !leavesMajority(len(all)+stalled, len(r.clients))}
 }
+
+// leavesMajority reports whether more than half of the servers are left if so many fail.
+func leavesMajority(failed, servers int) bool { return 2*failed < servers }
 
 // waitReport tells why a wait makes no progress. PING finds a server that is down, even while the wait sends nothing. The
 // Locker's log finds one that replies to PING but grants no lock: a replica, a full server, or a Cluster without the key's
-// shard. If both find the same outage, only the first is printed.
+// shard. If both find the same outage, PING's result counts, because it names the server and the cause.
 type waitReport struct {
-	i              *invocation
-	lastPing       pingResult
-	printedFailure bool // A failure has been printed since lastPing.
+	i        *invocation
+	lastPing pingResult
+	failure  error // This is printed after the next PING, unless that explains it.
 }
 
-// attemptsFail prints the error of the attempts to get the lock, unless PING has explained it.
-func (w *waitReport) attemptsFail(failure string) {
-	if w.lastPing.blocksLock {
-		return
+// attemptsFail notes that the attempts to get the lock have been failing for some seconds.
+func (w *waitReport) attemptsFail(failure error) {
+	if !w.lastPing.blocksLock && !isHeldBesideMinority(failure, len(w.i.targets)) {
+		w.failure = failure
 	}
-	w.i.warnf("still waiting: %s", failure)
-	w.printedFailure = true
 }
 
-// pinged prints when servers stop replying, and when all reply again.
+// isHeldBesideMinority reports whether err says that a server of a majority has a holder, and that only a minority
+// replies with errors. The wait is then for that holder.
+func isHeldBesideMinority(err error, servers int) bool {
+	votes, ok := errors.AsType[*redlock.QuorumError](err)
+	if !ok {
+		return false
+	}
+	held, refusing := false, 0
+	for _, node := range votes.Nodes {
+		held = held || errors.Is(node.Err, holdfast.ErrNotAcquired)
+		if _, replied := errors.AsType[redis.Error](node.Err); replied {
+			refusing++
+		}
+	}
+	return held && leavesMajority(refusing, servers)
+}
+
+// pinged prints when servers stop replying, when all reply again, and a failure that has another cause.
 func (w *waitReport) pinged(result pingResult) {
-	alreadyPrinted := w.printedFailure && result.blocksLock
-	switch {
-	case result.note == "" && w.lastPing.note != "":
-		w.i.warnf("still waiting: all servers answer again")
-	case result.note != "" && w.lastPing.note == "" && !alreadyPrinted:
-		w.i.warnf("still waiting: %s", result.note)
+	if (result.note == "") != (w.lastPing.note == "") {
+		w.i.warnf("still waiting: %s", cmp.Or(result.note, "all servers answer again"))
 	}
-	w.lastPing, w.printedFailure = result, false
+	if w.failure != nil && !result.blocksLock {
+		w.i.warnf("still waiting: %s", message(w.failure))
+	}
+	w.lastPing, w.failure = result, nil
 }
