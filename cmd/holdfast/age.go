@@ -22,31 +22,21 @@ const (
 // addHoldTimes fills in since when the listed locks are held, which only Inspect reports. A lock that is not
 // inspected within limit, or has changed hands meanwhile, stays as it is.
 func (s *server) addHoldTimes(ctx context.Context, infos []holdfast.LockInfo, limit time.Duration) {
-	s.inspectEach(ctx, worthInspecting(infos), limit, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
-		if inspected.Owner == lock.Owner {
-			lock.Holders = inspected.Holders
-		}
-	})
-}
-
-// inspectEach inspects several locks at a time, and calls update for each that it could read. It reports whether it
-// has finished within limit.
-func (s *server) inspectEach(ctx context.Context, locks []*holdfast.LockInfo, limit time.Duration, update func(lock *holdfast.LockInfo, inspected holdfast.LockInfo)) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	locks := worthInspecting(infos)
 	var wg sync.WaitGroup
 	for first := range min(parallelInspections, len(locks)) {
 		wg.Go(func() { // ends with ctx
 			for n := first; n < len(locks) && ctx.Err() == nil; n += parallelInspections {
 				inspected, err := s.locker.Inspect(ctx, locks[n].Key)
-				if err == nil {
-					update(locks[n], inspected)
+				if err == nil && inspected.Owner == locks[n].Owner {
+					locks[n].Holders = inspected.Holders
 				}
 			}
 		})
 	}
 	wg.Wait()
-	return ctx.Err() == nil
 }
 
 // worthInspecting returns the locks that look most stuck: those with waiters, and then the oldest.

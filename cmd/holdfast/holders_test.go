@@ -2,10 +2,12 @@ package main
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/internal/redistest"
 )
 
 func TestHoldersID(t *testing.T) {
@@ -50,4 +52,35 @@ func TestEachPermitHasItsOwnAge(t *testing.T) {
 			}
 		}
 	})
+}
+
+// watch shows each server's own view, as JSON does. On a majority, the key of a semaphore names none of its holders.
+func TestEachServerShowsTheHoldersOfPermits(t *testing.T) {
+	onBothSites(t, func(s *site) {
+		s.acquire(s.replica("web"), "exports", holdfast.WithLimit(3))
+		time.Sleep(time.Second)
+		if out := s.holdfast("ls --json"); strings.Count(out, `"held":true,"holder":"web"`) != len(s.addrs) {
+			s.Error(out)
+		}
+	})
+}
+
+func TestInspectAsksOnlyTheKeysShardForTheTime(t *testing.T) {
+	t.Parallel()
+	cluster := redistest.StartCluster(t, 3)
+	client := cluster.Client()
+	holdLock(t, client, "exports", holdfast.WithLimit(3))
+	own := cluster.Nodes[cluster.SlotOwner(int(client.ClusterKeySlot(t.Context(), "exports").Val()))]
+	const calls = 5
+	for _, node := range cluster.Nodes {
+		node.ResetStats()
+	}
+	for range calls {
+		expect(t, words("inspect exports --url redis+cluster://"+own.Addr()), exitOK, "age ≤")
+	}
+	for _, node := range cluster.Nodes {
+		if n := node.CommandStats()["time"]; node != own && n > 0 {
+			t.Errorf("%s was asked %d times", node.Addr(), n)
+		}
+	}
 }

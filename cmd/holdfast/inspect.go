@@ -97,7 +97,7 @@ func (i *invocation) printLock(ctx context.Context, s *server, info holdfast.Loc
 		told = details(info.Holders[0])
 	default:
 		rows = append(rows, []string{"HOLDERS", fmt.Sprintf("%d (%s)", len(info.Holders), kindText(kind))})
-		if err := cmp.Or(terminal.Table(i.stdout, rows), terminal.Table(i.stdout, holderRows(info.Holders, s.now(ctx)))); err != nil {
+		if err := cmp.Or(terminal.Table(i.stdout, rows), terminal.Table(i.stdout, holderRows(info.Holders, s.nowAt(ctx, i.prefix+info.Key)))); err != nil {
 			return err
 		}
 		rows = nil

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/display"
 	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/terminal"
@@ -88,8 +90,23 @@ func (i *invocation) printList(s *server, infos []holdfast.LockInfo, now time.Ti
 
 // now returns the server's time, which is more likely to agree with the holders' clocks than that of an operator's
 // laptop. If the server does not give it, now returns the local time.
-func (s *server) now(ctx context.Context) time.Time {
-	now, err := s.client.Time(ctx).Result()
+func (s *server) now(ctx context.Context) time.Time { return timeOn(ctx, s.client) }
+
+// nowAt is now for one key. On a Cluster it asks only the key's shard, because another one may hang.
+func (s *server) nowAt(ctx context.Context, fullKey string) time.Time {
+	cluster, ok := s.client.(*redis.ClusterClient)
+	if !ok {
+		return s.now(ctx)
+	}
+	shard, err := cluster.MasterForKey(ctx, fullKey)
+	if err != nil {
+		return time.Now()
+	}
+	return timeOn(ctx, shard)
+}
+
+func timeOn(ctx context.Context, client redis.UniversalClient) time.Time {
+	now, err := client.Time(ctx).Result()
 	if err != nil {
 		return time.Now()
 	}

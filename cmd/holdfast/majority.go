@@ -118,7 +118,7 @@ type timeoutError interface {
 
 // addMajorityDetails completes what was read from one of several servers.
 func (i *invocation) addMajorityDetails(ctx context.Context, s *server, infos []holdfast.LockInfo, read readLocks) {
-	if len(i.targets) < 2 {
+	if len(i.targets) < 2 || len(infos) == 0 {
 		return
 	}
 	found, _ := i.readAsInstance(ctx, s, read) // it may be no member of a majority
@@ -129,26 +129,15 @@ func (i *invocation) addMajorityDetails(ctx context.Context, s *server, infos []
 	for n := range infos {
 		info, more := &infos[n], byKey[infos[n].Key]
 		info.Waiters = append(info.Waiters, more.Waiters...)
+		if kindOf(*info).Exclusive() && !kindOf(more).Exclusive() {
+			// A majority has a key for each permit. The lock's own key holds only a placeholder.
+			more.Waiters = info.Waiters
+			*info = more
+		}
 		if more.Owner == info.Owner && more.Host != "" {
 			info.Since, info.Host, info.PID, info.Labels, info.Holders = more.Since, more.Host, more.PID, more.Labels, more.Holders
 		}
 	}
-}
-
-// addMajorityWaiters adds the waiters in a majority's queues to locks that were read from one of several servers. Unlike
-// addMajorityDetails, it does not repeat the read, which for watch may be a slow scan. It reports false if time has run out.
-func (i *invocation) addMajorityWaiters(ctx context.Context, s *server, infos []holdfast.LockInfo) bool {
-	instance, err := i.asInstance(s)
-	if err != nil {
-		return true // A server such as a Cluster cannot be a member of a majority.
-	}
-	locks := make([]*holdfast.LockInfo, len(infos))
-	for n := range infos {
-		locks[n] = &infos[n]
-	}
-	return instance.inspectEach(ctx, locks, i.timeout, func(lock *holdfast.LockInfo, inspected holdfast.LockInfo) {
-		lock.Waiters = append(lock.Waiters, inspected.Waiters...)
-	})
 }
 
 // printMajority prints one answer for all servers, and names those that are silent or disagree. show also gets the first

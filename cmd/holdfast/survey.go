@@ -75,9 +75,6 @@ const (
 	// costPerKey is more than a server spends on one key, whether it scans it or reads it as a lock. It keeps the
 	// latency of the network out of the cost.
 	costPerKey = 10 * time.Microsecond
-
-	// costPerInspection is about what a server of a majority spends on the scripts of one Inspect.
-	costPerInspection = 100 * time.Microsecond
 )
 
 // poller reads the locks that match a pattern again and again. It scans a small server for each read, and surveys a large one.
@@ -86,9 +83,8 @@ type poller struct {
 	pattern string
 	survey  *holdfast.Survey // nil: the server is small
 
-	// addWaiters, if not nil, inspects the locks of each read for further waiters. It reports false if time has run out.
-	addWaiters   func(context.Context, *server, []holdfast.LockInfo) bool
-	lacksWaiters bool // Time has run out in the latest call of addWaiters.
+	// complete, if not nil, adds to the result of each scan. It may repeat the read in another way.
+	complete func(context.Context, *server, []holdfast.LockInfo, readLocks)
 
 	locks   []holdfast.LockInfo // of the latest read
 	readDue time.Time
@@ -117,10 +113,6 @@ func (p *poller) poll(ctx context.Context) ([]holdfast.LockInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.addWaiters != nil {
-		p.lacksWaiters = !p.addWaiters(ctx, p.server, locks)
-		cost += time.Duration(len(locks)) * costPerInspection
-	}
 	p.locks, p.readDue = locks, time.Now().Add(restFactor*cost)
 	return locks, nil
 }
@@ -130,9 +122,13 @@ func (p *poller) incomplete() error { return cmp.Or(p.readErr, p.scanErr) }
 
 func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cost time.Duration, err error) {
 	started := time.Now()
-	locks, err = p.server.held(ctx, p.pattern)
+	read := func(ctx context.Context, s *server) ([]holdfast.LockInfo, error) { return s.held(ctx, p.pattern) }
+	locks, err = read(ctx, p.server)
 	if err != nil {
 		return nil, 0, err
+	}
+	if p.complete != nil {
+		p.complete(ctx, p.server, locks, read)
 	}
 	took, previous := time.Since(started), p.previousScan
 	p.previousScan = took

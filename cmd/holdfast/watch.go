@@ -72,9 +72,7 @@ func watch(ctx context.Context, i *invocation) error {
 		w.servers = append(w.servers, s)
 		if !w.single {
 			w.pollers[s] = newPoller(ctx, s, i.operands[0])
-			if len(i.targets) > 1 {
-				w.pollers[s].addWaiters = i.addMajorityWaiters
-			}
+			w.pollers[s].complete = i.addMajorityDetails
 		}
 	}
 	ticker := time.NewTicker(i.every)
@@ -118,7 +116,8 @@ func (w *watcher) checkOperand(ctx context.Context, now map[lockID]holdfast.Lock
 		}
 		if !w.single && w.pollers[s].survey != nil {
 			w.warnings = append(w.warnings, s.Name+" has many keys, so watch asks the running processes for their locks. It may miss "+
-				"locks that are held for less than a second. Locks of a crashed holder, an older holdfast or a majority appear late, after a slow scan")
+				"locks that are held for less than a second. Locks of a crashed holder, an older holdfast or a majority appear late, after a slow scan. "+
+				"To see the waiters of a majority, watch a single key")
 		}
 		if !anyHeld(now) {
 			q := w.i.search(ctx, s, &search{text: w.i.operands[0], pattern: !w.single})
@@ -175,14 +174,15 @@ func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.i.timeout)
 	defer cancel()
-	info, err := s.locker.Inspect(ctx, w.i.operands[0])
+	read := func(ctx context.Context, s *server) ([]holdfast.LockInfo, error) {
+		info, err := s.locker.Inspect(ctx, w.i.operands[0])
+		return []holdfast.LockInfo{info}, err
+	}
+	infos, err := read(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	infos := []holdfast.LockInfo{info}
-	if len(w.servers) > 1 && !w.i.addMajorityWaiters(ctx, s, infos) {
-		return nil, &instanceError{s.Name, context.DeadlineExceeded}
-	}
+	w.i.addMajorityDetails(ctx, s, infos, read)
 	return infos, nil
 }
 
@@ -190,9 +190,6 @@ func (w *watcher) lookAt(ctx context.Context, s *server) ([]holdfast.LockInfo, e
 func (w *watcher) trouble(s *server) string {
 	if w.failed[s.Name] == "" && !w.single && w.pollers[s].incomplete() != nil {
 		return "some locks may be missing: " + message(w.pollers[s].incomplete())
-	}
-	if w.failed[s.Name] == "" && !w.single && w.pollers[s].lacksWaiters {
-		return "some waiters may be missing: there was no time to read them all, so narrow the pattern or raise --timeout"
 	}
 	return w.failed[s.Name]
 }
