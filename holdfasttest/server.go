@@ -68,7 +68,8 @@ func (s *Server) Locker(opts ...holdfast.Option) *holdfast.Locker {
 func (s *Server) Lose(key string) bool { return s.table().Lose(key) }
 
 // Hang lets the requests of all Lockers go without an answer, those under way too, until Answer
-// is called: holders lose their locks when their validity ends, in a synctest bubble at once.
+// is called: holders lose their locks when their validity ends. In a synctest bubble that takes no real time,
+// but most of a TTL of virtual time, so sleep or wait for the result.
 func (s *Server) Hang() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -44,11 +44,14 @@ func newReplica(ctx context.Context, db *sql.DB) (http.Handler, error) {
 	mux.Handle("POST /stock/{sku}/enter", guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
 	mux.Handle("PUT /stock/{sku}", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var pairs int
-		if err := json.NewDecoder(r.Body).Decode(&pairs); err != nil {
+		err := json.NewDecoder(r.Body).Decode(&pairs)
+		if err != nil && r.Context().Err() == nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		err := setStock(r.Context(), db, fence, r.PathValue("sku"), pairs)
+		if err == nil {
+			err = setStock(r.Context(), db, fence, r.PathValue("sku"), pairs)
+		}
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
