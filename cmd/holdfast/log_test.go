@@ -12,17 +12,14 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast"
-	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
-	"github.com/holdfast-go/holdfast/internal/refusal"
-	"github.com/holdfast-go/holdfast/redlock"
 )
 
-// waitOn returns what a call of run or lead prints in its first minute, if the servers follow rule for so long.
-func waitOn(s *site, line string, rule faultproxy.Rule, outage time.Duration) string {
-	for n, addr := range s.addrs {
-		proxy := s.network.NewProxy(s.T, addr)
+// waitOn returns what a call of run prints in its first minute, if each server follows its rule for the time of the outage.
+func waitOn(s *site, line string, outage time.Duration, rules ...faultproxy.Rule) string {
+	for n, rule := range rules {
+		proxy := s.network.NewProxy(s.T, s.addrs[n])
 		fault := proxy.Inject(rule)
 		time.AfterFunc(outage, func() {
 			fault.Remove()
@@ -47,9 +44,14 @@ func waitOn(s *site, line string, rule faultproxy.Rule, outage time.Duration) st
 	return stderr.String()
 }
 
+func everything([]string) bool { return true }
+
+var (
+	refuseWrites = faultproxy.Rule{Match: faultproxy.AnyOf("SET", "EVAL", "EVALSHA"), Do: faultproxy.Refuse("READONLY a replica")}
+	frozen       = faultproxy.Rule{Match: everything, Do: faultproxy.Hang()}
+)
+
 func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
-	everything := func([]string) bool { return true }
-	refuseWrites := faultproxy.Rule{Match: faultproxy.AnyOf("SET", "EVAL", "EVALSHA"), Do: faultproxy.Refuse("READONLY a replica")}
 	for name, c := range map[string]struct {
 		rule   faultproxy.Rule
 		outage time.Duration
@@ -58,14 +60,14 @@ func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
 		"replica":        {refuseWrites, time.Hour, "READONLY"},
 		"short failover": {refuseWrites, 4 * time.Second, ""},
 		"PING fails too": {faultproxy.Rule{Match: faultproxy.AnyOf("PING", "SET", "EVAL", "EVALSHA"), Do: faultproxy.Refuse("LOADING wait")}, time.Hour, "LOADING"},
-		"frozen":         {faultproxy.Rule{Match: everything, Do: faultproxy.Hang()}, time.Hour, "still waiting: 127.0.0.1:"},
+		"frozen":         {frozen, time.Hour, "still waiting: 127.0.0.1:"},
 		"paused writes":  {faultproxy.Rule{Do: faultproxy.Hang()}, time.Hour, "still waiting"},
 		"stall":          {faultproxy.Rule{Match: everything, Do: faultproxy.HoldRequest()}, 6 * time.Second, ""},
 	} {
 		for _, flags := range []string{"--wait 1h", "--wait 1h --tick 1h", "--wait 1h --timeout 20s"} {
 			t.Run(name+" "+flags, func(t *testing.T) {
 				onSite(t, 1, func(s *site) {
-					out := waitOn(s, "run k --quiet "+flags+" -- true", c.rule, c.outage)
+					out := waitOn(s, "run k --quiet "+flags+" -- true", c.outage, c.rule)
 					if strings.Count(out, "\n") != min(len(c.want), 1) || !strings.Contains(out, c.want) {
 						s.Errorf("want %q, got:\n%s", c.want, out)
 					}
@@ -75,28 +77,42 @@ func TestWaitSaysOnceWhyItCannotEnd(t *testing.T) {
 	}
 }
 
-// PING has reported one server of three. That does not explain the failures of others, but a holder may.
-func TestFailureBesideADeadMinority(t *testing.T) {
-	down, full := redlock.NodeError{Err: errors.New("refused")}, redlock.NodeError{Err: refusal.Reply("OOM")}
-	held := redlock.NodeError{Err: &holdfast.HeldError{Key: "k"}}
-	for _, c := range []struct {
-		nodes   []redlock.NodeError
-		printed bool
+func TestWaitOnAMajoritySaysWhyItCannotEnd(t *testing.T) {
+	slow := faultproxy.Rule{Match: everything, Do: faultproxy.Delay(2500 * time.Millisecond)}
+	pausedWrites := faultproxy.Rule{Do: faultproxy.Hang()}
+	for name, c := range map[string]struct {
+		rules []faultproxy.Rule
+		want  string
 	}{
-		{[]redlock.NodeError{down, full}, true},
-		{[]redlock.NodeError{down, held}, false},
-		{[]redlock.NodeError{full, held}, false},
-		{[]redlock.NodeError{full, full, held}, true},
+		"one refuses":                {[]faultproxy.Rule{refuseWrites}, ""},
+		"two refuse":                 {[]faultproxy.Rule{refuseWrites, refuseWrites}, "READONLY"},
+		"one is frozen, one refuses": {[]faultproxy.Rule{frozen, refuseWrites}, "READONLY"},
+		"two have paused writes":     {[]faultproxy.Rule{pausedWrites, pausedWrites}, "--node-timeout"},
+		"all are slow":               {[]faultproxy.Rule{slow, slow, slow}, "--node-timeout"},
 	} {
-		var stderr bytes.Buffer
-		ping := pingResult{note: "a is down"}
-		report := waitReport{i: newInvocation(nil, nil, &stderr), lastPing: ping}
-		report.i.targets = make([]connect.Target, 3)
-		report.attemptsFail(&redlock.QuorumError{Needed: 2, Nodes: c.nodes})
-		report.pinged(ping)
-		if (stderr.Len() > 0) != c.printed {
-			t.Errorf("%v: %q", c.nodes, stderr.String())
-		}
+		t.Run(name, func(t *testing.T) {
+			onSite(t, 3, func(s *site) {
+				// A dead holder has left its key on the last server.
+				must(s.T, s.client(s.addrs[2]).Set(s.Context(), "lock:k", servedOwner, 20*time.Second).Err())
+				out := waitOn(s, "run k --quiet --durable -- true", time.Hour, c.rules...)
+				if (out == "") != (c.want == "") || !strings.Contains(out, c.want) {
+					s.Errorf("want %q, got:\n%s", c.want, out)
+				}
+			})
+		})
+	}
+}
+
+// The failure is PING's outage, and is not printed again after that has ended.
+func TestWaitReportsTheLossOfTheMajority(t *testing.T) {
+	var stderr bytes.Buffer
+	report := waitReport{i: newInvocation(nil, nil, &stderr)}
+	report.pinged(pingResult{note: "a"})
+	report.pinged(pingResult{note: "a; b", down: true, stalled: true})
+	report.attemptsFail(errors.New("refused"))
+	report.pinged(pingResult{})
+	if got := strings.ReplaceAll(stderr.String(), "holdfast: still waiting: ", ""); got != "a\na; b\nall servers answer again\n" {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -83,7 +83,7 @@ type poller struct {
 	pattern string
 	survey  *holdfast.Survey // nil: the server is small
 
-	// complete, if not nil, adds to the result of each scan. It may repeat the read in another way.
+	// complete, if not nil, adds a majority's waiters and the holders of its permits to each scan. That takes a second scan.
 	complete func(context.Context, *server, []holdfast.LockInfo, readLocks)
 
 	locks   []holdfast.LockInfo // of the latest read
@@ -136,6 +136,9 @@ func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cos
 	// A read that was slower than the previous one may have waited for a stall, which is not its cost.
 	cost = min(took, previous)
 	if keys := p.server.keyCount(ctx); keys > 0 {
+		if p.complete != nil {
+			keys *= 2
+		}
 		// The first read has no previous one, so only the number of keys bounds its cost.
 		cost = min(cmp.Or(cost, took), time.Duration(keys)*costPerKey)
 	}

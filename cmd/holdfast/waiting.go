@@ -61,23 +61,27 @@ func waitText(fullKey string, info holdfast.LockInfo) string {
 	return text
 }
 
+// slowPing is the time from which a reply to PING counts as a stall of its server.
+const slowPing = 2 * time.Second
+
 // pingResult says which servers do not reply to PING.
 type pingResult struct {
-	note       display.Advice // It names these servers, and is empty if all reply.
-	blocksLock bool           // So many servers are down, or have stalled, that no lock could be granted.
+	note    display.Advice // It names these servers, and is empty if all reply.
+	down    bool           // Too few servers have replied to grant a lock.
+	stalled bool           // Too few servers have replied quickly.
 }
 
 // pingAll reports which servers do not reply, and with withCause also why.
 func (r *runner) pingAll(ctx context.Context, withCause bool) pingResult {
 	var all []string
-	stalled := 0
+	slow := 0
 	for n, c := range r.clients {
 		t, sent := r.i.targets[n], time.Now()
 		err := c.Ping(ctx).Err()
 		if err == nil || redis.HasErrorPrefix(err, "NOPERM") { // locks need no PING
 			// On a Cluster, a slow PING says nothing of the lock's shard, because any member can reply.
-			if time.Since(sent) >= silence && t.Kind != connect.Cluster {
-				stalled++
+			if time.Since(sent) >= slowPing && t.Kind != connect.Cluster {
+				slow++
 			}
 			continue
 		}
@@ -89,7 +93,11 @@ func (r *runner) pingAll(ctx context.Context, withCause bool) pingResult {
 		}
 		all = append(all, text)
 	}
-	return pingResult{note: display.Advice(strings.Join(all, "; ")), blocksLock: !leavesMajority(len(all)+stalled, len(r.clients))}
+	return pingResult{
+		note:    display.Advice(strings.Join(all, "; ")),
+		down:    !leavesMajority(len(all), len(r.clients)),
+		stalled: !leavesMajority(len(all)+slow, len(r.clients)),
+	}
 }
 
 // leavesMajority reports whether more than half of the servers are left if so many fail.
@@ -97,44 +105,66 @@ func leavesMajority(failed, servers int) bool { return 2*failed < servers }
 
 // waitReport tells why a wait makes no progress. PING finds a server that is down, even while the wait sends nothing. The
 // Locker's log finds one that replies to PING but grants no lock: a replica, a full server, or a Cluster without the key's
-// shard. If both find the same outage, PING's result counts, because it names the server and the cause.
+// shard. If both find that the servers are down, only PING's result is printed, because it names them and the cause.
 type waitReport struct {
 	i        *invocation
 	lastPing pingResult
-	failure  error // This is printed after the next PING, unless that explains it.
+
+	// The Locker logs a failure only once in ten minutes, so it is kept until it has been printed or explained.
+	failure error
+	inStall bool // A stall may have caused failure. It is printed only if the next PING stalls too.
 }
 
 // attemptsFail notes that the attempts to get the lock have been failing for some seconds.
 func (w *waitReport) attemptsFail(failure error) {
-	if !w.lastPing.blocksLock && !isHeldBesideMinority(failure, len(w.i.targets)) {
-		w.failure = failure
+	if !w.lastPing.down && !isHeldBesideMinority(failure, len(w.i.targets)) {
+		w.failure, w.inStall = failure, false
 	}
 }
 
-// isHeldBesideMinority reports whether err says that a server of a majority has a holder, and that only a minority
-// replies with errors. The wait is then for that holder.
+// isHeldBesideMinority reports whether err says that a server of a majority has a holder, and that only a minority of
+// the servers fails. The wait is then for that holder.
 func isHeldBesideMinority(err error, servers int) bool {
 	votes, ok := errors.AsType[*redlock.QuorumError](err)
 	if !ok {
 		return false
 	}
-	held, refusing := false, 0
+	held, failed := false, 0
 	for _, node := range votes.Nodes {
 		held = held || errors.Is(node.Err, holdfast.ErrNotAcquired)
-		if _, replied := errors.AsType[redis.Error](node.Err); replied {
-			refusing++
+
+		// Nodes also has the servers that are free, or whose reply was not needed.
+		_, unreachable := errors.AsType[timeoutError](node.Err)
+		if unreachable || isReply(node.Err) {
+			failed++
 		}
 	}
-	return held && leavesMajority(refusing, servers)
+	return held && leavesMajority(failed, servers)
 }
 
-// pinged prints when servers stop replying, when all reply again, and a failure that has another cause.
+// isReply reports whether err has the error reply of a server in its chain.
+func isReply(err error) bool {
+	_, ok := errors.AsType[redis.Error](err)
+	return ok
+}
+
+// pinged prints when servers stop replying, when too few are left, and when all reply again. It also prints a failure that
+// has another cause.
 func (w *waitReport) pinged(result pingResult) {
-	if (result.note == "") != (w.lastPing.note == "") {
+	outageChanged := (result.note == "") != (w.lastPing.note == "")
+	if outageChanged || (result.down && !w.lastPing.down) {
 		w.i.warnf("still waiting: %s", cmp.Or(result.note, "all servers answer again"))
 	}
-	if w.failure != nil && !result.blocksLock {
+	w.lastPing = result
+
+	stallHasEnded := w.inStall && !result.stalled
+	switch {
+	case w.failure == nil, result.down, stallHasEnded:
+	case result.stalled && !w.inStall && !isReply(w.failure):
+		w.inStall = true
+		return
+	default:
 		w.i.warnf("still waiting: %s", message(w.failure))
 	}
-	w.lastPing, w.failure = result, nil
+	w.failure, w.inStall = nil, false
 }

@@ -72,7 +72,9 @@ func watch(ctx context.Context, i *invocation) error {
 		w.servers = append(w.servers, s)
 		if !w.single {
 			w.pollers[s] = newPoller(ctx, s, i.operands[0])
-			w.pollers[s].complete = i.addMajorityDetails
+			if len(i.targets) > 1 {
+				w.pollers[s].complete = i.addMajorityDetails
+			}
 		}
 	}
 	ticker := time.NewTicker(i.every)
