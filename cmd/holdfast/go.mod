@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/cmd/holdfast
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270104014644-8702ad74d1aa
+	github.com/holdfast-go/holdfast v0.0.0-20270104104351-fa05f74b8250
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/rogpeppe/go-internal v1.16.0
 	golang.org/x/sys v0.50.0
@@ -14,8 +14,10 @@ require (
 require go.uber.org/goleak v1.3.0 // indirect
 
 require (
+	github.com/alicebob/miniredis/v2 v2.41.0 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/google/uuid v1.6.0 // indirect
+	github.com/yuin/gopher-lua v1.1.1 // indirect
 	go.uber.org/atomic v1.12.0 // indirect
 	golang.org/x/tools v0.52.0 // indirect
 )
