@@ -22,6 +22,8 @@ import (
 	"github.com/holdfast-go/holdfast/contrib/dashboard"
 )
 
+// These tests run on virtual time, in the bubbles of onBothSites.
+
 // task is the user's function under a lock.
 type task = func(context.Context) error
 
