@@ -60,8 +60,10 @@ func TestTickLeadsToTheKeyThatCancelsItsJob(t *testing.T) {
 	b.click("#confirm-break")
 	<-job.Done()
 
-	// The run has lost the job's key, and goes on.
+	// The run has lost the job's key, and goes on. A question keeps its text, so the page must know that first.
+	b.awaitCount("#confirm", 0)
 	b.click("#detail .close")
+	b.await("#locks", "One run of the job report")
 	b.askToBreak("report:tick:")
 	b.await("#confirm", "even if the first run is still going")
 }
