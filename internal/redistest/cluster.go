@@ -51,7 +51,7 @@ func StartCluster(t testing.TB, masters int, opts ...Option) *ClusterSet {
 		c.do(i, slots...)
 	}
 	for i := 1; i < masters; i++ {
-		c.do(0, "CLUSTER", "MEET", "127.0.0.1", c.Nodes[i].port, c.Nodes[i].busPort)
+		c.do(0, "CLUSTER", "MEET", "127.0.0.1", c.Nodes[i].port)
 	}
 	for i := range c.Nodes {
 		Eventually(t, clusterLimit, fmt.Sprintf("node %d serves", i), func() bool { return c.serves(i) })
@@ -64,7 +64,7 @@ func (c *ClusterSet) AddReplica(master int) *Server {
 	c.t.Helper()
 	replica, ctx := startNode(c.t, c.opts), context.Background()
 	c.do(master, "CONFIG", "SET", "repl-diskless-sync", "no")
-	c.do(master, "CLUSTER", "MEET", "127.0.0.1", replica.port, replica.busPort)
+	c.do(master, "CLUSTER", "MEET", "127.0.0.1", replica.port)
 	Eventually(c.t, clusterLimit, "the replica knows its master", func() bool {
 		return replica.Admin().ClusterReplicate(ctx, c.ids[master]).Err() == nil
 	})
@@ -78,7 +78,6 @@ func (c *ClusterSet) AddReplica(master int) *Server {
 func startNode(t testing.TB, opts []Option) *Server {
 	t.Helper()
 	node := func(c *config) {
-		c.cluster = true
 		c.set("cluster-enabled", "yes")
 		c.set("cluster-config-file", "nodes.conf")
 		c.set("cluster-node-timeout", "5000")

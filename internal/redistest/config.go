@@ -26,6 +26,9 @@ func (c *config) set(name, value string) {
 	if strings.EqualFold(name, "requirepass") {
 		c.password = value
 	}
+	if strings.EqualFold(name, "cluster-enabled") {
+		c.cluster = strings.EqualFold(value, "yes")
+	}
 }
 
 // WithConfig adds directives of redis.conf, given as name, value, name, value. A value
@@ -63,9 +66,6 @@ func (s *Server) writeConfig(t testing.TB) {
 	fmt.Fprintf(&b, "bind 127.0.0.1\nport %d\ndir %s\nlogfile %s\n", s.port, s.dir, s.logFile())
 	if s.config.tls {
 		b.WriteString(s.tlsDirectives(t))
-	}
-	if s.config.cluster && s.busPort != s.port+oldBusOffset {
-		fmt.Fprintf(&b, "cluster-port %d\n", s.busPort)
 	}
 	if !s.config.sentinel && !mustVersion(t).less(version{7, 0}) {
 		b.WriteString("enable-debug-command yes\n") // older ones have no such directive, and need none

@@ -24,6 +24,22 @@ func FreePort(t testing.TB) int {
 	return 0
 }
 
+// busOffset is how far above its own port a node of a Cluster listens for the other nodes. Before Redis 7.0, no
+// setting changes that.
+const busOffset = 10000
+
+// freeNodePort is FreePort for a node of a Cluster. It also reserves the port of the node's bus.
+func freeNodePort(t testing.TB) int {
+	t.Helper()
+	for range 1000 {
+		if port := firstPort + rand.IntN(portCount-busOffset); reserve(t, port) && reserve(t, port+busOffset) {
+			return port
+		}
+	}
+	t.Fatal("redistest: no free pair of ports")
+	return 0
+}
+
 // reserve holds the UDP port of the same number. That keeps the tests of other processes away too, also
 // while the server is down.
 func reserve(t testing.TB, port int) bool {

@@ -21,11 +21,6 @@ const (
 	startTries = 5           // with another port each
 )
 
-// Before this version a node's port for the others of its cluster is that many above its own.
-var busPortVersion = version{7, 0}
-
-const oldBusOffset = 10000
-
 // errEnded is why a server does not answer: its process has ended by itself, which it
 // does when the port is in use.
 var errEnded = errors.New("the process ended")
@@ -34,11 +29,10 @@ var errEnded = errors.New("the process ended")
 // can fail the test are for the goroutine of the test that started it, as FailNow is.
 // It is killed, and its folder removed, at the end of that test.
 type Server struct {
-	t       testing.TB
-	port    int
-	busPort int // of a node of a cluster
-	dir     string
-	config  config
+	t      testing.TB
+	port   int
+	dir    string
+	config config
 
 	mu        sync.Mutex
 	proc      *process // nil when it has been killed
@@ -76,9 +70,10 @@ func start(t testing.TB, opts ...Option) *Server {
 	}
 	t.Cleanup(s.cleanup)
 	for try := 1; ; try++ {
-		s.port = FreePort(t)
-		if s.busPort = s.port + oldBusOffset; s.config.cluster && !mustVersion(t).less(busPortVersion) {
-			s.busPort = FreePort(t)
+		if s.config.cluster {
+			s.port = freeNodePort(t)
+		} else {
+			s.port = FreePort(t)
 		}
 		s.writeConfig(t)
 		err := s.launch()
