@@ -83,8 +83,8 @@ type poller struct {
 	pattern string
 	survey  *holdfast.Survey // nil: the server is small
 
-	// complete, if not nil, adds a majority's waiters and the holders of its permits to each scan. That takes a second scan.
-	complete func(context.Context, *server, []holdfast.LockInfo, readLocks)
+	// addDetails, if not nil, adds a majority's waiters and the holders of its permits to each scan. That takes a second scan.
+	addDetails func(context.Context, *server, []holdfast.LockInfo, readLocks)
 
 	locks   []holdfast.LockInfo // of the latest read
 	readDue time.Time
@@ -127,8 +127,8 @@ func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cos
 	if err != nil {
 		return nil, 0, err
 	}
-	if p.complete != nil {
-		p.complete(ctx, p.server, locks, read)
+	if p.addDetails != nil {
+		p.addDetails(ctx, p.server, locks, read)
 	}
 	took, previous := time.Since(started), p.previousScan
 	p.previousScan = took
@@ -136,8 +136,8 @@ func (p *poller) readByScan(ctx context.Context) (locks []holdfast.LockInfo, cos
 	// A read that was slower than the previous one may have waited for a stall, which is not its cost.
 	cost = min(took, previous)
 	if keys := p.server.keyCount(ctx); keys > 0 {
-		if p.complete != nil {
-			keys *= 2
+		if p.addDetails != nil {
+			keys *= 2 // The second scan visits each key again.
 		}
 		// The first read has no previous one, so only the number of keys bounds its cost.
 		cost = min(cmp.Or(cost, took), time.Duration(keys)*costPerKey)

@@ -73,7 +73,7 @@ func watch(ctx context.Context, i *invocation) error {
 		if !w.single {
 			w.pollers[s] = newPoller(ctx, s, i.operands[0])
 			if len(i.targets) > 1 {
-				w.pollers[s].complete = i.addMajorityDetails
+				w.pollers[s].addDetails = i.addMajorityDetails
 			}
 		}
 	}
