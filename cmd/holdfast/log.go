@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"io"
 	"log/slog"
 
 	"github.com/holdfast-go/holdfast"
@@ -22,18 +21,33 @@ func withReaderLog() holdfast.Option {
 // withFailureLog is the log of run and lead. If a wait has got only errors for some seconds, it sends the latest one to
 // failures, unless that channel is full. It discards all other lines, because the command reports those events itself.
 func withFailureLog(failures chan<- error) holdfast.Option {
-	return holdfast.WithLogger(slog.New(logFilter{slog.NewTextHandler(io.Discard, nil), func(r slog.Record) bool {
-		value, _ := attrOf(r, "error")
-		failure, failed := value.Any().(error)
-		if failed && hasAttr(r, "for") {
-			select {
-			case failures <- failure:
-			default:
-			}
-		}
-		return false
-	}}))
+	return holdfast.WithLogger(slog.New(failureHandler{failures}))
 }
+
+// failureHandler is the [slog.Handler] of withFailureLog.
+type failureHandler struct {
+	failures chan<- error
+}
+
+func (failureHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelInfo
+}
+
+func (h failureHandler) Handle(_ context.Context, r slog.Record) error {
+	value, _ := attrOf(r, "error")
+	failure, failed := value.Any().(error)
+	if failed && hasAttr(r, "for") {
+		select {
+		case h.failures <- failure:
+		default:
+		}
+	}
+	return nil
+}
+
+func (h failureHandler) WithAttrs([]slog.Attr) slog.Handler { return h }
+
+func (h failureHandler) WithGroup(string) slog.Handler { return h }
 
 func attrOf(r slog.Record, key string) (value slog.Value, ok bool) {
 	for a := range r.Attrs {
