@@ -11,7 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/cmd/holdfast/internal/connect"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -99,6 +102,22 @@ func TestWaitOnAMajoritySaysWhyItCannotEnd(t *testing.T) {
 					s.Errorf("want %q, got:\n%s", c.want, out)
 				}
 			})
+		})
+	}
+}
+
+// Any member of a Cluster can reply to PING, so a slow reply must not explain away a failure of the lock's shard.
+func TestSlowPingIsNoStallOnACluster(t *testing.T) {
+	for kind, wantStall := range map[connect.Topology]bool{connect.SingleServer: true, connect.SentinelSet: true, connect.Cluster: false} {
+		onSite(t, 1, func(s *site) {
+			proxy := s.network.NewProxy(s.T, s.addrs[0])
+			proxy.Inject(faultproxy.Rule{Match: faultproxy.AnyOf("PING"), Do: faultproxy.Delay(slowPing)})
+			i, _, _ := s.invocation("run k -- true")
+			i.targets[0].Kind = kind
+			r := &runner{i: i, clients: []redis.UniversalClient{s.client(proxy.Addr())}}
+			if got, want := r.pingAll(s.Context(), false), (pingResult{stalled: wantStall}); got != want {
+				s.Errorf("topology %d: got %+v, want %+v", kind, got, want)
+			}
 		})
 	}
 }
