@@ -29,9 +29,7 @@ type failureHandler struct {
 	failures chan<- error
 }
 
-func (failureHandler) Enabled(_ context.Context, level slog.Level) bool {
-	return level >= slog.LevelInfo
-}
+func (failureHandler) Enabled(context.Context, slog.Level) bool { return true }
 
 func (h failureHandler) Handle(_ context.Context, r slog.Record) error {
 	value, _ := attrOf(r, "error")
