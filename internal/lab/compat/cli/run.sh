@@ -66,7 +66,8 @@ watch() {
 # serve [FLAGS OF redis-server]: sets port.
 serve() {
 	for _ in 1 2 3 4 5 6 7 8 9; do
-		port=$((20000 + RANDOM % 2000)) # Outgoing connections use neither this port nor that of a Cluster's bus, 10000 above it.
+		# The port is below those that redistest reserves. A Cluster's bus, 10000 above it, is below those of outgoing connections.
+		port=$((10000 + RANDOM % 10000))
 		log=$(mktemp "$tmp/redis.XXXXXX") # a shared log would still say that the previous server is ready
 		redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$tmp" --daemonize no "$@" >"$log" &
 		pid=$!
