@@ -43,7 +43,8 @@ func TestWaitForItselfIsADeadlockError(t *testing.T) {
 				continue
 			}
 			require.IsType(t, &DeadlockError{}, err, "%s, then %s", has, wants)
-			require.ErrorContains(t, err, "the same kind of lock again in the same work, use the option Reentrant; to take another kind")
+			require.ErrorContains(t, err, "To take another permit, to take another kind of lock")
+			require.ErrorContains(t, err, "the option Reentrant, but then they do not exclude each other or count toward WithLimit")
 		}
 		require.NoError(t, k.Release())
 	}
