@@ -45,6 +45,9 @@ var ErrStepDown = errors.New("holdfast: step down")
 //   - if fn returned another error, that is logged, and Lead campaigns again after a pause that grows to 30 s;
 //   - if fn returned nil, so does Lead.
 //
+// Lead calls fn again for each term that it wins. Create inside fn whatever works only once, such as a scheduler that
+// fn shuts down or a channel that it closes.
+//
 // Lead does not recover a panic of fn. Return it as an error, or it crashes each replica that takes over.
 //
 // Canceling ctx cancels the context of fn at once, but the lock is renewed until fn has returned, for at most
