@@ -229,7 +229,8 @@ func (l *Locker) keepTerm(ctx context.Context, s contract.TokenKeeper, k *Lock) 
 
 // Leader tells who leads key, see Lead. It needs no other rights than locks do, and returns within 5
 // seconds. The answer may be outdated when it comes: only the context of Lead's function says that
-// one may act as the leader. The Term of a holder that has not called Lead may be 0.
+// one may act as the leader. Leader also reports the holder of an ordinary exclusive lock. Its Term may be a
+// fencing token or 0, so the Term does not show whether the holder has called Lead.
 //
 // Errors: ErrNotHeld if nobody leads; ErrUnavailable; ErrInvalid, also for a store that is no store.LeaderReader.
 func (l *Locker) Leader(ctx context.Context, key string) (Leader, error) {
