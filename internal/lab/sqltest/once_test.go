@@ -220,6 +220,72 @@ func TestOncePurgeUsesIndex(t *testing.T) {
 	})
 }
 
+// addResults adds results with random ids that begin with prefix. They are either new, or as old as can be.
+func (e *env) addResults(prefix string, count int, old bool) {
+	e.Helper()
+	e.exec(fmt.Sprintf("INSERT INTO once%s SELECT '%s' || md5(n::text), 'done', '', CASE WHEN %t THEN 0 ELSE EXTRACT(EPOCH FROM now()) END, ''"+
+		" FROM generate_series(1, %d) n", e.suffix, prefix, old, count))
+}
+
+// Whatever PostgreSQL believes about the table, Purge does not read it again for each batch.
+func TestOncePurgeIsLinear(t *testing.T) {
+	t.Parallel()
+	const recent, old = 10_000, 10_000
+	for name, c := range map[string]struct{ beforeImport, afterImport string }{
+		"no statistics":       {},
+		"fresh statistics":    {afterImport: "ANALYZE %s"},
+		"outdated statistics": {beforeImport: "ANALYZE %s"},
+		"an index on since":   {beforeImport: "ANALYZE %s", afterImport: "CREATE INDEX ON %s (since)"},
+		"an index on state":   {afterImport: "CREATE INDEX ON %s (state, since)"},
+	} {
+		run(t, name, postgres, func(e *env) {
+			e.db.SetMaxOpenConns(1) // Each connection publishes its own counters.
+			s, table := e.onceStore(), "once"+e.suffix
+			rowsRead := func() int64 {
+				e.exec("SELECT pg_stat_force_next_flush()")
+				return e.int("SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = ?", table)
+			}
+			e.exec("ALTER TABLE " + table + " SET (autovacuum_enabled = off)")
+			e.addResults("mail:", recent, false)
+			e.exec(strings.ReplaceAll(c.beforeImport, "%s", table))
+			e.addResults("order:", old, true)
+			e.exec(strings.ReplaceAll(c.afterImport, "%s", table))
+
+			before := rowsRead()
+			n, err := s.Purge(e.Context(), time.Hour)
+			require.NoError(e, err)
+			require.EqualValues(e, old, n)
+			require.LessOrEqual(e, rowsRead()-before, int64(3*(recent+old)))
+		})
+	}
+}
+
+// No statement can read the whole table, as under a short statement_timeout. A view stands in for the clock: it cancels a
+// statement that reads too many rows.
+func TestOncePurgeWithShortStatements(t *testing.T) {
+	t.Parallel()
+	run(t, "postgres", postgres, func(e *env) {
+		e.onceStore()
+		e.addResults("a:", 10, true)
+		e.addResults("b:", 12_000, false)
+		e.addResults("c:", 10, true)
+		e.exec(strings.ReplaceAll(`CREATE FUNCTION count_rowSUFFIX() RETURNS boolean LANGUAGE plpgsql AS $$
+			DECLARE n int := coalesce(nullif(current_setting('test.rows', true), ''), '0')::int + 1;
+			BEGIN
+				IF n > 6000 THEN RAISE query_canceled; END IF;
+				RETURN set_config('test.rows', n::text, true) <> '';
+			END $$;
+			CREATE VIEW limitedSUFFIX AS SELECT * FROM onceSUFFIX WHERE count_rowSUFFIX()`, "SUFFIX", e.suffix))
+		s, err := once.NewSQL(e.db, e.dialect, once.WithTable("limited"+e.suffix))
+		require.NoError(e, err)
+
+		n, err := s.Purge(e.Context(), time.Hour)
+		require.NoError(e, err)
+		require.EqualValues(e, 20, n)
+		require.EqualValues(e, 12_000, e.int("SELECT COUNT(*) FROM once"+e.suffix))
+	})
+}
+
 func TestOnceLongerState(t *testing.T) {
 	eachServer(t, func(e *env) {
 		e.onceStore()
