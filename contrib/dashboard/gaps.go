@@ -87,7 +87,8 @@ func shorten(text string) string {
 }
 
 func gapsOf(found *reading) []gap {
-	return slices.Concat(failures(found), lockGaps(found), deadlockGaps(found), leaderGaps(found), jobGaps(found), diagnosisGaps(found))
+	return slices.Concat(failures(found), lockGaps(found), deadlockGaps(found), leaderGaps(found), jobGaps(found),
+		diagnosisGaps(found), migrationGaps(found))
 }
 
 func failures(found *reading) (gaps []gap) {
@@ -203,6 +204,15 @@ func diagnosisGaps(found *reading) []gap {
 			"Ask its operator whether maxmemory-policy is noeviction. The server checks say why the policy cannot be read.")}
 	}
 	return nil
+}
+
+// migrationGaps reports the calls that wait for the migration of a hash slot. They are in no queue that the page could read.
+func migrationGaps(found *reading) []gap {
+	isMigrating := func(f holdfast.Finding) bool { return f.Check == "migration" && !f.Unknown }
+	if found.diagnosis.err != nil || !slices.ContainsFunc(found.diagnosis.value.Findings, isMigrating) {
+		return nil
+	}
+	return []gap{blind("A hash slot is being migrated. Calls that wait until the migration ends are not shown. The server checks name the slot.")}
 }
 
 // unknownChecks returns the names of the server checks that could not be made.

@@ -103,6 +103,14 @@ func TestNoAllClearJustAfterAnOutage(t *testing.T) {
 	})
 }
 
+func TestNoAllClearDuringAMigration(t *testing.T) {
+	for _, unknown := range []bool{false, true} {
+		found := &reading{oneRedis: true, diagnosis: diagnosed(holdfast.Finding{Check: "migration", Level: holdfast.DiagnosisWarning, Unknown: unknown})}
+		isMigration := func(g gap) bool { return g.Blind && strings.Contains(g.Text, "is being migrated") }
+		require.Equal(t, !unknown, slices.ContainsFunc(gapsOf(found), isMigration))
+	}
+}
+
 func TestGapsShortenLongKeys(t *testing.T) {
 	text := explain(fmt.Errorf("holdfast: inspect %q: no permission", strings.Repeat("я", 3000)))
 	require.Regexp(t, `^inspect "я{100,150}…я{100,150}": no permission$`, text)

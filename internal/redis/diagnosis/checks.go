@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/internal/refusal"
@@ -101,6 +102,34 @@ func (s *server) checkCluster(ctx context.Context) {
 	default:
 		s.add("cluster", OK, "The Cluster serves all slots.")
 	}
+}
+
+// checkMigration warns while the member of a Cluster is moving a hash slot to another. The calls that wait for the
+// migration to end are in no queue, so nothing else shows them.
+func (s *server) checkMigration(ctx context.Context) {
+	const check = "migration"
+	if s.mode() != "cluster" || s.key == "" {
+		return
+	}
+	nodes, err := s.clusterNodes(ctx)
+	if err != nil {
+		if !refusal.IsReply(err) {
+			s.fail(err)
+			return
+		}
+		s.unknown(check, s.refused("CLUSTER NODES", err, "+cluster|nodes"))
+		return
+	}
+	slots := keyspace.MigratingSlots(s.x.Prefix, nodes)
+	if len(slots) == 0 {
+		return
+	}
+	others := ""
+	if len(slots) > 1 {
+		others = fmt.Sprintf(" (open slots on this member: %d)", len(slots))
+	}
+	s.add(check, Warning, "Hash slot %d is being migrated%s. Until that ends, the slot grants no permits, read locks, fencing tokens "+
+		"or leadership. If the same slot stays open, the resharding has stalled: see docs/hosting.md#resharding.", slots[0], others)
 }
 
 func (s *server) checkMemory(ctx context.Context) {

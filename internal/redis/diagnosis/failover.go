@@ -100,7 +100,7 @@ func (s *server) recordKey(ctx context.Context) (key string, ok bool) {
 	if s.mode() != "cluster" {
 		return keyspace.Record(s.x.Prefix), true
 	}
-	nodes, err := s.text(ctx, "cluster", "nodes")
+	nodes, err := s.clusterNodes(ctx)
 	if err != nil {
 		s.recordFailed("CLUSTER NODES", err, s.remedy("cluster|nodes", err))
 		return "", false

@@ -140,5 +140,20 @@ func TestFailoverInACluster(t *testing.T) {
 	}
 	d := diagnosed(t, set.Client(func(o *redis.ClusterOptions) { o.Username, o.Password = "app", "secret" }))
 	requireFinding(t, d, "failover", holdfast.DiagnosisWarning, "CLUSTER NODES is refused (NOPERM", "needs the permission +cluster|nodes.")
+	requireFinding(t, d, "migration", holdfast.DiagnosisWarning, "Not known: CLUSTER NODES is refused")
 	require.NoError(t, d.Err())
+}
+
+func TestResharding(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 3)
+	useOnce(t, set.Client(), "a", "b", "c") // Each member gets a record, in its lowest slot.
+
+	set.BeginMove(0, 1)
+	requireFinding(t, diagnosed(t, set.Client()), "migration", holdfast.DiagnosisWarning, "Hash slot 0 is being migrated.")
+
+	set.MoveKeys(0, 1)
+	set.FinishMove(0, 1)
+	d := diagnosed(t, set.Client())
+	requireNo(t, d, "migration", holdfast.DiagnosisWarning)
 }

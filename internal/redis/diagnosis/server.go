@@ -37,6 +37,8 @@ type server struct {
 	infoForbidden        bool // the user lacks the permission for INFO
 	writable, scriptable bool // SET and scripts have worked
 
+	nodes *wire.Reply // It is the reply to CLUSTER NODES, or nil before the first check has asked.
+
 	// Guarded by x.mu.
 	name     string
 	findings []Finding
@@ -147,7 +149,7 @@ func (s *server) examine(ctx context.Context) {
 	s.findAddress(ctx)
 	checks := []func(context.Context){
 		s.checkClient, s.checkVersion, s.checkRole, s.checkWriters, s.checkLoading, s.checkCluster, s.checkMemory, s.checkPersistence,
-		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkGrace, s.checkFailoverTime, s.checkTopology,
+		s.checkReplicas, s.checkUptime, s.checkClock, s.checkRights, s.checkGrace, s.checkMigration, s.checkFailoverTime, s.checkTopology,
 	}
 	if s.x.majority != nil {
 		checks = s.instanceChecks()
@@ -164,6 +166,14 @@ func (s *server) examine(ctx context.Context) {
 func (s *server) text(ctx context.Context, args ...any) (string, error) {
 	reply := s.c.Send(ctx, wire.New(args...))
 	return reply.Text(), reply.Err
+}
+
+// clusterNodes returns the reply to CLUSTER NODES. It asks only once, because the reply is long in a large Cluster.
+func (s *server) clusterNodes(ctx context.Context) (string, error) {
+	if s.nodes == nil {
+		s.nodes = new(s.c.Send(ctx, wire.New("cluster", "nodes")))
+	}
+	return s.nodes.Text(), s.nodes.Err
 }
 
 // readInfo gets INFO, or HELLO for one who may not. It reports whether the server lets us in.

@@ -48,6 +48,21 @@ func NodeID(nodes string) string {
 	return ""
 }
 
+// MigratingSlots returns the hash slots that the member with this reply to CLUSTER NODES is moving to other members.
+// It leaves out those in which no lock with the prefix can be.
+func MigratingSlots(prefix, nodes string) (slots []int) {
+	key := Record(prefix)
+	prefixHasTag := Tag(key) != key
+	for _, field := range ownLine(nodes) {
+		number, _, isMigrating := strings.Cut(field, "->-") // The field looks like "[7->-ID]".
+		slot, err := strconv.Atoi(strings.TrimPrefix(number, "["))
+		if isMigrating && err == nil && (!prefixHasTag || slot == Slot(key)) {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
+}
+
 // ownLine returns the fields of the line "myself" of CLUSTER NODES.
 func ownLine(nodes string) []string {
 	const flagsField = 2

@@ -6,6 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+func TestMigratingSlots(t *testing.T) {
+	const nodes = "b2 127.0.0.1:2@3 master - 0 0 2 connected 0-6 [5->-a1]\n" +
+		"a1 127.0.0.1:1@2 myself,master - 0 0 1 connected 7-16383 [5-<-b2] [7->-b2] [3300->-b2]\n"
+	require.Equal(t, []int{7, 3300}, MigratingSlots("lock:", nodes))
+	require.Equal(t, []int{3300}, MigratingSlots("{b}:", nodes))
+	require.Empty(t, MigratingSlots("{a}:", nodes))
+}
+
 func TestRecordOnNode(t *testing.T) {
 	const other = "b2 127.0.0.1:2@3 master - 0 0 2 connected 0-99\n"
 	nodes := func(slots string) string {
