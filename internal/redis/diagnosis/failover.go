@@ -33,6 +33,10 @@ const (
 	withoutRecord = "After a failover or a restart there is no grace period: a lock that the new primary lacks is lost, and can " +
 		"have two holders until the first holder notices. Released locks still become free."
 
+	// historyNotKnown takes the place of the history if the record is about another member of the Cluster.
+	historyNotKnown = "Its primary record was written on another member, as happens after a resharding. " +
+		"Whether this server has replaced a primary is not known."
+
 	// unlessRestored follows the findings that say which locks a server can forget.
 	unlessRestored = `Such a lock can get a second holder, unless it is restored within the failover grace period: see the check "failover".`
 )
@@ -80,6 +84,10 @@ func (s *server) checkRecord(ctx context.Context) {
 		identified, err = s.tryRecord(ctx, key)
 	}
 	history, takeover := s.history(r)
+	cameWithSlot := s.cameWithSlot(r)
+	if cameWithSlot {
+		history, takeover = historyNotKnown, Takeover{}
+	}
 	switch {
 	case err != nil:
 		s.recordFailed("Writing the key "+oneLine(key), err, s.remedy(stepRecord, err))
@@ -88,10 +96,10 @@ func (s *server) checkRecord(ctx context.Context) {
 			"Otherwise allow INFO in scripts, and use the address of one primary.", withoutIdentity, onHostedService)
 	case s.x.ClientLags:
 		text := fmt.Sprintf("The grace period is on, but %s. %s", failover.GapClientLags.Text(), history)
-		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Takeover: takeover})
+		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Unknown: cameWithSlot, Takeover: takeover})
 	default:
 		text := fmt.Sprintf("The grace period is on: a new primary grants no locks for %v, while holders restore theirs. %s", s.x.Grace, history)
-		s.report(Finding{Check: checkFailover, Level: OK, Text: text, Takeover: takeover})
+		s.report(Finding{Check: checkFailover, Level: OK, Text: text, Unknown: cameWithSlot, Takeover: takeover})
 	}
 }
 
@@ -136,13 +144,15 @@ func (s *server) tryRecord(ctx context.Context, record string) (identified bool,
 
 // record has fields of the hash that primary.lua writes, and the server's time.
 type record struct {
-	id, previous     string
-	now, began, ends time.Time
-	kept, lost       int64
+	id, previous      string
+	node, replication string // They are set only in a Cluster.
+	now, began, ends  time.Time
+	kept, lost        int64
 }
 
 func (s *server) readRecord(ctx context.Context, key string) (record, error) {
-	reply, err := s.c.Send(ctx, readRecordScript.Command(true, 1, key, "id", "previous", "began", "ends", "kept", "lost")).Result()
+	read := readRecordScript.Command(true, 1, key, "id", "previous", "began", "ends", "kept", "lost", "node", "replication")
+	reply, err := s.c.Send(ctx, read).Result()
 	number := func(i int) int64 {
 		n, _ := strconv.ParseInt(script.Field[string](reply, i), 10, 64) // a missing field is 0, as in the script
 		return n
@@ -150,7 +160,17 @@ func (s *server) readRecord(ctx context.Context, key string) (record, error) {
 	return record{
 		now: time.UnixMilli(number(0)), id: script.Field[string](reply, 1), previous: script.Field[string](reply, 2),
 		began: time.UnixMilli(number(3)), ends: time.UnixMilli(number(4)), kept: number(5), lost: number(6),
+		node: script.Field[string](reply, 7), replication: script.Field[string](reply, 8),
 	}, err
+}
+
+// cameWithSlot reports whether the record is about neither this member of a Cluster nor the primary that it has replaced.
+// primary.lua discards such a record by the same rule, because a resharding moves the record together with its hash slot.
+func (s *server) cameWithSlot(r record) bool {
+	if r.id == "" || s.nodes == nil {
+		return false
+	}
+	return r.node != keyspace.NodeID(s.nodes.Text()) && r.replication != s.info["master_replid2"]
 }
 
 // history says what the record shows of the latest change of the primary.

@@ -156,4 +156,25 @@ func TestResharding(t *testing.T) {
 	set.FinishMove(0, 1)
 	d := diagnosed(t, set.Client())
 	requireNo(t, d, "migration", holdfast.DiagnosisWarning)
+	requireFinding(t, d, "failover", holdfast.DiagnosisOK, "has replaced a primary is not known")
+	for _, f := range d.Findings {
+		require.Zero(t, f.Takeover, f.Text)
+	}
+}
+
+// The record on a promoted member is about another member too, but that is no resharding.
+func TestFailoverOfAMemberThatNoLockerHasSeen(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartCluster(t, 3)
+	replica := set.AddReplica(0)
+	useOnce(t, set.Client(), "a", "b", "c")
+	redistest.Eventually(t, patience, "the replica has the record", func() bool {
+		return len(replica.Admin().Keys(t.Context(), keyspace.Record("")+"*").Val()) > 0
+	})
+	require.NoError(t, replica.Admin().Do(t.Context(), "cluster", "failover", "takeover").Err())
+	redistest.Eventually(t, patience, "the failover is reported", func() bool {
+		return slices.ContainsFunc(diagnosed(t, set.Client()).Findings, func(f holdfast.Finding) bool {
+			return f.Server == replica.Addr() && f.Takeover.Pending
+		})
+	})
 }
