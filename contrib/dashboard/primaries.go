@@ -38,19 +38,35 @@ type seenPrimaries map[string]time.Time
 // next returns the servers of a later diagnosis. A change of address shows a new primary even if that has no record.
 func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
 	hadAddress := slices.ContainsFunc(slices.Collect(maps.Keys(seen)), isAddress)
+	onlyAdded := seen.allStillServeACluster(d.value)
 	next := make(seenPrimaries)
 	for _, f := range d.value.Findings {
 		if f.Check == checkMajority {
 			continue
 		}
 		noticed, known := seen[f.Server]
-		moved := !known && hadAddress && isAddress(f.Server)
+		moved := !known && hadAddress && isAddress(f.Server) && !onlyAdded
 		if noticed.IsZero() && (moved || f.Takeover.Pending) {
 			noticed = d.at
 		}
 		next[f.Server] = cmp.Or(next[f.Server], noticed)
 	}
 	return next
+}
+
+// allStillServeACluster reports whether d is about a Cluster in which each of the seen servers is still a primary. A new
+// address then belongs to a member that has got its slots from a resharding, and has replaced nobody.
+func (seen seenPrimaries) allStillServeACluster(d *holdfast.Diagnosis) bool {
+	checked := func(server, check string) bool {
+		return slices.ContainsFunc(d.Findings, func(f holdfast.Finding) bool { return f.Server == server && f.Check == check })
+	}
+	for server := range seen {
+		// Only a primary that replies gets the check "failover".
+		if !checked(server, "cluster") || !checked(server, checkFailover) {
+			return false
+		}
+	}
+	return true
 }
 
 // isAddress reports whether a diagnosis has named a server by its address. It cannot always do that behind Sentinels.

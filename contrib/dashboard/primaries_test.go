@@ -44,3 +44,21 @@ func TestNewPrimaries(t *testing.T) {
 		})
 	}
 }
+
+func TestAddedMemberOfAClusterIsNoNewPrimary(t *testing.T) {
+	primary := func(server string) []holdfast.Finding {
+		return []holdfast.Finding{{Server: server, Check: "cluster"}, {Server: server, Check: checkFailover}}
+	}
+	for name, test := range map[string]struct {
+		former []holdfast.Finding
+		isNew  bool
+	}{
+		"the former member is still a primary": {former: primary("a:1")},
+		"it is gone":                           {isNew: true},
+		"it has become a replica":              {former: []holdfast.Finding{{Server: "a:1", Check: "cluster"}}, isNew: true},
+		"it is a shard of a Ring":              {former: []holdfast.Finding{{Server: "a:1", Check: checkFailover}}, isNew: true},
+	} {
+		d := diagnosed(append(primary("b:1"), test.former...)...)
+		require.Equal(t, test.isNew, len(seenPrimaries{"a:1": {}}.next(d).recent(d)) > 0, name)
+	}
+}
