@@ -20,10 +20,14 @@ import (
 // PrimaryChange describes what a failover or a restart of Redis has meant for a Locker, see [WithGrace].
 type PrimaryChange struct {
 	Locker *Locker
-	Server string        // the address of the new primary
-	Grace  time.Duration // what was left of its grace period when the Locker got there; 0: it had ended, or there was none
-	Kept   int           // locks of this Locker that go on there
-	Lost   int           // locks that do not; their holders have been notified
+
+	// Server is the address of the new primary. After Sentinel has replaced a frozen primary, it can be the address of the
+	// frozen server instead, so ask the Sentinels before you act on it.
+	Server string
+
+	Grace time.Duration // what was left of its grace period when the Locker got there; 0: it had ended, or there was none
+	Kept  int           // locks of this Locker that go on there
+	Lost  int           // locks that do not; their holders have been notified
 }
 
 // ProtectionChange reports that a Locker's protection against failovers or eviction has turned out to be off, or is on
@@ -207,6 +211,19 @@ func (h *heldLock) Restored(confirmed bool) {
 }
 
 func (h *heldLock) Lose(lost *LostError) { _ = h.l.loseIfLive((*Lock)(h), lost) }
+
+func (h *heldLock) WasReleased() bool {
+	k, l := (*Lock)(h), h.l
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if k.loss.Load() != nil {
+		return false
+	}
+	for k.release.progress.inFlight() {
+		l.changed.Wait()
+	}
+	return k.release.progress == releaseDone && !k.extraForRead().releaseFoundLoss
+}
 
 // releasedBeforeRestored reports whether a release has found its lock missing only because a new primary has not got it
 // yet. That primary has granted nothing, so nobody else has had the lock. l.mu is held.

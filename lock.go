@@ -102,6 +102,9 @@ type extraState struct {
 	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that [Locker.releaseCopies] has not finished yet.
 	copiesLeft bool
 
+	// releaseFoundLoss says that Release or Detach has returned ErrLost.
+	releaseFoundLoss bool
+
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled
 

@@ -21,6 +21,9 @@ type HeldLock interface {
 	Restored(confirmed bool)
 	// Lose ends the lock.
 	Lose(*store.LostError)
+	// WasReleased reports whether the lock has ended with a successful release or detach, and not with a loss. If such a
+	// call is in flight, it waits for the result.
+	WasReleased() bool
 }
 
 // Holding is what a new primary must know of a lock.

@@ -20,6 +20,7 @@ import (
 
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // afterGrace is long enough for all processes to find a new primary, and for its grace period to end.
@@ -178,6 +179,40 @@ func TestValueInTheWay(t *testing.T) {
 		require.Equal(t, earlier.Owner(), replica.Data()["k"])
 		require.Equal(t, [][2]int{{0, 1}}, b.reported())
 	})
+}
+
+// A release overtakes the request that restores its lock, and its own reply comes last. The lock counts as lost only if
+// that reply says so.
+func TestReleaseDuringRestorationIsCountedByItsResult(t *testing.T) {
+	for _, missing := range []bool{false, true} {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			a, held, released := new(process), make(chan *Lock, 1), make(chan error, 1)
+			client := e.client(a)
+			client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+				if runs(cmd, lua.Restore) && len(held) > 0 {
+					k := <-held
+					go func() { released <- k.Release() }()
+					time.Sleep(10 * time.Millisecond)
+				}
+				err := next(ctx, cmd)
+				if err == nil && runs(cmd, lua.Release) {
+					time.Sleep(100 * time.Millisecond)
+				}
+				return err
+			}))
+			a.start(t, client, nil)
+			held <- hold(t, a.Locker, "k", WithoutQueue()) // Such a lock is never put back.
+			replica, lost := e.lag(), 0
+			if missing {
+				replica.Do("del", "k")
+				lost = 1
+			}
+			e.crashTo(replica)
+			time.Sleep(afterGrace)
+			require.Equal(t, missing, errors.Is(<-released, ErrLost))
+			require.Equal(t, [][2]int{{0, lost}}, a.reported())
+		})
+	}
 }
 
 // The new server's clock is an hour behind.

@@ -81,6 +81,7 @@ func (k *fakeLock) Holding() (contract.Holding, bool) {
 
 func (k *fakeLock) Restored(confirmed bool) { k.restored.Store(confirmed) }
 func (k *fakeLock) Lose(*store.LostError)   { k.lost.Store(true) }
+func (*fakeLock) WasReleased() bool         { return false }
 
 // fakeLink leads to the healthy primary "b", and replies to each script with its record.
 type fakeLink struct {

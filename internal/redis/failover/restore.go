@@ -59,6 +59,7 @@ type restoration struct {
 	report    contract.PrimaryChange
 	locks     map[string]lockState // by owner
 	putBack   []contract.HeldLock  // those that may have been missing
+	missing   []contract.HeldLock  // those that could not be restored; finish counts them
 	verifying bool                 // a verify is scheduled or running
 	doubted   atomic.Bool          // one has found a doubt
 }
@@ -220,14 +221,23 @@ func (t *Tracker) isOn(key string, links ...wire.Link) bool {
 	return slices.Contains(links, owner)
 }
 
+// lose ends a lock that could not be restored. It is not counted yet, because its own release may have overtaken the attempt.
 func (r *restoration) lose(c Restoring, lost *store.LostError) {
 	c.lock.Lose(lost)
-	r.settle(c.Owner, lockLost)
+	r.settle(c.Owner, lockUnknown)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.missing = append(r.missing, c.lock)
 }
 
 // finish reports the result. The restoration is remembered until no reply from its time can come any more.
 func (r *restoration) finish() {
 	t, p := r.t, r.primary
+	for _, lock := range r.missing {
+		if !lock.WasReleased() {
+			r.report.Lost++
+		}
+	}
 	t.store.Restored(r.report)
 	if p.recordKey != "" && r.report.Kept+r.report.Lost > 0 {
 		r.tellRecord(recordRequest{kept: r.report.Kept, lost: r.report.Lost}) // only for Diagnose
@@ -321,7 +331,9 @@ func (r *restoration) hasOtherShards(ctx context.Context, key string) bool {
 func (r *restoration) keep(c Restoring) {
 	mayHaveLacked := c.PutBackUntil != 0 && r.primary.foundInGrace()
 	if mayHaveLacked && !r.notePutBack(c.lock) {
-		r.lose(c, &store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+		// This is a loss even if a release has succeeded meanwhile, because it may have found the key that we put back.
+		c.lock.Lose(&store.LostError{Reason: store.LostGone, Err: errMayHaveHad})
+		r.settle(c.Owner, lockLost)
 		// We may have recreated the key after its release, so schedule a cleanup.
 		c.lock.Restored(false)
 		return
@@ -358,7 +370,7 @@ func isReplicated(h contract.Holding, written, until, by clock.Instant) bool {
 type outcome uint8
 
 const (
-	lockUnknown outcome = iota // it is on another server, or there was no reply
+	lockUnknown outcome = iota // it is on another server or may have been released, or there was no reply
 	lockKept
 	lockLost
 )
