@@ -15,7 +15,7 @@ import (
 // A test makes sure that [holdfast.Diagnose] advises the same.
 const maxDownAfter = 12 * time.Second
 
-// diagnose is [holdfast.Diagnose] with the setting of the Sentinels, which the library cannot read. It asks them at the
+// diagnose is [holdfast.Diagnose] with the settings and the state of the Sentinels, which the library cannot read. It asks them at the
 // same time, so that one that hangs is waited for only once.
 func (i *invocation) diagnose(ctx context.Context, s *server, opts []holdfast.Option) (*holdfast.Diagnosis, error) {
 	if s.Kind != connect.SentinelSet {
@@ -25,39 +25,54 @@ func (i *invocation) diagnose(ctx context.Context, s *server, opts []holdfast.Op
 	defer cancel()
 	var (
 		wg        sync.WaitGroup
-		downAfter time.Duration
-		readErr   error
+		sentinels connect.Sentinels
 	)
-	wg.Go(func() { downAfter, readErr = s.DownAfter(limited) }) // ends with limited
+	wg.Go(func() { sentinels = s.AskSentinels(limited) }) // ends with limited
 	d, err := holdfast.Diagnose(ctx, s.client, opts...)
 	wg.Wait()
-	if err != nil {
-		return nil, err
+	if f := outageFinding(d); f != nil {
+		judgeSentinels(f, sentinels)
+	} else if sentinels.QuorumErr != nil {
+		// A primary that is down has no such finding, and this may be why it is not replaced.
+		i.warnf("%s", noQuorumText(sentinels.QuorumErr))
 	}
-	judgeDownAfter(d, downAfter, readErr)
-	return d, nil
+	return d, err
 }
 
-// judgeDownAfter completes the check "outage" in d with the results of [connect.Target.DownAfter].
-func judgeDownAfter(d *holdfast.Diagnosis, downAfter time.Duration, err error) {
+// outageFinding returns the finding of the check "outage", or nil if d is nil or has none.
+func outageFinding(d *holdfast.Diagnosis) *holdfast.Finding {
+	if d == nil {
+		return nil
+	}
 	n := slices.IndexFunc(d.Findings, func(f holdfast.Finding) bool { return f.Check == "outage" })
 	if n < 0 {
-		return
+		return nil
 	}
-	f := &d.Findings[n]
+	return &d.Findings[n]
+}
+
+func noQuorumText(cause error) string {
+	return fmt.Sprintf("A failover may be impossible: %v. Start the Sentinels that are down, or check the network between them.", cause)
+}
+
+// judgeSentinels completes the finding of the check "outage".
+func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 	advice := fmt.Sprintf("Set down-after-milliseconds to at most %d on each Sentinel, or raise the TTL. "+
 		"A lower value also makes a short stall cause a failover: see docs/failover.md#check-your-deployment.", maxDownAfter.Milliseconds())
 	switch {
-	case downAfter > maxDownAfter:
+	case s.QuorumErr != nil:
+		f.Level, f.Unknown = holdfast.DiagnosisWarning, s.DownAfterErr != nil
+		f.Text = noQuorumText(s.QuorumErr)
+	case s.DownAfter > maxDownAfter:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
 		f.Text = fmt.Sprintf("down-after-milliseconds is %d, so locks with the default TTL can be lost before a crashed primary is replaced. %s",
-			downAfter.Milliseconds(), advice)
-	case err != nil:
+			s.DownAfter.Milliseconds(), advice)
+	case s.DownAfterErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
-		f.Text = fmt.Sprintf("Not known: %v. With Sentinel's defaults, a crash loses all locks that have the default TTL. %s", err, advice)
+		f.Text = fmt.Sprintf("Not known: %v. With Sentinel's defaults, a crash loses all locks that have the default TTL. %s", s.DownAfterErr, advice)
 	default:
 		f.Level, f.Unknown = holdfast.DiagnosisOK, false
 		f.Text = fmt.Sprintf("down-after-milliseconds is %d on the Sentinels in the URL, which is short enough for locks with the default TTL. "+
-			"Each Sentinel has its own setting, so the URL should list them all.", downAfter.Milliseconds())
+			"Each Sentinel has its own setting, so the URL should list them all.", s.DownAfter.Milliseconds())
 	}
 }

@@ -21,7 +21,7 @@ func TestDoctorReadsDownAfter(t *testing.T) {
 	advice := fmt.Sprintf("Set down-after-milliseconds to at most %d on each Sentinel", maxDownAfter.Milliseconds())
 
 	// Without the Sentinels' addresses, the advice is that of the library.
-	expect(t, words("doctor --url "+set.Primary.Addr()), 0, "cannot read the Sentinels' settings", advice)
+	expect(t, words("doctor --url "+set.Primary.Addr()), 0, "cannot read the Sentinels' settings", "redis+sentinel", "!***", advice)
 
 	setDownAfter(maxDownAfter.Milliseconds(), set.Sentinels...)
 	expect(t, doctor, 0, "is short enough", "!is replaced", "!"+advice)
@@ -44,4 +44,35 @@ func TestDoctorReadsDownAfter(t *testing.T) {
 	redistest.Eventually(t, patience, "the Sentinel is asked", func() bool {
 		return strings.Contains(last.Admin().Do(t.Context(), "acl", "log").String(), "sentinel")
 	})
+}
+
+func TestDoctorCountsTheSentinels(t *testing.T) {
+	t.Parallel()
+	const impossible = "A failover may be impossible: it needs 2 of the 3 Sentinels"
+	set := redistest.StartSentinel(t)
+	doctor := func(sentinels ...string) []string {
+		return words("doctor --url redis+sentinel://" + strings.Join(sentinels, ",") + "/" + set.MasterName)
+	}
+	all := set.SentinelAddrs()
+
+	set.Sentinels[2].Kill()
+	expect(t, doctor(all...), 0, "!impossible")
+	expect(t, doctor(all[0], all[2]), 0, "!impossible")
+
+	set.Sentinels[1].Kill()
+	expect(t, doctor(all...), 0, impossible, all[1], all[2], "!Set down-after")
+
+	// The URL need not list the dead Sentinels once the last one has noticed them.
+	must(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "set", set.MasterName, "down-after-milliseconds", 100).Err())
+	redistest.Eventually(t, patience, "the last Sentinel reports the others", func() bool {
+		_, got := call(t, doctor(all[0])...)
+		return strings.Contains(got.stdout, impossible)
+	})
+
+	// The URL is enough if the user may not list the Sentinels.
+	must(t, set.Sentinels[0].Admin().Do(t.Context(), "acl", "setuser", "default", "-sentinel", "+sentinel|get-master-addr-by-name", "+sentinel|master").Err())
+	expect(t, doctor(all...), 0, impossible)
+
+	set.Primary.Kill()
+	expect(t, doctor(all...), exitUnavailable, impossible)
 }
