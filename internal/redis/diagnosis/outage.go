@@ -104,8 +104,9 @@ func (s *server) checkFailoverTime(ctx context.Context) {
 // reportSentinels says that their setting is not known. Their messages on the server have addresses, but anybody may publish
 // those, and no client reveals how it logs in there. The command has both in its URL.
 func (s *server) reportSentinels() {
+	// The text has no example of a URL, because the command masks all URLs in findings.
 	s.report(downAfter.judgeByDefault("a client cannot read the Sentinels' settings; "+
-		"to check them, run \"holdfast doctor\" with a redis+sentinel:// URL", s.x.Settings))
+		"to check them, run \"holdfast doctor\" with the Sentinels' URL, whose scheme is redis+sentinel", s.x.Settings))
 }
 
 func (s *server) checkNodeTimeout(ctx context.Context) {
