@@ -261,7 +261,7 @@ func TestOncePurgeIsLinear(t *testing.T) {
 }
 
 // No statement can read the whole table, as under a short statement_timeout. A view stands in for the clock: it cancels a
-// statement that reads too many rows.
+// statement that reads too many rows. The low cost makes PostgreSQL count a row before it tests any other condition.
 func TestOncePurgeWithShortStatements(t *testing.T) {
 	t.Parallel()
 	run(t, "postgres", postgres, func(e *env) {
@@ -269,7 +269,7 @@ func TestOncePurgeWithShortStatements(t *testing.T) {
 		e.addResults("a:", 10, true)
 		e.addResults("b:", 12_000, false)
 		e.addResults("c:", 10, true)
-		e.exec(strings.ReplaceAll(`CREATE FUNCTION count_rowSUFFIX() RETURNS boolean LANGUAGE plpgsql AS $$
+		e.exec(strings.ReplaceAll(`CREATE FUNCTION count_rowSUFFIX() RETURNS boolean LANGUAGE plpgsql COST 0.01 AS $$
 			DECLARE n int := coalesce(nullif(current_setting('test.rows', true), ''), '0')::int + 1;
 			BEGIN
 				IF n > 6000 THEN RAISE query_canceled; END IF;
