@@ -52,7 +52,7 @@ func outageFinding(d *holdfast.Diagnosis) *holdfast.Finding {
 }
 
 func noQuorumText(cause error) string {
-	return fmt.Sprintf("A failover may be impossible: %v. Start the Sentinels that are down, or check the network between them.", cause)
+	return fmt.Sprintf("A failover may be impossible: %v. Start the missing Sentinels, or check their addresses and the network.", cause)
 }
 
 // judgeSentinels completes the finding of the check "outage".
@@ -61,7 +61,7 @@ func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 		"A lower value also makes a short stall cause a failover: see docs/failover.md#check-your-deployment.", maxDownAfter.Milliseconds())
 	switch {
 	case s.QuorumErr != nil:
-		f.Level, f.Unknown = holdfast.DiagnosisWarning, s.DownAfterErr != nil
+		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
 		f.Text = noQuorumText(s.QuorumErr)
 	case s.DownAfter > maxDownAfter:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
@@ -74,5 +74,9 @@ func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 		f.Level, f.Unknown = holdfast.DiagnosisOK, false
 		f.Text = fmt.Sprintf("down-after-milliseconds is %d on the Sentinels in the URL, which is short enough for locks with the default TTL. "+
 			"Each Sentinel has its own setting, so the URL should list them all.", s.DownAfter.Milliseconds())
+		if s.UnlistedErr != nil {
+			f.Unknown = true
+			f.Text += fmt.Sprintf(" Whether the others are up is not known: %v.", s.UnlistedErr)
+		}
 	}
 }

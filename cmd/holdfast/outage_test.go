@@ -53,6 +53,9 @@ func TestDoctorCountsTheSentinels(t *testing.T) {
 	doctor := func(sentinels ...string) []string {
 		return words("doctor --url redis+sentinel://" + strings.Join(sentinels, ",") + "/" + set.MasterName)
 	}
+	configure := func(setting string, value int) {
+		must(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "set", set.MasterName, setting, value).Err())
+	}
 	all := set.SentinelAddrs()
 
 	set.Sentinels[2].Kill()
@@ -61,17 +64,22 @@ func TestDoctorCountsTheSentinels(t *testing.T) {
 
 	set.Sentinels[1].Kill()
 	expect(t, doctor(all...), 0, impossible, all[1], all[2], "!Set down-after")
+	expect(t, doctor(all[0], strings.Replace(all[1], "127.0.0.1", "localhost", 1), all[2]), 0, impossible)
+	configure("quorum", 4)
+	expect(t, doctor(all[0]), 0, "it needs 4 Sentinels, but a Sentinel knows of only 3")
+	configure("quorum", 1) // A failover still needs a majority.
 
 	// The URL need not list the dead Sentinels once the last one has noticed them.
-	must(t, set.Sentinels[0].Admin().Do(t.Context(), "sentinel", "set", set.MasterName, "down-after-milliseconds", 100).Err())
+	configure("down-after-milliseconds", 100)
 	redistest.Eventually(t, patience, "the last Sentinel reports the others", func() bool {
 		_, got := call(t, doctor(all[0])...)
 		return strings.Contains(got.stdout, impossible)
 	})
 
-	// The URL is enough if the user may not list the Sentinels.
+	// If the user may not list the Sentinels, only those in the URL can be judged.
 	must(t, set.Sentinels[0].Admin().Do(t.Context(), "acl", "setuser", "default", "-sentinel", "+sentinel|get-master-addr-by-name", "+sentinel|master").Err())
 	expect(t, doctor(all...), 0, impossible)
+	expect(t, doctor(all[0]), 0, "Whether the others are up is not known", "NOPERM")
 
 	set.Primary.Kill()
 	expect(t, doctor(all...), exitUnavailable, impossible)

@@ -32,110 +32,103 @@ type Sentinels struct {
 	// must agree on a failover. Each Sentinel has its own setting.
 	DownAfterErr error
 
-	// QuorumErr is set if too few Sentinels are up to carry out a failover.
+	// QuorumErr is set if too few Sentinels seem to be up to carry out a failover.
 	QuorumErr error
+
+	// UnlistedErr says why nothing is known about the Sentinels that the URL omits.
+	UnlistedErr error
 }
 
 // AskSentinels asks all Sentinels in the URL at the same time.
-func (t Target) AskSentinels(ctx context.Context) Sentinels {
-	views := make([]sentinelView, len(t.addrs))
+func (t Target) AskSentinels(ctx context.Context) (s Sentinels) {
+	views, errs := make([]sentinelView, len(t.addrs)), make([]error, len(t.addrs))
 	var wg sync.WaitGroup
 	for n, addr := range t.addrs {
-		wg.Go(func() { views[n] = t.askSentinel(ctx, addr) }) // ends with ctx
+		wg.Go(func() { views[n], errs[n] = t.askSentinel(ctx, addr) }) // ends with ctx
 	}
 	wg.Wait()
 
-	s, quorum := Sentinels{QuorumErr: checkQuorum(views)}, 0
-	for _, v := range views {
-		s.DownAfter, quorum = max(s.DownAfter, v.downAfter), max(quorum, v.quorum)
-		s.DownAfterErr = cmp.Or(s.DownAfterErr, v.err)
+	var silent []string
+	for n, err := range errs {
+		if _, isNetwork := errors.AsType[net.Error](err); isNetwork {
+			silent = append(silent, t.addrs[n])
+		}
 	}
-	if s.DownAfterErr == nil && len(views) < quorum {
-		s.DownAfterErr = fmt.Errorf("%d Sentinels must agree on a failover, but the URL lists only %d; list them all, separated by commas", quorum, len(views))
+	var quorumErrs []error
+	s.DownAfterErr = cmp.Or(errs...)
+	for n, v := range views {
+		if errs[n] != nil {
+			continue
+		}
+		s.DownAfter = max(s.DownAfter, v.downAfter)
+		if s.DownAfterErr == nil && len(t.addrs) < v.quorum {
+			s.DownAfterErr = fmt.Errorf("%d Sentinels must agree on a failover, but the URL lists only %d; list them all, separated by commas", v.quorum, len(t.addrs))
+		}
+		if len(t.addrs) < v.known {
+			s.UnlistedErr = cmp.Or(s.UnlistedErr, v.peersErr)
+		}
+		quorumErrs = append(quorumErrs, v.checkQuorum(len(t.addrs), silent))
+	}
+	// One Sentinel with enough peers can carry out a failover.
+	if !slices.Contains(quorumErrs, nil) {
+		s.QuorumErr = cmp.Or(quorumErrs...)
 	}
 	return s
 }
 
 // sentinelView is what one Sentinel reports.
 type sentinelView struct {
-	addr      string
-	err       error // If it is set, the following fields are zero.
 	downAfter time.Duration
 	quorum    int // It is 0 if the Sentinel reports none.
 	known     int // It is how many Sentinels this one knows, including itself.
 
-	// peerIsUp has the addresses of the other Sentinels that this one knows. It is nil if they could not be read.
-	peerIsUp map[string]bool
+	downPeers []string // These Sentinels have not replied to this one for down-after-milliseconds.
+	peersErr  error    // It says why downPeers could not be read.
 }
 
-func (t Target) askSentinel(ctx context.Context, addr string) sentinelView {
+func (t Target) askSentinel(ctx context.Context, addr string) (sentinelView, error) {
 	sentinel := t.openSentinel(addr)
 	defer func() { _ = sentinel.Close() }() // it has only read
 	settings, err := sentinel.Master(ctx, t.master).Result()
 	if err != nil {
-		return sentinelView{addr: addr, err: fmt.Errorf("SENTINEL MASTER fails on %s (%w)", addr, err)}
+		return sentinelView{}, fmt.Errorf("SENTINEL MASTER fails on %s (%w)", addr, err)
 	}
 	millis, err := strconv.ParseUint(settings["down-after-milliseconds"], 10, 32)
 	if err != nil {
-		return sentinelView{addr: addr, err: fmt.Errorf("%s reports no usable down-after-milliseconds (%w)", addr, err)}
+		return sentinelView{}, fmt.Errorf("%s reports no usable down-after-milliseconds (%w)", addr, err)
 	}
-	v := sentinelView{addr: addr, downAfter: time.Duration(millis) * time.Millisecond}
-	v.quorum, _ = strconv.Atoi(settings["quorum"])
+	quorum, _ := strconv.Atoi(settings["quorum"])
 	others, _ := strconv.Atoi(settings["num-other-sentinels"])
-	v.known = others + 1
+	v := sentinelView{downAfter: time.Duration(millis) * time.Millisecond, quorum: quorum, known: others + 1}
 
 	peers, err := sentinel.Sentinels(ctx, t.master).Result()
 	if err != nil {
-		return v
+		v.peersErr = fmt.Errorf("SENTINEL SENTINELS fails on %s (%w)", addr, err)
 	}
-	v.peerIsUp = make(map[string]bool)
 	for _, peer := range peers {
 		// The flag "disconnected" proves nothing, because a healthy peer has it for a moment after it was discovered.
-		v.peerIsUp[net.JoinHostPort(peer["ip"], peer["port"])] = !strings.Contains(peer["flags"], "s_down")
+		if strings.Contains(peer["flags"], "s_down") {
+			v.downPeers = append(v.downPeers, net.JoinHostPort(peer["ip"], peer["port"]))
+		}
 	}
-	return v
+	return v, nil
 }
 
-// checkQuorum returns an error if each Sentinel that has replied has too few peers left for a failover.
-func checkQuorum(views []sentinelView) (err error) {
-	var silent []string
-	for _, v := range views {
-		if _, isNetwork := errors.AsType[net.Error](v.err); isNetwork {
-			silent = append(silent, v.addr)
-		}
+// checkQuorum returns an error if this Sentinel has too few peers left for a failover. The URL has listed addresses, of which
+// the silent ones have not replied to us. They show an outage that the Sentinel has not noticed yet.
+func (v sentinelView) checkQuorum(listed int, silent []string) error {
+	// The quorum must agree that the primary is down, and a majority must elect the Sentinel that replaces it.
+	needed := max(v.quorum, v.known/2+1)
+	var missing []string
+	switch {
+	case v.known < needed:
+		return fmt.Errorf("it needs %d Sentinels, but a Sentinel knows of only %d, including itself", needed, v.known)
+	case v.known-len(v.downPeers) < needed:
+		missing = v.downPeers
+	case max(v.known, listed)-len(silent) < needed: // A longer URL still lists former Sentinels.
+		missing = silent
+	default:
+		return nil
 	}
-	for _, v := range views {
-		if v.err != nil {
-			continue
-		}
-		down := v.downPeers(silent)
-		up := v.known - len(down)
-		if v.peerIsUp == nil {
-			// Without the list of peers, we have only the URL. Its silent addresses may be those of former Sentinels.
-			down, up = silent, max(v.known, len(views))-len(silent)
-		}
-		// The quorum must agree that the primary is down, and a majority must elect the Sentinel that replaces it.
-		needed := max(v.quorum, v.known/2+1)
-		switch {
-		case up >= needed:
-			return nil
-		case len(down) == 0:
-			err = fmt.Errorf("it needs %d Sentinels, but the Sentinel %s knows of only %d", needed, v.addr, v.known)
-		default:
-			err = fmt.Errorf("it needs %d of the %d Sentinels, but there is no reply from %s", needed, v.known, strings.Join(down, ", "))
-		}
-	}
-	return err
-}
-
-// downPeers returns the peers that this Sentinel considers down, or that have not replied to us. It considers
-// a peer down only after down-after-milliseconds.
-func (v sentinelView) downPeers(silent []string) (down []string) {
-	for peer, isUp := range v.peerIsUp {
-		if !isUp || slices.Contains(silent, peer) {
-			down = append(down, peer)
-		}
-	}
-	slices.Sort(down)
-	return down
+	return fmt.Errorf("it needs %d of the %d Sentinels, but there is no reply from %s", needed, v.known, strings.Join(missing, ", "))
 }
