@@ -28,12 +28,14 @@ type batch struct {
 // deleteInBatches deletes the rows for which a condition holds. One DELETE with that condition would make InnoDB lock
 // every row and gap that it scans.
 func (s *SQLStore) deleteInBatches(ctx context.Context, condition string) (n int64, err error) {
-	next := s.search
 	b, err := s.search(ctx, condition, "")
-	// If PostgreSQL expects few matches, a search reads all of them, or the whole table, and sorts them. That is the fastest
-	// way to find a few, but it must not be repeated for each batch, and it can exceed statement_timeout.
+	nextBatch := s.search
 	if s.dialect == sqldb.PostgreSQL {
-		next = s.walk
+		// If PostgreSQL expects few matches, a search reads all of them, or the whole table, and sorts them. That is the
+		// fastest way to find a few, but it must not be repeated for each batch.
+		nextBatch = s.walk
+		// The search may have exceeded statement_timeout, which each driver reports in its own way. If it has failed for
+		// a lasting reason, the walk fails too.
 		if err != nil && ctx.Err() == nil {
 			b, err = s.walk(ctx, condition, "")
 		}
@@ -48,7 +50,7 @@ func (s *SQLStore) deleteInBatches(ctx context.Context, condition string) (n int
 		if !b.more {
 			break
 		}
-		b, err = next(ctx, condition, b.ids[len(b.ids)-1])
+		b, err = nextBatch(ctx, condition, b.ids[len(b.ids)-1])
 	}
 	return n, err
 }
@@ -57,7 +59,7 @@ func (s *SQLStore) deleteInBatches(ctx context.Context, condition string) (n int
 // transaction the read takes no locks, at any isolation level.
 func (s *SQLStore) search(ctx context.Context, condition, from string) (batch, error) {
 	text := fmt.Sprintf("SELECT id FROM TABLE WHERE id >= ? AND %s ORDER BY id LIMIT %d", condition, purgeBatch)
-	ids, err := readIDs(s.db.QueryContext(ctx, s.statement(text), from))
+	ids, err := s.selectIDs(ctx, s.db, text, from)
 	return batch{ids: ids, more: len(ids) == purgeBatch}, err
 }
 
@@ -72,15 +74,22 @@ func (s *SQLStore) walk(ctx context.Context, condition, from string) (b batch, e
 		if err != nil {
 			return err
 		}
-		b.ids, err = readIDs(tx.QueryContext(ctx, s.statement(text), from))
+		b.ids, err = s.selectIDs(ctx, tx, text, from)
 		return err
 	})
+	// The window begins with from itself, so only a later id shows that the walk has advanced.
 	b.more = len(b.ids) > 0 && b.ids[len(b.ids)-1] != from
 	return b, err
 }
 
-// readIDs takes the results of QueryContext, and returns the ids in the rows.
-func readIDs(rows *sql.Rows, err error) ([]string, error) {
+// querier is a [sql.DB] or a [sql.Tx].
+type querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// selectIDs runs a query whose only argument is the id at which it begins.
+func (s *SQLStore) selectIDs(ctx context.Context, q querier, text, from string) ([]string, error) {
+	rows, err := q.QueryContext(ctx, s.statement(text), from)
 	if err != nil {
 		return nil, err
 	}
