@@ -33,10 +33,6 @@ const (
 	withoutRecord = "After a failover or a restart there is no grace period: a lock that the new primary lacks is lost, and can " +
 		"have two holders until the first holder notices. Released locks still become free."
 
-	// historyNotKnown takes the place of the history if the record is about another member of the Cluster.
-	historyNotKnown = "Its primary record was written on another member, as happens after a resharding. " +
-		"Whether this server has replaced a primary is not known."
-
 	// unlessRestored follows the findings that say which locks a server can forget.
 	unlessRestored = `Such a lock can get a second holder, unless it is restored within the failover grace period: see the check "failover".`
 )
@@ -84,10 +80,6 @@ func (s *server) checkRecord(ctx context.Context) {
 		identified, err = s.tryRecord(ctx, key)
 	}
 	history, takeover := s.history(r)
-	cameWithSlot := s.cameWithSlot(r)
-	if cameWithSlot {
-		history, takeover = historyNotKnown, Takeover{}
-	}
 	switch {
 	case err != nil:
 		s.recordFailed("Writing the key "+oneLine(key), err, s.remedy(stepRecord, err))
@@ -96,10 +88,10 @@ func (s *server) checkRecord(ctx context.Context) {
 			"Otherwise allow INFO in scripts, and use the address of one primary.", withoutIdentity, onHostedService)
 	case s.x.ClientLags:
 		text := fmt.Sprintf("The grace period is on, but %s. %s", failover.GapClientLags.Text(), history)
-		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Unknown: cameWithSlot, Takeover: takeover})
+		s.report(Finding{Check: checkFailover, Level: Warning, Text: text, Unknown: s.cameWithSlot(r), Takeover: takeover})
 	default:
 		text := fmt.Sprintf("The grace period is on: a new primary grants no locks for %v, while holders restore theirs. %s", s.x.Grace, history)
-		s.report(Finding{Check: checkFailover, Level: OK, Text: text, Unknown: cameWithSlot, Takeover: takeover})
+		s.report(Finding{Check: checkFailover, Level: OK, Text: text, Unknown: s.cameWithSlot(r), Takeover: takeover})
 	}
 }
 
@@ -167,7 +159,7 @@ func (s *server) readRecord(ctx context.Context, key string) (record, error) {
 // cameWithSlot reports whether the record is about neither this member of a Cluster nor the primary that it has replaced.
 // primary.lua discards such a record by the same rule, because a resharding moves the record together with its hash slot.
 func (s *server) cameWithSlot(r record) bool {
-	if r.id == "" || s.nodes == nil {
+	if r.id == "" || s.mode() != "cluster" {
 		return false
 	}
 	return r.node != keyspace.NodeID(s.nodes.Text()) && r.replication != s.info["master_replid2"]
@@ -181,6 +173,9 @@ func (s *server) history(r record) (string, Takeover) {
 	switch {
 	case r.id == "":
 		return "No Locker with this prefix has recorded this server as its primary yet. That is normal before the first lock is taken.", Takeover{}
+	case s.cameWithSlot(r):
+		return "Its primary record was written on another member, as happens after a resharding. " +
+			"Whether this server has replaced a primary is not known.", Takeover{}
 	case runID != s.info["run_id"] || promotedSince:
 		return "This server has replaced another primary. Its grace period begins when the first Locker with this prefix connects.", Takeover{Pending: true}
 	case !hadGrace && r.previous == "":
