@@ -38,7 +38,7 @@ type seenPrimaries map[string]time.Time
 // next returns the servers of a later diagnosis. A change of address shows a new primary even if that has no record.
 func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
 	hadAddress := slices.ContainsFunc(slices.Collect(maps.Keys(seen)), isAddress)
-	onlyAdded := seen.allStillServeACluster(d.value)
+	onlyAdded := seen.clusterKeptItsPrimaries(d.value)
 	next := make(seenPrimaries)
 	for _, f := range d.value.Findings {
 		if f.Check == checkMajority {
@@ -54,9 +54,9 @@ func (seen seenPrimaries) next(d outcome[*holdfast.Diagnosis]) seenPrimaries {
 	return next
 }
 
-// allStillServeACluster reports whether d is about a Cluster in which each of the seen servers is still a primary. A new
+// clusterKeptItsPrimaries reports whether d is about a Cluster in which each of the seen servers is still a primary. A new
 // address then belongs to a member that has got its slots from a resharding, and has replaced nobody.
-func (seen seenPrimaries) allStillServeACluster(d *holdfast.Diagnosis) bool {
+func (seen seenPrimaries) clusterKeptItsPrimaries(d *holdfast.Diagnosis) bool {
 	checked := func(server, check string) bool {
 		return slices.ContainsFunc(d.Findings, func(f holdfast.Finding) bool { return f.Server == server && f.Check == check })
 	}
