@@ -209,8 +209,8 @@ func TestReleaseDuringRestorationIsCountedByItsResult(t *testing.T) {
 			}
 			e.crashTo(replica)
 			time.Sleep(afterGrace)
-			require.Equal(t, missing, errors.Is(<-released, ErrLost))
-			require.Equal(t, [][2]int{{0, lost}}, a.reported())
+			require.Equal(t, missing, errors.Is(<-released, ErrLost), "missing: %v", missing)
+			require.Equal(t, [][2]int{{0, lost}}, a.reported(), "missing: %v", missing)
 		})
 	}
 }

@@ -233,6 +233,7 @@ func (r *restoration) lose(c Restoring, lost *store.LostError) {
 // finish reports the result. The restoration is remembered until no reply from its time can come any more.
 func (r *restoration) finish() {
 	t, p := r.t, r.primary
+	// All attempts have ended, so this needs no mutex. It must not hold one, because WasReleased can wait.
 	for _, lock := range r.missing {
 		if !lock.WasReleased() {
 			r.report.Lost++
@@ -370,7 +371,7 @@ func isReplicated(h contract.Holding, written, until, by clock.Instant) bool {
 type outcome uint8
 
 const (
-	lockUnknown outcome = iota // it is on another server or may have been released, or there was no reply
+	lockUnknown outcome = iota // it is on another server, or there was no reply, or finish will count it
 	lockKept
 	lockLost
 )
