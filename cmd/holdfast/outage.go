@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -59,6 +61,7 @@ func noQuorumText(cause error) string {
 func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 	advice := fmt.Sprintf("Set down-after-milliseconds to at most %d on each Sentinel, or raise the TTL. "+
 		"A lower value also makes a short stall cause a failover: see docs/failover.md#check-your-deployment.", maxDownAfter.Milliseconds())
+	_, oneIsSilent := errors.AsType[net.Error](s.DownAfterErr)
 	switch {
 	case s.QuorumErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
@@ -67,6 +70,10 @@ func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
 		f.Text = fmt.Sprintf("down-after-milliseconds is %d, so locks with the default TTL can be lost before a crashed primary is replaced. %s",
 			s.DownAfter.Milliseconds(), advice)
+	case oneIsSilent && s.DownAfter > 0:
+		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
+		f.Text = fmt.Sprintf("Not known: %v. Restart that Sentinel, or check its address and the network. "+
+			"On the Sentinels that reply, down-after-milliseconds is short enough for locks with the default TTL.", s.DownAfterErr)
 	case s.DownAfterErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
 		f.Text = fmt.Sprintf("Not known: %v. With Sentinel's defaults, a crash loses all locks that have the default TTL. %s", s.DownAfterErr, advice)
