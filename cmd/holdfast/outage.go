@@ -61,15 +61,19 @@ func noQuorumText(cause error) string {
 func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 	advice := fmt.Sprintf("Set down-after-milliseconds to at most %d on each Sentinel, or raise the TTL. "+
 		"A lower value also makes a short stall cause a failover: see docs/failover.md#check-your-deployment.", maxDownAfter.Milliseconds())
+	tooSlow := fmt.Sprintf("down-after-milliseconds is %d, so locks with the default TTL can be lost before a crashed primary is replaced.",
+		s.DownAfter.Milliseconds())
 	_, oneIsSilent := errors.AsType[net.Error](s.DownAfterErr)
 	switch {
 	case s.QuorumErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
 		f.Text = noQuorumText(s.QuorumErr)
+		if s.DownAfter > maxDownAfter {
+			f.Text += " Also, " + tooSlow
+		}
 	case s.DownAfter > maxDownAfter:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
-		f.Text = fmt.Sprintf("down-after-milliseconds is %d, so locks with the default TTL can be lost before a crashed primary is replaced. %s",
-			s.DownAfter.Milliseconds(), advice)
+		f.Text = tooSlow + " " + advice
 	case oneIsSilent && s.DownAfter > 0:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
 		f.Text = fmt.Sprintf("Not known: %v. Restart that Sentinel, or check its address and the network. "+

@@ -66,6 +66,8 @@ func TestDoctorCountsTheSentinels(t *testing.T) {
 	set.Sentinels[1].Kill()
 	expect(t, doctor(all...), 0, impossible, all[1], all[2], "!Set down-after")
 	expect(t, doctor(all[0], strings.Replace(all[1], "127.0.0.1", "localhost", 1), all[2]), 0, impossible)
+	configure("down-after-milliseconds", 30_000)
+	expect(t, doctor(all...), 0, impossible, "down-after-milliseconds is 30000")
 	configure("quorum", 4)
 	expect(t, doctor(all[0]), 0, "it needs 4 Sentinels, but a Sentinel knows of only 3")
 	configure("quorum", 1) // A failover still needs a majority.

@@ -119,16 +119,16 @@ func (t Target) askSentinel(ctx context.Context, addr string) (sentinelView, err
 func (v sentinelView) checkQuorum(listed int, silent []string) error {
 	// The quorum must agree that the primary is down, and a majority must elect the Sentinel that replaces it.
 	needed := max(v.quorum, v.known/2+1)
-	var missing []string
+	var why string
 	switch {
 	case v.known < needed:
 		return fmt.Errorf("it needs %d Sentinels, but a Sentinel knows of only %d, including itself", needed, v.known)
 	case v.known-len(v.downPeers) < needed:
-		missing = v.downPeers
+		why = "a Sentinel gets no reply from " + strings.Join(v.downPeers, ", ")
 	case max(v.known, listed)-len(silent) < needed: // A longer URL still lists former Sentinels.
-		missing = silent
+		why = "this machine gets no reply from " + strings.Join(silent, ", ")
 	default:
 		return nil
 	}
-	return fmt.Errorf("it needs %d of the %d Sentinels, but there is no reply from %s", needed, v.known, strings.Join(missing, ", "))
+	return fmt.Errorf("it needs %d of the %d Sentinels, but %s", needed, v.known, why)
 }
