@@ -129,7 +129,9 @@ func (s *SQLStore) deleteStatement(condition string, count int) string {
 	switch s.dialect {
 	case sqldb.PostgreSQL:
 		// The planner assumes that the array of a subquery is short, and uses no index for a condition under IS TRUE.
-		return "DELETE FROM TABLE WHERE id = ANY (ARRAY(SELECT unnest(ARRAY[" + list + "]))) AND (" + condition + ") IS TRUE"
+		// The first element is NULL, and gives the array the type of the column.
+		array := "ARRAY[(SELECT id FROM TABLE LIMIT 0), " + list + "]"
+		return "DELETE FROM TABLE WHERE id = ANY (ARRAY(SELECT unnest(" + array + "))) AND (" + condition + ") IS TRUE"
 	case sqldb.MySQL:
 		return "DELETE TABLE FROM TABLE FORCE INDEX (PRIMARY) WHERE id IN (" + list + ") AND " + condition
 	}

@@ -236,6 +236,7 @@ func TestOncePurgeIsLinear(t *testing.T) {
 		"fresh statistics":    {afterImport: "ANALYZE %s"},
 		"outdated statistics": {beforeImport: "ANALYZE %s"},
 		"an index on since":   {beforeImport: "ANALYZE %s", afterImport: "CREATE INDEX ON %s (since)"},
+		"another type of id":  {beforeImport: "ALTER TABLE %s ALTER id TYPE char(64)"},
 		"an index on state":   {afterImport: "CREATE INDEX ON %s (state, since)"},
 	} {
 		run(t, name, postgres, func(e *env) {
