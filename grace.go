@@ -222,7 +222,7 @@ func (h *heldLock) WasReleased() bool {
 	for k.release.progress.inFlight() {
 		l.changed.Wait()
 	}
-	return k.release.progress == releaseDone && !k.extraForRead().releaseFoundLoss
+	return k.release.progress == releaseDone && !k.extraForRead().missingAtRelease
 }
 
 // releasedBeforeRestored reports whether a release has found its lock missing only because a new primary has not got it

@@ -102,8 +102,8 @@ type extraState struct {
 	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that [Locker.releaseCopies] has not finished yet.
 	copiesLeft bool
 
-	// releaseFoundLoss says that Release or Detach has returned ErrLost.
-	releaseFoundLoss bool
+	// missingAtRelease says that the store has replied "not yours" to a Release or Detach, which may still have returned nil.
+	missingAtRelease bool
 
 	overtime time.Duration // see expiry
 	draining bool          // holdEnd is that of a leader whose context was canceled

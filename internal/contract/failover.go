@@ -21,7 +21,7 @@ type HeldLock interface {
 	Restored(confirmed bool)
 	// Lose ends the lock.
 	Lose(*store.LostError)
-	// WasReleased reports whether the lock has ended with a successful release or detach, and not with a loss. If such a
+	// WasReleased reports whether the store has confirmed that a release or detach found the lock and ended it. If such a
 	// call is in flight, it waits for the result.
 	WasReleased() bool
 }

@@ -181,36 +181,43 @@ func TestValueInTheWay(t *testing.T) {
 	})
 }
 
-// A release overtakes the request that restores its lock, and its own reply comes last. The lock counts as lost only if
-// that reply says so.
-func TestReleaseDuringRestorationIsCountedByItsResult(t *testing.T) {
-	for _, missing := range []bool{false, true} {
-		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
-			a, held, released := new(process), make(chan *Lock, 1), make(chan error, 1)
-			client := e.client(a)
-			client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
-				if runs(cmd, lua.Restore) && len(held) > 0 {
-					k := <-held
-					go func() { released <- k.Release() }()
-					time.Sleep(10 * time.Millisecond)
-				}
-				err := next(ctx, cmd)
-				if err == nil && runs(cmd, lua.Release) {
-					time.Sleep(100 * time.Millisecond)
-				}
-				return err
-			}))
-			a.start(t, client, nil)
-			held <- hold(t, a.Locker, "k", WithoutQueue()) // Such a lock is never put back.
-			replica, lost := e.lag(), 0
-			if missing {
-				replica.Do("del", "k")
-				lost = 1
-			}
-			e.crashTo(replica)
-			time.Sleep(afterGrace)
-			require.Equal(t, missing, errors.Is(<-released, ErrLost), "missing: %v", missing)
-			require.Equal(t, [][2]int{{0, lost}}, a.reported(), "missing: %v", missing)
+// A release overtakes the request that restores its lock, and its own reply comes last. The lock counts as lost unless that
+// release has found it on the new primary.
+func TestReleaseDuringRestoration(t *testing.T) {
+	for name, c := range map[string]struct {
+		onReplica []string // This command runs just before the failover.
+		lost      int
+	}{
+		"the lock is there": {onReplica: []string{"get", "k"}},
+		"it is missing":     {onReplica: []string{"del", "k"}, lost: 1},
+		"another holds it":  {onReplica: []string{"set", "k", "another"}, lost: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+				a, held := new(process), make(chan *Lock, 1)
+				client := e.client(a)
+				client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+					if runs(cmd, lua.Restore) && len(held) > 0 {
+						k := <-held
+						go func() { _ = k.Release() }()
+						time.Sleep(10 * time.Millisecond)
+					}
+					err := next(ctx, cmd)
+					if err == nil && runs(cmd, lua.Release) {
+						time.Sleep(100 * time.Millisecond)
+					}
+					return err
+				}))
+				a.start(t, client, nil)
+				held <- hold(t, a.Locker, "k")
+				time.Sleep(defaultTTL) // The replica is then known to have got the lock, so it is not put back.
+				replica := e.lag()
+				replica.Do(c.onReplica[0], c.onReplica[1:]...)
+				e.crashTo(replica)
+				time.Sleep(afterGrace)
+				require.Empty(t, held)
+				require.Equal(t, [][2]int{{0, c.lost}}, a.reported())
+			})
 		})
 	}
 }
