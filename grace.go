@@ -222,7 +222,8 @@ func (h *heldLock) WasReleased() bool {
 	for k.release.progress.inFlight() {
 		l.changed.Wait()
 	}
-	return k.release.progress == releaseDone && !k.extraForRead().missingAtRelease
+	hasResult := k.release.progress == releaseDone || k.release.found == foundOurs
+	return hasResult && !k.extraForRead().missingAtRelease
 }
 
 // releasedBeforeRestored reports whether a release has found its lock missing only because a new primary has not got it

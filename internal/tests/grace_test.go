@@ -21,6 +21,7 @@ import (
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/lua"
+	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
 // afterGrace is long enough for all processes to find a new primary, and for its grace period to end.
@@ -218,6 +219,45 @@ func TestReleaseDuringRestoration(t *testing.T) {
 				require.Empty(t, held)
 				require.Equal(t, [][2]int{{0, c.lost}}, a.reported())
 			})
+		})
+	}
+}
+
+// The same holds if Release is refused, and the Locker releases the lock in the background.
+func TestBackgroundReleaseDuringRestoration(t *testing.T) {
+	for _, c := range []struct {
+		onReplica string
+		calls     int // of Release
+		lost      int
+	}{{"get", 1, 0}, {"del", 2, 1}} {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			a, held := new(process), make(chan *Lock, 1)
+			var refuse atomic.Bool
+			client := e.client(a)
+			client.AddHook(interceptor(func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+				if runs(cmd, lua.Restore) && len(held) > 0 {
+					k := <-held
+					for call := range c.calls {
+						refuse.Store(call == 0)
+						assert.Equal(t, call == 0, k.Release() != nil)
+						refuse.Store(false)
+						time.Sleep(300 * time.Millisecond)
+					}
+				}
+				if runs(cmd, lua.Release) && refuse.Load() {
+					return redisconn.ServerError("NOPERM this user has no permissions to run the 'evalsha' command")
+				}
+				return next(ctx, cmd)
+			}))
+			a.start(t, client, nil)
+			held <- hold(t, a.Locker, "k")
+			time.Sleep(defaultTTL)
+			replica := e.lag()
+			replica.Do(c.onReplica, "k")
+			e.crashTo(replica)
+			time.Sleep(afterGrace)
+			require.Empty(t, held)
+			require.Equal(t, [][2]int{{0, c.lost}}, a.reported(), c.onReplica)
 		})
 	}
 }
