@@ -2,10 +2,9 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -63,7 +62,6 @@ func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 		"A lower value also makes a short stall cause a failover: see docs/failover.md#check-your-deployment.", maxDownAfter.Milliseconds())
 	tooSlow := fmt.Sprintf("down-after-milliseconds is %d, so locks with the default TTL can be lost before a crashed primary is replaced.",
 		s.DownAfter.Milliseconds())
-	_, oneIsSilent := errors.AsType[net.Error](s.DownAfterErr)
 	switch {
 	case s.QuorumErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
@@ -74,10 +72,11 @@ func judgeSentinels(f *holdfast.Finding, s connect.Sentinels) {
 	case s.DownAfter > maxDownAfter:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, false
 		f.Text = tooSlow + " " + advice
-	case oneIsSilent && s.DownAfter > 0:
+	case len(s.Silent) > 0 && s.DownAfter > 0:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
-		f.Text = fmt.Sprintf("Not known: %v. Restart that Sentinel, or check its address and the network. "+
-			"On the Sentinels that reply, down-after-milliseconds is short enough for locks with the default TTL.", s.DownAfterErr)
+		f.Text = fmt.Sprintf("Not known: %v. Restart %s, or check the address and the network. "+
+			"On the Sentinels that reply, down-after-milliseconds is short enough for locks with the default TTL.",
+			s.DownAfterErr, strings.Join(s.Silent, " and "))
 	case s.DownAfterErr != nil:
 		f.Level, f.Unknown = holdfast.DiagnosisWarning, true
 		f.Text = fmt.Sprintf("Not known: %v. With Sentinel's defaults, a crash loses all locks that have the default TTL. %s", s.DownAfterErr, advice)

@@ -61,7 +61,7 @@ func TestDoctorCountsTheSentinels(t *testing.T) {
 	configure("down-after-milliseconds", 10_000)
 	set.Sentinels[2].Kill()
 	expect(t, doctor(all...), 0, "!impossible")
-	expect(t, doctor(all[0], all[2]), 0, "Restart that Sentinel", "!impossible", "!Set down-after")
+	expect(t, doctor(all[0], all[2]), 0, "Restart "+all[2], "!impossible", "!Set down-after")
 
 	set.Sentinels[1].Kill()
 	expect(t, doctor(all...), 0, impossible, all[1], all[2], "!Set down-after")

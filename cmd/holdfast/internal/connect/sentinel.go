@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strconv"
@@ -32,6 +33,9 @@ type Sentinels struct {
 	// must agree on a failover. Each Sentinel has its own setting.
 	DownAfterErr error
 
+	// Silent has the addresses in the URL from which no reply came.
+	Silent []string
+
 	// QuorumErr is set if too few Sentinels seem to be up to carry out a failover.
 	QuorumErr error
 
@@ -48,10 +52,9 @@ func (t Target) AskSentinels(ctx context.Context) (s Sentinels) {
 	}
 	wg.Wait()
 
-	var silent []string
 	for n, err := range errs {
-		if _, isNetwork := errors.AsType[net.Error](err); isNetwork {
-			silent = append(silent, t.addrs[n])
+		if isNoReply(err) {
+			s.Silent = append(s.Silent, t.addrs[n])
 		}
 	}
 	var quorumErrs []error
@@ -67,13 +70,19 @@ func (t Target) AskSentinels(ctx context.Context) (s Sentinels) {
 		if len(t.addrs) < v.known {
 			s.UnlistedErr = cmp.Or(s.UnlistedErr, v.peersErr)
 		}
-		quorumErrs = append(quorumErrs, v.checkQuorum(len(t.addrs), silent))
+		quorumErrs = append(quorumErrs, v.checkQuorum(len(t.addrs), s.Silent))
 	}
 	// One Sentinel with enough peers can carry out a failover.
 	if !slices.Contains(quorumErrs, nil) {
 		s.QuorumErr = cmp.Or(quorumErrs...)
 	}
 	return s
+}
+
+// isNoReply reports whether err says that no reply came. A proxy in front of a dead server closes the connection.
+func isNoReply(err error) bool {
+	_, isNetwork := errors.AsType[net.Error](err)
+	return isNetwork || errors.Is(err, io.EOF)
 }
 
 // sentinelView is what one Sentinel reports.
@@ -119,13 +128,15 @@ func (t Target) askSentinel(ctx context.Context, addr string) (sentinelView, err
 func (v sentinelView) checkQuorum(listed int, silent []string) error {
 	// The quorum must agree that the primary is down, and a majority must elect the Sentinel that replaces it.
 	needed := max(v.quorum, v.known/2+1)
+	// The URL may omit Sentinels, which we then assume to be up. It may also list former ones, which are silent.
+	mayBeUp := max(v.known, listed) - len(silent)
 	var why string
 	switch {
 	case v.known < needed:
 		return fmt.Errorf("it needs %d Sentinels, but a Sentinel knows of only %d, including itself", needed, v.known)
 	case v.known-len(v.downPeers) < needed:
 		why = "a Sentinel gets no reply from " + strings.Join(v.downPeers, ", ")
-	case max(v.known, listed)-len(silent) < needed: // A longer URL still lists former Sentinels.
+	case mayBeUp < needed:
 		why = "this machine gets no reply from " + strings.Join(silent, ", ")
 	default:
 		return nil
