@@ -21,7 +21,7 @@ const (
 
 // batch is the result of one search for rows to delete.
 type batch struct {
-	ids  []string // They are in ascending order, and not empty if more is set.
+	ids  []string // They are in ascending order. The last one need not match, see [SQLStore.walk].
 	more bool     // Further rows may follow the last id.
 }
 
