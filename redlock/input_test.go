@@ -175,7 +175,7 @@ func TestRefusedOptions(t *testing.T) {
 	clients := []redis.UniversalClient{nowhere(t), nowhere(t), nowhere(t)}
 	ttl := holdfast.WithTTL(time.Second)
 	for _, opts := range [][]holdfast.Option{
-		{WithNodeTimeout(0)}, {WithNodeTimeout(-1)}, {WithNodeTimeout(-1 << 63)}, {ttl, WithNodeTimeout(time.Second)},
+		{WithNodeTimeout(0)}, {WithNodeTimeout(50)}, {WithNodeTimeout(-1)}, {WithNodeTimeout(-1 << 63)}, {ttl, WithNodeTimeout(time.Second)},
 		{WithNodeTimeout(time.Second), ttl}, {ttl, WithNodeTimeout(time.Minute)}, {WithNodeTimeout(holdfast.Unlimited)},
 		{ttl, WithLongestTTL(time.Second - 1)}, {WithLongestTTL(0)}, {WithLongestTTL(-time.Hour)},
 		{WithLongestTTL(time.Minute), holdfast.WithTTL(time.Minute + 1)}, {holdfast.WithTTL(0)}, {nil},
@@ -188,7 +188,7 @@ func TestRefusedOptions(t *testing.T) {
 		require.ErrorIs(t, err, holdfast.ErrInvalid)
 	}
 	for _, opts := range [][]holdfast.Option{
-		{ttl, WithNodeTimeout(time.Second - 1)}, {ttl, WithNodeTimeout(1)}, {ttl, WithLongestTTL(time.Second)},
+		{ttl, WithNodeTimeout(time.Second - 1)}, {ttl, WithNodeTimeout(time.Millisecond)}, {ttl, WithLongestTTL(time.Second)},
 		{ttl, WithNodeTimeout(time.Minute), WithNodeTimeout(time.Second / 2)}, {holdfast.WithReplicas(0, 0)},
 	} {
 		require.NoError(t, lockerOn(t, clients, opts...).Close())

@@ -54,7 +54,7 @@ func TestLeaderNeedsAQuorum(t *testing.T) {
 // The one server that still has the record is heard though it answers last, and the others get it back.
 func TestTickOutlivesRestarts(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
-		tick := holdfast.ForTick(time.Now())
+		tick := holdfast.ForTick(time.Now().Truncate(time.Millisecond))
 		run := func() error { return x.locker().Do(t.Context(), "k", succeed, tick) }
 		require.NoError(t, run())
 		for _, spared := range []int{0, 1} {

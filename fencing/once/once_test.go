@@ -293,3 +293,8 @@ func TestRights(t *testing.T) {
 	require.ErrorContains(t, err, "NOPERM")
 	require.ErrorIs(t, err, once.ErrNotDone)
 }
+
+func TestGraceWithoutAUnitIsRefused(t *testing.T) {
+	_, err := once.New(&slow{}, once.WithGrace(5))
+	require.ErrorContains(t, err, "write 5*time.Second")
+}

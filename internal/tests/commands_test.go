@@ -158,7 +158,7 @@ func TestNormalUseCountsNoErrors(t *testing.T) {
 	ctx, holder := t.Context(), newTestLocker(t, client, WithTTL(time.Hour))
 	require.NoError(t, hold(t, holder, "held").Detach())
 	require.NoError(t, hold(t, holder, "full", WithLimit(1), WithMinHold(time.Hour)).Release())
-	tick := ForTick(time.Now())
+	tick := ForTick(time.Now().Truncate(time.Millisecond))
 	require.NoError(t, holder.Do(ctx, "job", noWork, tick))
 	require.NoError(t, holder.Close())
 

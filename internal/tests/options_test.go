@@ -168,3 +168,28 @@ func TestOversizedInputIsRefusedBriefly(t *testing.T) {
 		require.Less(t, len(err.Error()), 2000)
 	})
 }
+
+func TestOptionsThatWouldProtectNothingAreRefused(t *testing.T) {
+	now := time.Now() // Virtual time has no monotonic reading.
+	fromClock := now.Add(time.Microsecond - time.Duration(now.Nanosecond())%time.Millisecond)
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := memLocker(t, m)
+		for advice, option := range map[string]Option{
+			"write 60*time.Second":           WithMinHold(60),
+			"write 3*time.Second":            WithMargin(3),
+			"write 600*time.Second":          WithMaxHold(600),
+			"or 2*time.Millisecond":          WithDrift(0.01, 2),
+			"time.Now().Truncate(time.Hour)": ForTick(fromClock),
+		} {
+			requireError(t, l.Do(t.Context(), "k", noWork, option), ErrInvalid, advice)
+			_, err := New(memClient(t, m), option)
+			requireError(t, err, ErrInvalid, advice)
+		}
+		for i, option := range []Option{
+			WithMinHold(time.Millisecond), WithMargin(0), WithDrift(0, 0), WithWait(50 * time.Microsecond),
+			ForTick(time.Unix(946688400, 123456789)), ForTick(fromClock.Add(-time.Microsecond)),
+		} {
+			require.NoError(t, l.Do(t.Context(), fmt.Sprint("k", i), noWork, option))
+		}
+	})
+}

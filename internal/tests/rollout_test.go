@@ -198,11 +198,7 @@ func TestMistakesAreLoggedOnce(t *testing.T) {
 	for advice, option := range map[string]Option{
 		"WithWait is probably a mistake: 5 is a time.Duration of 5ns; write 5*time.Second": WithWait(5),
 		"WithWait is probably a mistake: 5000 ":                                            WithWait(5000),
-		"WithMinHold is probably a mistake: 60 ":                                           WithMinHold(60),
-		"WithMargin is probably a mistake: 3 ":                                             WithMargin(3),
-		"WithMaxHold is probably a mistake: 600 ":                                          WithMaxHold(600),
-		"WithDrift is probably a mistake: 2 ":                                              WithDrift(0.01, 2),
-		"ForTick is probably a mistake: its time ":                                         ForTick(time.Now()),
+		"ForTick is probably a mistake: its time ":                                         ForTick(time.UnixMicro(1)),
 	} {
 		for _, toConstructor := range []bool{false, true} {
 			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
@@ -213,7 +209,7 @@ func TestMistakesAreLoggedOnce(t *testing.T) {
 				}
 				l := memLocker(t, m, defaults...)
 				for i := range 3 {
-					_ = l.Do(t.Context(), fmt.Sprint("k", i), noWork, own...) // a hold of 600 ns may end at once
+					_ = l.Do(t.Context(), fmt.Sprint("k", i), noWork, own...)
 				}
 				synctest.Wait()
 				require.Equal(t, 1, strings.Count(strings.Join(log.lines, ""), advice), "%s in %q", advice, log.lines)

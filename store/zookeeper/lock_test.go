@@ -304,7 +304,7 @@ func testSettings(t *testing.T, servers []string, root string) {
 	require.ErrorIs(t, err, holdfast.ErrInvalid)
 	require.ErrorContains(t, err, "1h0m0s")
 	require.ErrorContains(t, err, "a session timeout of 1m0s", "the longest that the server grants")
-	for _, o := range []holdfast.Option{zookeeper.WithTick(0), zookeeper.WithLongestTTL(1), zookeeper.WithTLS(nil), holdfast.StoreOption(1)} {
+	for _, o := range []holdfast.Option{zookeeper.WithTick(0), zookeeper.WithTick(2000), zookeeper.WithLongestTTL(1), zookeeper.WithTLS(nil), holdfast.StoreOption(1)} {
 		_, err := zookeeper.New(servers, o)
 		require.ErrorIs(t, err, holdfast.ErrInvalid)
 	}

@@ -163,7 +163,7 @@ func TestJobsThatFailOrAreOverdue(t *testing.T) {
 	s := startService(t, dashboard.WithJobs(time.Hour, "backup", "digest"))
 	s.hold("web-1", "order")
 	runJob := func(key string, ago time.Duration, result error) {
-		err := s.process("cron-1").Do(t.Context(), key, func(context.Context) error { return result }, holdfast.ForTick(time.Now().Add(-ago)))
+		err := s.process("cron-1").Do(t.Context(), key, func(context.Context) error { return result }, holdfast.ForTick(time.Now().Add(-ago).Truncate(time.Millisecond)))
 		require.ErrorIs(t, err, result)
 	}
 	runJob("export", 0, errors.New("disk full"))

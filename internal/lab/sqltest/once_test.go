@@ -147,9 +147,11 @@ func TestOncePurge(t *testing.T) {
 		require.NoError(e, err)
 		require.EqualValues(e, 1, n, "only the old result")
 		require.EqualValues(e, 3, e.int("SELECT COUNT(*) FROM once"+e.suffix))
+		_, err = s.Purge(ctx, 30)
+		require.ErrorContains(e, err, "write 30*time.Second")
 		_, err = s.Purge(ctx, -1)
 		require.Error(e, err)
-		for _, age := range []time.Duration{math.MaxInt64, math.MaxInt64 - time.Second, 1} {
+		for _, age := range []time.Duration{math.MaxInt64, math.MaxInt64 - time.Second, time.Millisecond} {
 			_, err = s.Purge(ctx, age)
 			require.NoError(e, err)
 			if time.Since(start) < max(age, time.Second) { // on a slow machine the new result is old by now

@@ -86,7 +86,7 @@ func callDo(own ...holdfast.Option) callFunc {
 }
 
 func callForTick(ctx context.Context, x *scene, opts []holdfast.Option) error {
-	return callDo(holdfast.ForTick(time.Now()))(ctx, x, opts)
+	return callDo(holdfast.ForTick(time.Now().Truncate(time.Millisecond)))(ctx, x, opts)
 }
 
 // callNested waits under a lock that it has entered twice.

@@ -68,7 +68,7 @@ func TestTicksRunOnceAfterASlowFailover(t *testing.T) {
 				old, successor := f.primary.Load(), f.newServer("127.0.0.1:4")
 				successor.Succeed(old.Server)
 				var runs atomic.Int64
-				tick := holdfast.ForTick(time.Now())
+				tick := holdfast.ForTick(time.Now().Truncate(time.Millisecond))
 				runJob := func(l *holdfast.Locker, job int) error {
 					return l.Do(f.t.Context(), fmt.Sprint("job:", job), func(context.Context) error {
 						runs.Add(1)

@@ -21,7 +21,7 @@ import (
 func (f *fleet) tick(jobs int) {
 	var runs, failures atomic.Int64
 	var wg sync.WaitGroup
-	tick := holdfast.ForTick(time.Now())
+	tick := holdfast.ForTick(time.Now().Truncate(time.Millisecond))
 	for _, l := range f.lockers {
 		for job := range jobs {
 			wg.Go(func() {
