@@ -117,6 +117,42 @@ func (d Dialect) Transact(ctx context.Context, db *sql.DB, fn func(tx *sql.Tx) e
 	return nil
 }
 
+// Querier runs statements: a *sql.DB or a *sql.Tx.
+type Querier interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// Peek calls read for one SELECT, and returns its error. The SELECT sees the latest commits, waits for no row lock
+// and leaves no transaction open, whatever the settings of the session are.
+func (d Dialect) Peek(ctx context.Context, db *sql.DB, read func(q Querier) error) error {
+	if d != MySQL {
+		return read(db)
+	}
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }() // It only returns to the pool.
+
+	// With autocommit=0 a bare SELECT would leave a transaction, and its snapshot, open on the pooled connection.
+	// The level is explicit because the session's may be SERIALIZABLE, at which a SELECT locks.
+	options := &sql.TxOptions{Isolation: sql.LevelRepeatableRead}
+	tx, err := conn.BeginTx(ctx, options)
+	if err != nil {
+		// The level cannot be set while a bare statement of the application has left a transaction open.
+		// Commit that one, as a plain BEGIN would.
+		if _, failed := conn.ExecContext(ctx, "COMMIT"); failed == nil {
+			tx, err = conn.BeginTx(ctx, options)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("begin: %w", err)
+	}
+	defer func() { _ = tx.Rollback() }() // It has changed nothing.
+	return read(tx)
+}
+
 // createLock is the advisory lock of PostgreSQL under which tables are created: "holdfast".
 const createLock int64 = 0x686f6c6466617374
 

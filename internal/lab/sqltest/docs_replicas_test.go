@@ -31,7 +31,7 @@ func newReplica(ctx context.Context, db *sql.DB) (http.Handler, error) {
 		return nil, err
 	}
 	// All replicas keep their high-water marks in the database, and check it for each request.
-	gate, err := fencing.NewGate(fencing.WithMarks(fence.Marks(db)), fencing.AskEachTime())
+	gate, err := fencing.NewGate(fencing.WithMarks(fence.Marks(db)))
 	if err != nil {
 		return nil, err
 	}
