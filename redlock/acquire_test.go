@@ -166,14 +166,17 @@ func TestSplitVotesAreNamed(t *testing.T) {
 	})
 }
 
-func TestForeignValueIsQuotedLittle(t *testing.T) {
+func TestForeignValueIsNotShown(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		const value = "q8Zr/0Xc1vN5+kLw3eTy9A=="
 		x.servers.do(t, "set", "k", value)
 		err := tryErr(t, x.locker(), "k")
-		require.Equal(t, value, as[*holdfast.HeldError](t, err).Holder)
-		require.ErrorContains(t, err, "no lock of holdfast")
-		require.NotContains(t, err.Error(), value)
+		_, waited := x.locker().Acquire(t.Context(), "k", holdfast.WithWait(2*time.Second))
+		for _, err := range []error{err, waited} {
+			require.Empty(t, as[*holdfast.HeldError](t, err).Holder)
+			require.ErrorContains(t, err, "a foreign value without expiry")
+			require.NotContains(t, err.Error(), value[:4])
+		}
 	})
 }
 

@@ -322,6 +322,12 @@ func (s *server) databases(ctx context.Context) []int {
 // ownerValue matches the value of a lock: a holder's name and a UUID. Inspect takes any string for a lock.
 var ownerValue = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 
+// hasForeignValue reports whether a key has a value that no Locker has written, which may be a secret. Inspect gives such a
+// value as the holder's name, too.
+func hasForeignValue(info holdfast.LockInfo) bool {
+	return info.Owner != "" && (!ownerValue.MatchString(info.Owner) || !strings.HasPrefix(info.Owner, info.Holder+"/"))
+}
+
 // lookUp is [holdfast.Locker.Inspect] for a key that is only a guess. Other data at the key, and a key that the user
 // may not read, count as no lock.
 func (s *server) lookUp(ctx context.Context, key string) (info holdfast.LockInfo, held bool, err error) {
@@ -329,5 +335,5 @@ func (s *server) lookUp(ctx context.Context, key string) (info holdfast.LockInfo
 	if errors.As(err, new(redis.Error)) || errors.Is(err, holdfast.ErrInvalid) {
 		return info, false, nil
 	}
-	return info, err == nil && ownerValue.MatchString(info.Owner), err
+	return info, err == nil && info.Owner != "" && !hasForeignValue(info), err
 }

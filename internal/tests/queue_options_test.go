@@ -229,7 +229,7 @@ func TestQueueForeignValue(t *testing.T) {
 		require.NoError(t, m.Set("k", "data"))
 		held := acquire(t.Context(), l, "k", WithWait(5*time.Second)).refusal(t)
 		require.Negative(t, held.TTL)
-		require.Equal(t, "data", held.Holder)
+		require.True(t, held.Foreign)
 		got := acquiring(t.Context(), l, "k")
 		time.Sleep(time.Millisecond)
 		next := acquiring(t.Context(), memLocker(t, m), "k")

@@ -238,27 +238,38 @@ func TestSharedAndTicksAreMistakesOnlyForAllLocks(t *testing.T) {
 	})
 }
 
-// Holder has the whole value, and the text of an error only its beginning.
-func TestForeignValueIsKeptWholeAndQuotedLittle(t *testing.T) {
-	redistest.Long(t)
-	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-		const value = `{"path":"team-a/pod-1","card":"4111"}`
-		l, ctx := memLocker(t, m), t.Context()
-		require.NoError(t, m.Set("k", value))
-		require.Equal(t, value, infoOf(t, l, "k").Holder)
-		_, tried := l.TryAcquire(ctx, "k")
-		_, waited := l.Acquire(ctx, "k", WithWait(time.Minute))
-		_, read := l.Acquire(ctx, "k", Shared(), WithWait(time.Minute))
-		_, limited := l.TryAcquire(ctx, "k", WithLimit(2))
-		acquiring(ctx, l, "k")
-		time.Sleep(time.Second)
-		_, full := l.Acquire(ctx, "k", WithMaxWaiters(1))
-		for _, err := range []error{tried, waited, read, limited, full} {
-			require.Equal(t, value, errorAs[*HeldError](t, err).Holder)
-			require.ErrorContains(t, err, "no lock of holdfast")
-			require.NotContains(t, err.Error(), "4111")
-		}
-	})
+func TestForeignValueIsShownOnlyByInspect(t *testing.T) {
+	for _, value := range []string{"hunter2", `{"key":"hunter2","file":"a/550e8400-e29b-41d4-a716-446655440000.png"}`} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			var log lossReports
+			l, ctx := memLocker(t, m, log.options()...), t.Context()
+			require.NoError(t, m.Set("k", value))
+			require.Equal(t, value, infoOf(t, l, "k").Owner)
+			_, tried := l.TryAcquire(ctx, "k")
+			_, waited := l.Acquire(ctx, "k", WithWait(5*time.Second))
+			_, read := l.Acquire(ctx, "k", Shared(), WithWait(5*time.Second))
+			_, limited := l.TryAcquire(ctx, "k", WithLimit(2))
+			_, all := l.AcquireAll(ctx, []string{"j", "k"}, WithWait(0))
+			job := l.Do(ctx, "k", noWork, eachMultipleOf(time.Hour))
+			detached := l.ReleaseDetached(ctx, "k", "web-1")
+			acquiring(ctx, l, "k")
+			time.Sleep(time.Second)
+			_, full := l.Acquire(ctx, "k", WithMaxWaiters(1))
+			for _, err := range []error{tried, waited, read, limited, all, job, detached, full} {
+				held := errorAs[*HeldError](t, err)
+				require.True(t, held.Foreign, err)
+				require.Empty(t, held.Holder)
+				require.ErrorContains(t, err, "held by a foreign value without expiry")
+				require.NotContains(t, err.Error(), "hunter2")
+			}
+			require.ErrorContains(t, full, "queue is full")
+			m.SetTTL("k", 8*time.Second)
+			requireError(t, l.Break(ctx, "k", "other"), ErrNotHeld, "but by a foreign value that expires in 8s")
+			synctest.Wait()
+			require.Contains(t, strings.Join(log.lines, ""), "a foreign value")
+			require.NotContains(t, strings.Join(log.lines, ""), "hunter2")
+		})
+	}
 }
 
 func TestWriterPassesOverlappingReadersWithoutQueue(t *testing.T) {
