@@ -82,7 +82,7 @@ func TestNoFalseAlarm(t *testing.T) {
 		me := Lock{Key: keyName(0), Owner: "f/me", InEffect: stillHeld}
 		g.owners[keyName(0)] = "f/me"
 		p := &Prober{
-			wait: Wait{Lock: Lock{Key: keyName(1 + random.IntN(keys-1))}, Held: []Lock{me}},
+			wait: Wait{Lock: Lock{Key: keyName(1 + random.IntN(keys-1))}}, held: []Lock{me},
 			graph: changing{g, func() {
 				if random.IntN(2) == 0 {
 					change()

@@ -126,7 +126,7 @@ func TestPropertyCyclesThroughSemaphoresCountOnlyIfStuck(t *testing.T) {
 			}
 			p := Prober{graph: recorder{s}, wait: Wait{Lock: Lock{Key: f.wants}, ForPlace: s.locks[f.wants].Waiters[0].Limit > 0}}
 			for _, key := range f.holds {
-				p.wait.Held = append(p.wait.Held, Lock{Key: key, Owner: f.owner(key), InEffect: stillHeld})
+				p.held = append(p.held, Lock{Key: key, Owner: f.owner(key), InEffect: stillHeld})
 			}
 			found, err := p.walk(t.Context(), allWaits)
 			require.NoError(t, err)

@@ -87,7 +87,7 @@ func TestPropertySearchesFindExactlyTheCycles(t *testing.T) {
 			for steps := 0; steps < n && reached != key; steps++ {
 				reached = wants[reached]
 			}
-			p := Prober{graph: g, wait: Wait{Lock: Lock{Key: wanted}, Held: []Lock{{Key: key, Owner: g.owners[key], InEffect: stillHeld}}}}
+			p := Prober{graph: g, wait: Wait{Lock: Lock{Key: wanted}}, held: []Lock{{Key: key, Owner: g.owners[key], InEffect: stillHeld}}}
 			found, err := p.walk(t.Context(), allWaits)
 			require.NoError(t, err)
 			require.Equal(t, reached == key, found != nil, "the walk of %s in %v", key, wants)
