@@ -66,7 +66,7 @@ func TestTickOutlivesRestarts(t *testing.T) {
 			time.AfterFunc(150*time.Millisecond, slow.lift)
 			require.ErrorIs(t, run(), holdfast.ErrNotAcquired)
 		}
-		time.Sleep(22 * time.Hour)
+		time.Sleep(35*24*time.Hour - 2*time.Hour)
 		x.proxies[0].Down()
 		require.NoError(t, run(), "a repair does not prolong the record")
 		x.proxies[1].Down()
