@@ -289,6 +289,10 @@ func TestRestoreGroup(t *testing.T) {
 		"a lost Share, at any time":    {given: parts{justTaken}, call: late, reply: restored, then: reading},
 		"lengthens at any time":        {given: parts{readersOf(readLock(mine, 700))}, call: late, reply: restored, then: reading},
 		"never shortens":               {given: reading, call: restore(readLock(mine, 1)), reply: restored},
+		"kept permits, above the limit": {
+			given: onePermit, call: restore(permitsOf(mine, 5, "+2", 7000)), reply: restored,
+			then: parts{groupOf("0 0010011 5:3", permitsOf(mine, 5, "5,6", 7000), othersPermit)},
+		},
 		"the readers' token rises": {
 			given: parts{readersOf(otherReads.withToken("9"))},
 			call:  restore(iRead.withToken("10")), reply: restored,

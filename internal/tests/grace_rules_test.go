@@ -233,6 +233,31 @@ func TestMinHoldOutlastsItsPrimary(t *testing.T) {
 	}
 }
 
+// The new primary has never had the holders. What they keep must count there, and must not take the slot of a live holder.
+func TestMinHoldOfAGroupOutlastsItsPrimary(t *testing.T) {
+	eachPrimaryChange(t, func(t *testing.T, e *endpoint, loseWrites func() func()) {
+		const minHold = 40 * time.Second
+		a, b := e.process(), e.process()
+		change := loseWrites()
+		live := hold(t, b.Locker, "permits", WithLimit(4))
+		require.NoError(t, hold(t, a.Locker, "permits", WithLimit(4), WithPlaces(2), WithMinHold(minHold)).Release())
+		require.NoError(t, hold(t, a.Locker, "permits", WithLimit(4)).Release())
+		require.NoError(t, hold(t, a.Locker, "read", Shared(), WithMinHold(minHold)).Release())
+		end := time.Now().Add(minHold)
+		change()
+		time.Sleep(time.Until(end) - time.Second)
+
+		last := tryAcquire(t.Context(), b.Locker, "permits", WithLimit(4)).lock(t)
+		require.Equal(t, []int{1}, last.Slots())
+		tryAcquire(t.Context(), b.Locker, "permits", WithLimit(4)).fails(t, ErrNotAcquired)
+		tryAcquire(t.Context(), b.Locker, "read").fails(t, ErrNotAcquired)
+
+		time.Sleep(time.Second + slack)
+		require.Equal(t, []int{2, 3}, tryAcquire(t.Context(), b.Locker, "permits", WithLimit(4), WithPlaces(2)).lock(t).Slots())
+		releaseHeld(t, live, last, tryAcquire(t.Context(), b.Locker, "read").lock(t))
+	})
+}
+
 // Rule 3.
 func TestNewcomerCostsNoHolderItsLock(t *testing.T) {
 	for name, newcomer := range map[string]func(t *testing.T, e *endpoint, restart func()){

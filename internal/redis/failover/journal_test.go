@@ -16,7 +16,7 @@ func TestJournalForgetsByAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var j journal
 		writes := []Write{
-			{Kind: Released, Key: "a", Owner: "me/1"},
+			{Kind: Left, Key: "a", Owner: "me/1", Limit: 300, Places: 2},
 			{Kind: RecordedTick, Key: strings.Repeat("k", 64<<10), Value: -1, Keep: time.Hour},
 			{Kind: DrewToken, Key: "\x00", Value: 1 << 62},
 		}
@@ -30,6 +30,19 @@ func TestJournalForgetsByAge(t *testing.T) {
 		require.Equal(t, writes[1:], slices.Collect(j.recent()))
 		j.forgetBefore(clock.Now().Add(1))
 		require.Zero(t, j.size)
+	})
+}
+
+func TestJournalKeepsAReleaseForItsMinHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var j journal
+		kept := Write{Kind: Left, Key: "kept", Keep: time.Second, Value: int64(clock.Now().Add(time.Minute))}
+		j.add(kept)
+		time.Sleep(time.Minute - time.Second)
+		j.forgetBefore(clock.Now())
+		require.Equal(t, []Write{kept}, slices.Collect(j.recent()))
+		time.Sleep(2 * time.Second)
+		require.Empty(t, slices.Collect(j.recent()))
 	})
 }
 
