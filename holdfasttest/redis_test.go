@@ -175,5 +175,5 @@ func virtualMajority(nodes func(*testing.T) []node, ttl time.Duration) holdfastt
 // isCounter reports whether a key is to stay.
 func isCounter(key string) bool {
 	return strings.HasSuffix(strings.TrimSuffix(key, "{}"), ":fence") || key == "holdfast:floor" || key == "holdfast:jobs" ||
-		strings.HasSuffix(key, ":readers") || strings.HasSuffix(key, ":tick:done") || strings.HasSuffix(key, ":about")
+		strings.HasSuffix(key, ":tick:done") || strings.HasSuffix(key, ":about")
 }

@@ -58,7 +58,7 @@ type Watcher interface {
 }
 
 // KindAware is a store that honors [Lease.Kind]. For other stores the Locker refuses WithLimit and Shared, whatever
-// CheckCall returns. With [Request.Fencing], the readers between two writers get the same token.
+// CheckCall returns. With [Request.Fencing], readers that hold the lock together get the same token.
 type KindAware interface {
 	// KeepsKinds only marks the store. It is never called.
 	KeepsKinds()

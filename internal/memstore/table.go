@@ -171,7 +171,7 @@ func (t *Table) drawToken(l *lock, r store.Request) fencing.Token {
 // counter is the latest fencing token.
 type counter struct {
 	token   fencing.Token
-	readers bool // it was drawn by a reader, and so is the token of the next reader too
+	readers bool // It belongs to the readers that hold the lock now, so the next reader shares it.
 }
 
 func (c *counter) advance(reader, clockFloor bool) {

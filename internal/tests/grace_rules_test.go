@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 )
 
@@ -255,6 +256,24 @@ func TestMinHoldOfAGroupOutlastsItsPrimary(t *testing.T) {
 		time.Sleep(time.Second + slack)
 		require.Equal(t, []int{2, 3}, tryAcquire(t.Context(), b.Locker, "permits", WithLimit(4), WithPlaces(2)).lock(t).Slots())
 		releaseHeld(t, live, last, tryAcquire(t.Context(), b.Locker, "read").lock(t))
+	})
+}
+
+// The writer has ended, so nobody repeats its token on the new primary.
+func TestReadersStayAboveALostWriter(t *testing.T) {
+	eachPrimaryChange(t, func(t *testing.T, e *endpoint, loseWrites func() func()) {
+		tokenOfProcess := func(opts ...Option) fencing.Token {
+			p := e.process()
+			k := hold(t, p.Locker, "k", append(opts, WithFencing())...)
+			require.NoError(t, errors.Join(k.Release(), p.Close()))
+			time.Sleep(time.Second)
+			return k.Token()
+		}
+		tokenOfProcess(Shared())
+		change := loseWrites()
+		written := tokenOfProcess()
+		change()
+		require.Greater(t, tokenOfProcess(Shared()), written)
 	})
 }
 

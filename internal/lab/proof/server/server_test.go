@@ -35,7 +35,7 @@ func someCall(r *rand.Rand, now, unit time.Duration) (text string, keys, args []
 		window, claim = ttl, ttl
 		defer func() { text = strings.NewReplacer("2000 or 60000", "1e9 or 1e9", "'5000'", "'5000000'").Replace(text) }()
 	}
-	group := append(all[:4:4], "{k}:holders", "{k}:places", "{k}:readers")
+	group := append(all[:4:4], "{k}:holders", "{k}:places")
 	switch r.IntN(26) {
 	case 20, 21, 22:
 		return lua.Enter, group, []string{owner, one("-1", "0", "1"), ttl, window, "0", claim + one(" 1+0+0", " 0+2+1", " 2+3+2") + " PUBLISH there"}

@@ -162,7 +162,7 @@ func (s *servers) left(k Kind, batch string) (keys []string, err error) {
 
 // staysByDesign reports whether a key outlives its lock: a counter of tokens, or the record of a job's failure.
 func staysByDesign(key string) bool {
-	return strings.HasSuffix(key, ":fence") || strings.HasSuffix(key, ":readers") || strings.Contains(key, ":tick:failed:")
+	return strings.HasSuffix(key, ":fence") || strings.Contains(key, ":tick:failed:")
 }
 
 func appendKeys(keys []string, c *redis.Client, batch string) ([]string, error) {
