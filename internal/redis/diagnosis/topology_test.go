@@ -233,10 +233,12 @@ func TestDiagnoseARing(t *testing.T) {
 	ring := redis.NewRing(&redis.RingOptions{
 		Addrs: map[string]string{"a": a.Addr(), "b": b.Addr()}, HeartbeatFrequency: 20 * time.Millisecond,
 		MaxRetries: -1, DialerRetries: 1,
+		HeartbeatFn: func(ctx context.Context, shard *redis.Client) bool { return shard.Ping(ctx).Err() == nil },
 	})
 	defer func() { _ = ring.Close() }()
 	d := diagnosed(t, ring)
 	require.NoError(t, d.Err())
+	requireFinding(t, d, "client", holdfast.DiagnosisWarning, "always returns true")
 	require.Equal(t, 2, strings.Count(listed(d), "has all permissions"))
 	requireFinding(t, d, "shards", holdfast.DiagnosisWarning, "list of shards")
 	requireNothingLeft(t, a)
@@ -250,6 +252,13 @@ func TestDiagnoseARing(t *testing.T) {
 	redistest.Eventually(t, patience, "all shards are out", func() bool { return ring.Len() == 0 })
 	_, err := holdfast.Diagnose(t.Context(), ring)
 	require.ErrorIs(t, err, holdfast.ErrUnavailable)
+}
+
+func TestDiagnoseARingThatNewRefuses(t *testing.T) {
+	t.Parallel()
+	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"a": redistest.Start(t).Addr(), "b": redistest.Start(t).Addr()}})
+	defer func() { _ = ring.Close() }()
+	requireFinding(t, diagnosed(t, ring), "client", holdfast.DiagnosisBad, "HeartbeatFn")
 }
 
 // A Ring of one shard cannot fail over to another, but it can get a second one.
