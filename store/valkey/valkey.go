@@ -19,6 +19,8 @@
 //   - A failed handshake is the error of the first command. A closed client repeats the error of its latest dial
 //     (TestAssumeErrorsOfDials).
 //   - Nodes of a Sentinel client names the current primary (TestAssumeNodesFollowSentinels).
+//   - A Cluster client sends a command without keys to a random member, and follows its redirect (TestFrozenMemberIsReplaced
+//     in internal/lab/table).
 //   - "ERR " is cut off errors (TestErrorsKeepTheirCodes).
 package valkey
 

@@ -117,6 +117,41 @@ func requireFollows(t *testing.T, l *holdfast.Locker, next *redistest.Server, lo
 	require.True(t, has(t, next, hold(t, l, lock.Key())))
 }
 
+// The new member joins after the client has connected, and the old one freezes. The client itself would wait for that one
+// until its own timeout, which is longer than the test's patience here.
+func TestFrozenMemberIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, prefix := range []string{"lock:{b}", "lock:"} {
+		t.Run(prefix, func(t *testing.T) {
+			each(t, func(t *testing.T, c Client) {
+				set := redistest.StartCluster(t, 2)
+				addUser := func(s *redistest.Server) {
+					do(t, s, "acl", "setuser", "locks", "on", ">secret", "~lock:*", "~{lock:*}:*", "allchannels", "+@all")
+				}
+				addUser(set.Nodes[0])
+				addUser(set.Nodes[1])
+				to := AtCluster(set)
+				to.Username, to.Password, to.Timeout = "locks", "secret", 10*patience
+				l := newLocker(t, open(t, c, to), holdfast.WithPrefix(prefix))
+				lock := hold(t, l, "{b}order") // on node 0
+				next := set.AddReplica(0)
+				addUser(next)
+				awaitReply(t, next, prefix+lock.Key(), "keys", "*")
+				awaitReply(t, set.Nodes[1], fmt.Sprint(":", next.Port(), "@"), "cluster", "nodes")
+				set.Nodes[0].Stop()
+				do(t, next, "cluster", "failover", "takeover")
+
+				awaitReply(t, next, "user=locks", "client", "list")
+				succeeds(t, func() error { return lock.Extend(t.Context(), 5*time.Minute) })
+				require.NoError(t, lock.Release())
+				for _, s := range []*redistest.Server{set.Nodes[1], next} {
+					require.Empty(t, s.Admin().ACLLog(t.Context(), 10).Val())
+				}
+			}, support(Cluster), haveOwnConns)
+		})
+	}
+}
+
 // The new member joins after the client has connected, and the old one is shut down.
 func TestMemberIsReplaced(t *testing.T) {
 	each(t, func(t *testing.T, c Client) {

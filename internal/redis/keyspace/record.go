@@ -28,14 +28,16 @@ func recordIn(prefix string, owned *[Slots]bool) string {
 		}
 		return ""
 	}
-	for slot, mine := range owned {
-		if !mine {
-			continue
-		}
-		if key := Record(prefix) + ":{" + TagFor(slot) + "}"; Slot(key) == slot {
-			return key
-		}
-		break // the prefix has an odd brace
+	if slot := slices.Index(owned[:], true); slot >= 0 {
+		return RecordInSlot(prefix, slot)
+	}
+	return ""
+}
+
+// RecordInSlot returns a key for the record that is in a hash slot, or "" if braces in the prefix prevent that.
+func RecordInSlot(prefix string, slot int) string {
+	if key := Record(prefix) + ":{" + TagFor(slot) + "}"; Slot(key) == slot {
+		return key
 	}
 	return ""
 }
