@@ -1,6 +1,8 @@
 package load
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -30,8 +32,13 @@ func TestObserverThatHangs(t *testing.T) {
 		var renewals, losses atomic.Int64
 		l, server := holdfasttest.New(holdfast.WithTTL(ttl), holdfast.WithLogger(slog.New(slog.DiscardHandler)),
 			holdfast.WithObserver(holdfast.Observer{
-				Renewed: func(string) { <-hang; renewals.Add(1) },
-				Lost:    func(string, error) { <-hang; losses.Add(1) },
+				RenewalEnded: func(context.Context, holdfast.Renewal) { <-hang; renewals.Add(1) },
+				HoldEnded: func(_ context.Context, e holdfast.HoldEnd) {
+					if errors.Is(e.Err, holdfast.ErrLost) {
+						<-hang
+						losses.Add(1)
+					}
+				},
 			}))
 		defer l.Close()
 		defer answer()
@@ -78,9 +85,8 @@ func TestSlowObserver(t *testing.T) {
 		)
 		quiet := holdfast.WithLogger(slog.New(slog.DiscardHandler))
 		l, server := holdfasttest.New(quiet, holdfast.WithTTL(ttl), holdfast.WithObserver(holdfast.Observer{
-			Acquired: func(string, time.Duration, int) { time.Sleep(slow) }, // virtual time
-			Refused:  func(string, error) { time.Sleep(slow) },
-			Released: func(string, time.Duration) { time.Sleep(slow) },
+			WaitEnded: func(context.Context, holdfast.WaitEnd) { time.Sleep(slow) }, // virtual time
+			HoldEnded: func(context.Context, holdfast.HoldEnd) { time.Sleep(slow) },
 		}))
 		defer l.Close()
 		other := server.Locker(quiet, holdfast.WithTTL(ttl))
