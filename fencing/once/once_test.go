@@ -284,7 +284,7 @@ func TestRights(t *testing.T) {
 	t.Parallel()
 	s, ctx := redistest.Start(t), t.Context()
 	require.NoError(t, s.Admin().Do(ctx, "ACL", "SETUSER", "app", "reset", "on", ">x", "~once:*",
-		"+eval", "+evalsha", "+hmget", "+hset", "+pexpire", "+time", "+del", "+exists").Err())
+		"+eval", "+evalsha", "+hmget", "+hset", "+pexpire", "+time", "+del", "+exists", "+info").Err())
 	store, err := once.NewRedis(s.Client(func(o *redis.Options) { o.Username, o.Password = "app", "x" }))
 	require.NoError(t, err)
 	oncetest.Run(t, store)
