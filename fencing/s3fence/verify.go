@@ -121,5 +121,9 @@ func (b *Bucket) writeTogether(ctx context.Context, name, version string, writer
 
 // probe writes an empty object in place of a version.
 func (b *Bucket) probe(ctx context.Context, name, version string) error {
-	return b.WriteIf(ctx, name, fencing.Object{Stamp: rand.Text(), Version: version})
+	err := b.WriteIf(ctx, name, fencing.Object{Stamp: rand.Text(), Version: version})
+	if errors.Is(err, errMayBeStored) { // The store has refused the copy, and only accepted writes can show a fault.
+		return fencing.ErrConflict
+	}
+	return err
 }
