@@ -1,0 +1,174 @@
+//go:build unix
+
+package sqltest
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"io"
+	"net"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	_ "github.com/lib/pq"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/fencing/sqlfence"
+	"github.com/holdfast-go/holdfast/internal/redistest"
+)
+
+// embeddingPool is like sqlx.DB.
+type embeddingPool struct{ *sql.DB }
+
+// opaquePool hides the driver.
+type opaquePool struct{ sqlfence.Querier }
+
+// loggingPool converts the arguments itself, as a logger does.
+type loggingPool struct{ *sql.DB }
+
+func (p loggingPool) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	for _, arg := range args {
+		if _, err := driver.DefaultParameterConverter.ConvertValue(arg); err != nil {
+			return nil, err
+		}
+	}
+	return p.DB.ExecContext(ctx, query, args...)
+}
+
+// unitOfWork is a pool that runs its statements in the current transaction.
+type unitOfWork struct {
+	*sql.DB
+	tx *sql.Tx
+}
+
+func (u unitOfWork) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	return u.tx.ExecContext(ctx, query, args...)
+}
+
+var wrappers = map[string]func(*sql.DB) sqlfence.Querier{
+	"pool":      func(db *sql.DB) sqlfence.Querier { return db },
+	"embedding": func(db *sql.DB) sqlfence.Querier { return embeddingPool{db} },
+	"opaque":    func(db *sql.DB) sqlfence.Querier { return opaquePool{db} },
+	"logging":   func(db *sql.DB) sqlfence.Querier { return loggingPool{db} },
+}
+
+func libPQ() server {
+	s := postgres
+	s.driver = "postgres"
+	return s
+}
+
+// stock returns a table whose row 1 has 10 pairs.
+func (e *env) stock() sqlfence.Rows {
+	table := e.create("stock", "id INT PRIMARY KEY, pairs INT, token BIGINT")
+	e.exec("INSERT INTO " + table + " VALUES (1, 10, 0)")
+	return sqlfence.Rows{Dialect: e.dialect, Table: table, ID: "id", Token: "token"}
+}
+
+// losingProxy returns the server behind a proxy, which closes one connection instead of passing on the reply to an UPDATE.
+func (e *env) losingProxy() server {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(e, err)
+	_, port, err := net.SplitHostPort(listener.Addr().String())
+	require.NoError(e, err)
+	s, socket, reply := e.server, filepath.Join(e.dir, ".s.PGSQL.5432"), "UPDATE 1\x00"
+	if e.dialect == sqlfence.MySQL {
+		socket, reply = filepath.Join(e.dir, "s"), "Rows matched: 1"
+		s.dsn = strings.Replace(s.dsn, "unix("+socket+")", "tcp(127.0.0.1:"+port+")", 1)
+	} else {
+		s.dsn = strings.Replace(s.dsn, "host="+e.dir+" port=5432", "host=127.0.0.1 port="+port, 1)
+	}
+	var (
+		lost atomic.Bool
+		wg   sync.WaitGroup
+	)
+	serve := func(front net.Conn) {
+		defer front.Close()
+		back, err := net.Dial("unix", socket)
+		if err != nil {
+			return
+		}
+		wg.Go(func() { _, _ = io.Copy(back, front); _ = back.Close() }) // It ends with front.
+		for buffer := make([]byte, 64<<10); ; {
+			n, err := back.Read(buffer)
+			if err != nil || (bytes.Contains(buffer[:n], []byte(reply)) && !lost.Swap(true)) {
+				return
+			}
+			_, _ = front.Write(buffer[:n])
+		}
+	}
+	wg.Go(func() { // It ends with the listener.
+		for front, err := listener.Accept(); err == nil; front, err = listener.Accept() {
+			wg.Go(func() { serve(front) }) // It ends when the pool is closed.
+		}
+	})
+	e.Cleanup(func() { _ = listener.Close(); wg.Wait() })
+	return s
+}
+
+func TestUpdateIsNotResent(t *testing.T) {
+	test := func(e *env) {
+		stock := e.stock()
+		for name, wrap := range wrappers {
+			e.exec("UPDATE " + stock.Table + " SET pairs = 10")
+			db := open(e.T, e.losingProxy())
+			sell := func() error { return stock.Update(e.bounded(), wrap(db), 1, 1, e.sql("pairs = pairs - ?"), 1) }
+			err := sell()
+			require.EqualValues(e, 9, e.int("SELECT pairs FROM "+stock.Table), name)
+			require.Error(e, err, name)
+			require.NotErrorIs(e, err, fencing.ErrStale, name)
+
+			require.NoError(e, sell(), name)
+			require.EqualValues(e, 8, e.int("SELECT pairs FROM "+stock.Table), name)
+			require.NoError(e, db.Close())
+		}
+	}
+	eachServer(t, test)
+	run(t, "lib/pq", libPQ(), test)
+}
+
+// The server closes the idle connections, as at a restart.
+func TestUpdateSkipsClosedConnections(t *testing.T) {
+	t.Parallel()
+	run(t, "lib/pq", libPQ(), func(e *env) {
+		ctx, stock := e.bounded(), e.stock()
+		for name, wrap := range wrappers {
+			db := open(e.T, e.with(" application_name="+stock.Table+name))
+			var conns []*sql.Conn
+			for range 5 {
+				conn, err := db.Conn(ctx)
+				require.NoError(e, err)
+				conns = append(conns, conn)
+			}
+			for _, conn := range conns {
+				require.NoError(e, conn.Close())
+			}
+			redistest.Eventually(e, limit, "the sessions have ended", func() bool {
+				return e.int("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = ?", stock.Table+name) == 0
+			})
+			require.NoError(e, stock.Update(ctx, wrap(db), 1, 2, "pairs = pairs - 1"), name)
+
+			db.SetMaxOpenConns(1)
+			require.ErrorIs(e, stock.Update(ctx, wrap(db), 1, 1, "pairs = 0"), fencing.ErrStale, name)
+		}
+		require.EqualValues(e, 10-len(wrappers), e.int("SELECT pairs FROM "+stock.Table))
+	})
+}
+
+func TestUpdateGoesThroughItsWrapper(t *testing.T) {
+	t.Parallel()
+	run(t, "lib/pq", libPQ(), func(e *env) {
+		ctx, stock := e.bounded(), e.stock()
+		tx, err := e.db.BeginTx(ctx, nil)
+		require.NoError(e, err)
+		require.NoError(e, stock.Update(ctx, unitOfWork{e.db, tx}, 1, 1, "pairs = 0"))
+		require.NoError(e, tx.Rollback())
+		require.EqualValues(e, 10, e.int("SELECT pairs FROM "+stock.Table))
+	})
+}
