@@ -86,6 +86,11 @@ var checks = []check{
 	{"options", nil, options},
 	{"guarantees", nil, guarantees},
 	{"close", nil, closing},
+	{"hang-up", nil, hangUp},
+	{"interrupted", nil, interrupted},
+	{"interrupted job", nil, interruptedJob},
+	{"close leaves", nil, closeLeaves},
+	{"shutdown", nil, shutdown},
 	{"cut", func(f Foundation) bool { return f.Cut != nil }, cut},
 	{"short cut", func(f Foundation) bool { return f.Cut != nil }, shortCut},
 	{"failover", func(f Foundation) bool { return f.Failover != nil }, failover},
@@ -144,12 +149,15 @@ func (s *suite) patience() time.Duration { return time.Second + 20*s.TTL }
 func (s *suite) locker(opts ...holdfast.Option) *holdfast.Locker {
 	s.t.Helper()
 	all := []holdfast.Option{
-		holdfast.WithLogger(slog.New(slog.DiscardHandler)), holdfast.WithTTL(s.TTL), holdfast.WithWait(s.patience()),
+		discardLog(), holdfast.WithTTL(s.TTL), holdfast.WithWait(s.patience()),
+		holdfast.WithHoldAfterCancel(s.TTL), // The default could be longer than the patience.
 	}
 	l := s.New(s.t, append(all, opts...)...)
 	s.lockers = append(s.lockers, l)
 	return l
 }
+
+func discardLog() holdfast.Option { return holdfast.WithLogger(slog.New(slog.DiscardHandler)) }
 
 // lasting is for locks that a slow machine is to keep.
 func (s *suite) lasting() holdfast.Option { return holdfast.WithTTL(4 * s.TTL) }

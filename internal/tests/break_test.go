@@ -303,7 +303,7 @@ func TestCloseKeepsTheNameForTheMargin(t *testing.T) {
 		l := memLocker(t, m, WithHolder("pod"), WithTTL(time.Minute), WithMargin(20*time.Second))
 		requireFrees(t, 0, l.ReleaseHolder, "pod")
 		hold(t, l, "k")
-		require.ErrorContains(t, l.Close(), "WithMargin")
+		require.ErrorContains(t, l.Close(), "has not released")
 		_, err := memLocker(t, m, WithHolder("pod")).ReleaseHolder(t.Context(), "pod")
 		require.ErrorIs(t, err, ErrNotAcquired)
 		require.True(t, m.Exists("k"))

@@ -59,16 +59,17 @@ func TestDeadlockAfterTheCallerHasHungUp(t *testing.T) {
 	}
 }
 
-// Nothing renews a lock of Acquire whose context was canceled, so a wait for it ends by itself.
-func TestNoDeadlockThroughALockThatWillExpire(t *testing.T) {
+// A lock of Acquire is renewed although its context was canceled, so a wait for it does not end by itself.
+func TestDeadlockThroughACanceledLock(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithDeadlockAfter(deadlockAfter))
 		request, hangUp := context.WithCancel(t.Context())
-		cart, stock := holdIn(t, request, l, "cart"), hold(t, l, "stock")
+		cart, stock := holdIn(t, request, l, "cart", WithCancelDelay(0)), hold(t, l, "stock")
 		cleanUp := acquiring(context.WithoutCancel(cart.Context()), l, "stock")
 		time.Sleep(time.Millisecond)
 		hangUp()
-		releaseHeld(t, holdIn(t, stock.Context(), l, "cart"), stock)
+		acquire(stock.Context(), l, "cart").fails(t, ErrDeadlock)
+		releaseHeld(t, stock)
 		granted(t, cleanUp, time.Second)
 	})
 }

@@ -185,7 +185,7 @@ func TestErrorsOfCalls(t *testing.T) {
 			tryAcquire(k.Context(), l, "k").fails(t, ErrDeadlock, ErrNotAcquired)
 		},
 		"after Close": func(t *testing.T, _ *fakeStore, l *Locker, k *Lock) {
-			require.NoError(t, l.Close())
+			requireError(t, l.Close(), ErrUnavailable)
 			requireError(t, context.Cause(k.Context()), ErrClosed)
 			acquire(t.Context(), l, "k").fails(t, ErrClosed)
 		},

@@ -85,12 +85,6 @@ func TestExtendAbsent(t *testing.T) {
 		require.NoError(t, k.Release())
 		require.ErrorIs(t, k.Extend(t.Context(), time.Minute), ErrNotHeld)
 		require.False(t, m.Exists("k"))
-
-		ctx, cancel := context.WithCancel(t.Context())
-		k = holdIn(t, ctx, l, "k")
-		cancel()
-		requireError(t, k.Extend(t.Context(), time.Minute), ErrNotHeld, context.Canceled)
-		require.LessOrEqual(t, m.TTL("k"), 3*time.Second)
 	})
 }
 

@@ -205,7 +205,7 @@ func TestAcknowledgedRenewals(t *testing.T) {
 		acks := n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.Raw(faultproxy.IntReply(1))})
 		l := newTestLocker(t, n.client(t))
 		plain := hold(t, l, "plain")
-		locks := held(t, l, 10, WithReplicas(1, time.Second), WithAcknowledgedRenewals())
+		locks := held(t, l, 10, WithReplicas(1, time.Second), WithAcknowledgedRenewals(), WithHoldAfterCancel(0))
 		staysHeld(t, defaultTTL+time.Second, locks...)
 		require.Equal(t, len(locks)+3, acks.Fired())
 

@@ -165,7 +165,7 @@ func TestQueueClose(t *testing.T) {
 		for _, handed := range []bool{false, true} {
 			t.Run(fmt.Sprint(n, " waiters, handed ", handed), func(t *testing.T) {
 				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-					holder, l, outside := memLocker(t, m), memLocker(t, m), memLocker(t, m)
+					holder, l, outside := memLocker(t, m), memLocker(t, m, WithMargin(0)), memLocker(t, m)
 					k := hold(t, holder, "k")
 					own := hold(t, l, "own")
 					var ofClosed, ofOthers []<-chan outcome

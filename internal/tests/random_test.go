@@ -329,6 +329,7 @@ func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *dice) {
 	defer func() { _ = messages.Close() }()
 	go lossy.relay(m, messages)
 	all := &handles{t: t, m: m, fenced: true, tampered: map[*Lock]time.Time{}}
+	const longestWork = time.Second
 	compete := func(l *Locker) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -336,7 +337,7 @@ func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *dice) {
 			ctx, cancel = context.WithTimeout(ctx, r.millis(3000))
 			defer cancel()
 		}
-		k, err := l.Acquire(ctx, "k", r.someOf(WithoutRenewal())...)
+		k, err := l.Acquire(ctx, "k", append(r.someOf(WithoutRenewal()), WithMaxHold(longestWork))...)
 		if err != nil {
 			return
 		}
@@ -347,7 +348,7 @@ func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *dice) {
 		}
 		if !r.oneIn(8) {
 			r.giveUp(k)
-		} // else it is left to its lease
+		} // else it is left to its maximum hold and its lease
 	}
 	var lockers []*Locker
 	for range 4 {
@@ -362,7 +363,7 @@ func queueAtRandom(t *testing.T, m *miniredis.Miniredis, r *dice) {
 	})
 	stop()
 	lossy.mended.Store(true)
-	time.Sleep(ttl)
+	time.Sleep(max(longestWork+ttl, defaultHold))
 	cleanedUp(t, m, "{k}:fence")
 	all.check()
 }

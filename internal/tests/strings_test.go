@@ -110,17 +110,13 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 			}
 			require.Equal(t, []string{"k", "k"}, keys)
 		},
-		"Fill that goes on computing": func(t *testing.T, r *reusedRequest) {
-			miss := func(context.Context) (int, bool, error) { return 0, false, nil }
-			compute := func(context.Context) (int, error) {
-				time.Sleep(2 * time.Second)
-				return 1, nil
-			}
-			_, err := Fill(timeoutAfter(t, time.Second), r.locker, r.param("k"), miss, compute)
+		"Fill that is canceled, which its Locker remembers": func(t *testing.T, r *reusedRequest) {
+			s := &database{takes: func(int64) time.Duration { return 8 * time.Second }}
+			_, err := Fill(timeoutAfter(t, time.Second), r.locker, r.param("k"), s.load, s.compute, WithHoldAfterCancel(0))
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			r.end()
-			time.Sleep(2 * time.Second)
-			require.True(t, infoOf(t, r.locker, "k").Free())
+			_, err = Fill(timeoutAfter(t, time.Second), r.locker, "k", s.load, s.compute)
+			require.NoError(t, err, "it has got twice the overtime")
 		},
 		"a job": func(t *testing.T, r *reusedRequest) {
 			require.NoError(t, r.locker.Do(t.Context(), r.param("k"), noWork, EachTick(time.Hour)))

@@ -1,0 +1,258 @@
+package tests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/memstore"
+)
+
+// keptFor returns for how much longer a key stays after its release, or 0 if it is free.
+func keptFor(t *testing.T, l *Locker, key string) time.Duration {
+	t.Helper()
+	info := infoOf(t, l, key)
+	if info.Free() {
+		return 0
+	}
+	require.True(t, info.Holders[0].Kept)
+	return info.TTL
+}
+
+// cleaningUp returns work that returns d after it was canceled.
+func cleaningUp(d time.Duration) work {
+	return func(ctx context.Context) error {
+		defer time.Sleep(d)
+		return canceledWork(ctx)
+	}
+}
+
+// failingAfter returns work that returns err after d.
+func failingAfter(d time.Duration, err error) work {
+	return func(context.Context) error {
+		time.Sleep(d)
+		return err
+	}
+}
+
+func TestHoldCountsFromTheInterruption(t *testing.T) {
+	eachUse(t, func(t *testing.T, run use, l *Locker, _ *holdfasttest.Server) {
+		for key, c := range map[string]struct {
+			opts          []Option
+			cleanUp, kept time.Duration
+		}{
+			"at once":       {nil, 0, defaultHold},
+			"a second":      {nil, time.Second, defaultHold - time.Second},
+			"past the hold": {nil, defaultHold, 0},
+			"a long hold":   {[]Option{WithHoldAfterCancel(time.Minute)}, time.Second, 59 * time.Second},
+			"no hold":       {[]Option{WithHoldAfterCancel(0)}, 0, 0},
+			"a short TTL":   {[]Option{WithTTL(time.Second)}, 0, defaultHold},
+		} {
+			for _, delay := range []time.Duration{0, time.Second} {
+				key := fmt.Sprint(key, delay, ".")
+				require.Error(t, run(cancelledAfter(t, time.Second), l, key, cleaningUp(c.cleanUp), append(c.opts, WithCancelDelay(delay))...))
+				require.Equal(t, c.kept, keptFor(t, l, key), key)
+			}
+		}
+	}, handleUses, functionUses)
+}
+
+func TestHoldAfterTheHolderGaveUp(t *testing.T) {
+	eachUse(t, func(t *testing.T, run use, l *Locker, _ *holdfasttest.Server) {
+		failedWait := errors.Join(ErrNotAcquired, context.DeadlineExceeded)
+		for key, c := range map[string]struct {
+			fn   work
+			kept time.Duration
+		}{
+			"at once":       {failingAfter(0, context.Canceled), 100 * time.Millisecond},
+			"soon":          {failingAfter(200*time.Millisecond, fmt.Errorf("query: %w", context.DeadlineExceeded)), 600 * time.Millisecond},
+			"late":          {failingAfter(time.Minute, os.ErrDeadlineExceeded), defaultHold},
+			"a failed wait": {failingAfter(time.Second, failedWait), 0},
+			"another error": {failingAfter(time.Second, errCause), 0},
+			"a success":     {failingAfter(time.Second, nil), 0},
+		} {
+			_ = run(t.Context(), l, key, c.fn)
+			require.Equal(t, c.kept, keptFor(t, l, key), key)
+		}
+		_ = run(t.Context(), l, "option", failingAfter(0, context.Canceled), WithHoldAfterCancel(time.Minute))
+		require.Equal(t, time.Minute, keptFor(t, l, "option"))
+
+		outer := hold(t, l, "outer")
+		time.AfterFunc(200*time.Millisecond, func() { assert.NoError(t, outer.Release()) })
+		_ = run(outer.Context(), l, "inner", cleaningUp(100*time.Millisecond))
+		require.Equal(t, 500*time.Millisecond, keptFor(t, l, "inner"))
+		require.Zero(t, keptFor(t, l, "outer"))
+	}, functionUses)
+}
+
+func TestWhoGetsNoHold(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		for key, kind := range map[string]Option{"reader": Shared(), "permit": WithLimit(2)} {
+			require.Error(t, l.Do(request(t), key, canceledWork, kind))
+			require.Zero(t, keptFor(t, l, key))
+			require.Error(t, l.Do(request(t), key, canceledWork, kind, WithHoldAfterCancel(time.Second)))
+			require.Equal(t, time.Second, keptFor(t, l, key))
+		}
+
+		hold(t, l, "z")
+		require.ErrorIs(t, l.DoAll(request(t), []string{"unused", "z"}, noWork, WithCancelDelay(0)), ErrNotAcquired)
+		require.Zero(t, keptFor(t, l, "unused"))
+
+		// The holder has released the first of its locks itself, which cancels the second.
+		all, err := l.AcquireAll(t.Context(), []string{"a", "b"})
+		require.NoError(t, err)
+		require.NoError(t, all.Lock("a").Release())
+		require.NoError(t, all.Lock("b").Release())
+		require.Zero(t, keptFor(t, l, "b"))
+
+		// A job's caller leaves between the grant and the function.
+		caller, cancel := context.WithCancel(t.Context())
+		leave := WithObserver(Observer{HoldStarted: func(ctx context.Context, _ LockEvent) context.Context { cancel(); return ctx }})
+		require.ErrorIs(t, l.Do(caller, "job", canceledWork, OnSchedule(daily), WithCancelDelay(0), leave), context.Canceled)
+		require.Zero(t, keptFor(t, l, "job"))
+	})
+}
+
+// The work under several keys has one context, so the loss of any of them interrupts the writes under all.
+func TestLossOfOneKeyKeepsTheOthers(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, keys := memLocker(t, m), []string{"a", "b", "c", "d", "e", "f", "g", "h", "lost", "z"}
+		require.ErrorIs(t, l.DoAll(t.Context(), keys, func(ctx context.Context) error {
+			m.Del("lost")
+			return canceledWork(ctx)
+		}), ErrLost)
+		require.Equal(t, defaultHold, keptFor(t, l, "a"))
+		require.Equal(t, defaultHold, keptFor(t, l, "z"))
+	})
+}
+
+// A driver copies the deadline to its socket, and can give up before the context is canceled.
+func TestPassedDeadlineIsAnInterruption(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		for i := range 20 {
+			key := fmt.Sprint(i)
+			require.Error(t, l.Do(request(t), key, func(ctx context.Context) error {
+				deadline, _ := ctx.Deadline()
+				return failingAfter(time.Until(deadline), errCause)(ctx)
+			}))
+			require.Equal(t, defaultHold, keptFor(t, l, key))
+		}
+	})
+}
+
+func TestGrantKeepsTheLatestHoldOfItsLocks(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		root := hold(t, l, "k", WithHoldAfterCancel(time.Minute))
+		for range 2 {
+			caller, cancel := context.WithTimeout(root.Context(), time.Second)
+			require.Error(t, l.Do(caller, "k", canceledWork, Reentrant(), WithCancelDelay(0), WithHoldAfterCancel(0)))
+			cancel()
+		}
+		require.NoError(t, l.Do(root.Context(), "k", lasting(time.Second), Reentrant()))
+		require.NoError(t, root.Release())
+		require.Equal(t, 59*time.Second, keptFor(t, l, "k"))
+		require.ErrorIs(t, root.Release(), ErrNotHeld)
+		require.Equal(t, 59*time.Second, keptFor(t, l, "k"))
+	})
+}
+
+func TestHoldOutlastsAFailedRelease(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, server *holdfasttest.Server) {
+		k := holdIn(t, cancelledAfter(t, time.Second), l, "k", WithCancelDelay(0), WithHoldAfterCancel(20*time.Second))
+		ends(k)
+		end := time.Now().Add(20 * time.Second)
+		server.Refuse(errDead)
+		require.ErrorIs(t, k.Release(), ErrUnavailable)
+		server.Answer()
+		time.Sleep(2 * time.Second)
+		require.Equal(t, time.Until(end), keptFor(t, l, "k"))
+	})
+}
+
+func TestKeptKeyDoesNotSkipAJob(t *testing.T) {
+	forTick := func() Option { return ForTick(time.Now().Truncate(time.Hour)) }
+	onSchedule := func() Option { return OnSchedule(daily) }
+	for name, c := range map[string]struct{ first, next func() Option }{
+		"ForTick":                  {forTick, forTick},
+		"OnSchedule":               {onSchedule, onSchedule},
+		"ForTick, then OnSchedule": {forTick, onSchedule},
+	} {
+		for _, wait := range []time.Duration{0, time.Second, time.Minute} {
+			t.Run(fmt.Sprint(name, wait), func(t *testing.T) {
+				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+					first, next := memLocker(t, m), memLocker(t, m, WithWait(wait))
+					time.AfterFunc(time.Second, func() { assert.NoError(t, first.Close()) })
+					require.ErrorIs(t, first.Do(t.Context(), "job", canceledWork, c.first()), ErrClosed)
+					start := time.Now()
+					require.NoError(t, next.Do(t.Context(), "job", noWork, c.next()))
+					requireBetween(t, time.Since(start), defaultHold, defaultHold+slack)
+				})
+			})
+		}
+	}
+}
+
+// A run in progress is skipped at once. If its lease is always about to end, the call waits for it only once.
+func TestRunningJobIsStillSkipped(t *testing.T) {
+	for ttl, longest := range map[time.Duration]time.Duration{defaultTTL: 0, 2 * time.Second: 2500 * time.Millisecond} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			var waits int
+			l := memLocker(t, m, WithTTL(ttl), EachTick(time.Hour))
+			running := inBackground(func() error { return l.Do(t.Context(), "job", lasting(time.Minute)) })
+			time.Sleep(time.Second)
+			start, count := time.Now(), WithObserver(Observer{WaitEnded: func(context.Context, WaitEnd) { waits++ }})
+			require.ErrorIs(t, l.Do(t.Context(), "job", noWork, count), ErrTickSkipped)
+			require.LessOrEqual(t, time.Since(start), longest)
+			require.Equal(t, 1, waits)
+			require.NoError(t, <-running)
+		})
+	}
+}
+
+// storeWithoutKeep refuses WithMinHold, and so may ignore Lease.Keep.
+type storeWithoutKeep struct{ Store }
+
+func (storeWithoutKeep) CheckCall(c CallSettings) error { return c.Allow("this store") }
+
+func (s storeWithoutKeep) Release(ctx context.Context, l Lease) error {
+	l.Keep = 0
+	return s.Store.Release(ctx, l)
+}
+
+// sessionStore would keep the keys of a process that has exited until its session ends.
+type sessionStore struct{ storeWithoutKeep }
+
+func (sessionStore) EndsWithSession() {}
+
+func TestHoldOnAStoreThatRefusesMinHold(t *testing.T) {
+	for name, c := range map[string]struct {
+		wrap       func(Store) Store
+		closeTakes time.Duration
+	}{
+		"with leases":  {func(s Store) Store { return storeWithoutKeep{s} }, 0},
+		"with session": {func(s Store) Store { return sessionStore{storeWithoutKeep{s}} }, defaultHold},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				table := memstore.NewTable(memstore.Config{})
+				l, next := fakeLocker(t, c.wrap(table.NewStore())), fakeLocker(t, table.NewStore())
+				require.Equal(t, context.Canceled, l.Do(cancelledAfter(t, time.Second), "k", canceledWork, WithCancelDelay(0)))
+				start, waiter := time.Now(), acquiring(t.Context(), next, "k")
+				require.NoError(t, l.Close())
+				require.Equal(t, c.closeTakes, time.Since(start))
+				granted(t, waiter, defaultHold+slack)
+				requireBetween(t, time.Since(start), defaultHold, defaultHold+slack)
+			})
+		})
+	}
+}
