@@ -93,7 +93,7 @@ func (s *Store) contended(ctx context.Context, prefix string) (keys []string, er
 			}
 		}
 		pages++
-		if pages != pagesBeforeRoll || !s.allAttend(ctx) {
+		if pages != pagesBeforeRoll {
 			return true, nil
 		}
 		called, incomplete := s.callRoll(ctx, prefix)

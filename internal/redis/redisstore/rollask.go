@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -270,32 +268,4 @@ func roomFor(as role) int {
 		return maxRollKeys * 4 / 5
 	}
 	return maxRollKeys
-}
-
-// earlierChannel matches the channel of a Locker whose release ignores roll calls; see newID.
-var earlierChannel = regexp.MustCompile(`:[0-9a-f]{16}$`)
-
-// allAttend reports whether the servers are known to have no subscriber that ignores roll calls.
-func (s *Store) allAttend(ctx context.Context) bool {
-	isEarlier := func(channel string) bool {
-		return earlierChannel.MatchString(channel) && !strings.Contains(channel, "}:lead:")
-	}
-	all, err := bound.Run(ctx, func(ctx context.Context) (bool, error) {
-		primaries, err := s.client.Primaries(ctx)
-		for _, c := range primaries {
-			reply := c.Send(ctx, wire.New("pubsub", "channels", channelPrefix+"*"))
-			if reply.Err != nil {
-				return false, reply.Err
-			}
-			channels := reply.Strings()
-			if s.traits.Inner == wire.Cluster { // before Redis 7 there are none
-				channels = append(channels, c.Send(ctx, wire.New("pubsub", "shardchannels", channelPrefix+"*")).Strings()...)
-			}
-			if slices.ContainsFunc(channels, isEarlier) {
-				return false, nil
-			}
-		}
-		return true, err
-	})
-	return all && err == nil
 }
