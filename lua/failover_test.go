@@ -108,7 +108,7 @@ func TestPrimaryBeginsAGracePeriod(t *testing.T) {
 		"not after weeks of disuse":         recording(formerRecord.lasting(25*hourMs+1), firstVisit, firstRecord, noGrace),
 		"after just an hour of disuse":      recording(formerRecord.lasting(idleTTL+1), firstVisit, newRecord, wholeGrace),
 		"after disuse, if the caller knows": recording(formerRecord.lasting(idleTTL), visitor{knowsOfChange: true}.call(), newRecord, wholeGrace),
-		"after an earlier release's record": recording(formerRecord.lasting(25*hourMs), firstVisit, newRecord, wholeGrace),
+		"after a record stored for a day":   recording(formerRecord.lasting(25*hourMs), firstVisit, newRecord, wholeGrace),
 
 		"not for one who only reads": {given: formerRecord.lasting(700), call: visitor{onlyReads: true}.call(), reply: []any{""}},
 		"a reader creates no record": {call: visitor{onlyReads: true}.call(), reply: []any{""}},

@@ -122,7 +122,7 @@ func TestVettingIsForOneLength(t *testing.T) {
 	})
 }
 
-// An earlier version has loaded the same accept.lua as ours, but another pass.lua.
+// Another version has loaded the same accept.lua as ours, but another pass.lua.
 func TestUpgradeLoadsTheNewRelease(t *testing.T) {
 	virtual(t, 3, func(t *testing.T, x *fleet) {
 		l := x.locker(holdfast.WithFencing())

@@ -56,7 +56,7 @@ func jobs(ctx context.Context, i *invocation) error {
 	}
 	if anyIndexOnly {
 		i.warnf("the server has many keys, so only the index of jobs was read; --scan also finds " +
-			"jobs that use an older holdfast or a longer prefix")
+			"jobs that it lacks, such as those with a longer prefix")
 	}
 	i.warnOfMissingJob(ctx, replied, merged)
 	if len(replies) <= len(i.targets)/2 {

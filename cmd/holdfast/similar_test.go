@@ -180,7 +180,7 @@ func TestKeyThatLooksLikePattern(t *testing.T) {
 func TestAge(t *testing.T) {
 	now := time.Now()
 	for want, requested := range map[string][]time.Time{
-		"-":     {{}}, // an older release
+		"-":     {{}}, // The owner value has no time.
 		"≤1m0s": {now.Add(-time.Second), {}, now.Add(-time.Minute)},
 		"≤0s":   {now.Add(clockTolerance / 2)},
 		"?":     {now.Add(time.Hour)},

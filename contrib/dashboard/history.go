@@ -11,7 +11,7 @@ import (
 const clockTolerance = time.Second
 
 // history is what earlier readings have shown of the current holds. It bounds their ages by this process's
-// clock: a holder's own may be wrong, and older versions record no time at all.
+// clock: a holder's own may be wrong, and not every value has a time.
 type history struct {
 	now          time.Time // of the latest reading
 	holds        map[holdKey]sighting

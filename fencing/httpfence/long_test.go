@@ -37,7 +37,7 @@ func answered(status int, body io.Reader) *http.Response {
 	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(body)}
 }
 
-// A service of an older release sends the whole name, of which not all is read. What cannot be read to its
+// Another service may send the whole name, of which not all is read. What cannot be read to its
 // end is a refusal, too.
 func TestRefusalWithoutEnd(t *testing.T) {
 	const stale, missing = "urn:holdfast:problem:stale-fencing-token", "urn:holdfast:problem:fencing-token-required"

@@ -17,7 +17,7 @@ func TestCyclesNameOnlyHoldersThatWait(t *testing.T) {
 	}
 	ann, ann2, bob := owner("ann", 1), owner("ann", 2), owner("bob", 3)
 	wait, wait2 := owner("ann", 10), owner("ann", 11)
-	const unmarked = "ann/00000000-000a-7123-8000-000000000000" // of a flow with several names, or of an earlier version
+	const unmarked = "ann/00000000-000a-7123-8000-000000000000" // of a flow with several names
 	type owners = []string
 	for name, c := range map[string]struct {
 		pool, waiters owners

@@ -1,9 +1,9 @@
 -- The places of a limit that one instance of a majority has granted; put before slot.lua. P lists them, each as
--- 'slot:limit:deadline ', in ms. Until the last one ends the lock K has the value GROUP, so that exclusive locks of all
--- releases stay out. It names no holder, and so is the same on all instances.
+-- 'slot:limit:deadline ', in ms. Until the last one ends the lock K has the value GROUP, so that exclusive locks
+-- stay out. It names no holder, and so is the same on all instances.
 -- The list is sorted by deadline, and begins with a summary, 'map/limit=places,... ', whose map has 'n' for each slot that is
--- taken and 'y' for the others. So a script parses only the entries that it needs. An earlier release skips the summary,
--- and writes the list back without it, in any order.
+-- taken and 'y' for the others. So a script parses only the entries that it needs. A list that was stored without a summary
+-- may be in any order.
 -- Returns nothing itself. open: the places that have not ended; deadlineOf: that of a slot, or nil; save: changes one.
 local GROUP = 'WithLimit/00000000-0000-0000-0000-000000000000.group'
 

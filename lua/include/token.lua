@@ -1,6 +1,6 @@
 -- Draws a fencing token; put before acquire.lua and queue.lua. F fence counter. The token is above the counter and
 -- no lower than the server's clock in us, so it does not go back when the counter is lost. With expires the counter
--- goes 604800000 ms after the last token; else it stays, because the first release and fencing.Counter count on from it.
+-- goes 604800000 ms after the last token; else it stays, because fencing.Counter counts on from it.
 -- Returns nothing itself. nextToken returns the token, or nil and an error's text.
 local function nextToken(F, expires)
   local n = redis.pcall('INCR', F)
