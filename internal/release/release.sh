@@ -27,9 +27,7 @@ cut -d ' ' -f 2 $releases | grep -Fqx "$version" && refuse "$releases already li
 [ "$(git branch --show-current)" = main ] || refuse "the current branch is not main"
 [ "$(git rev-parse --is-shallow-repository)" = false ] || refuse "the clone is shallow: run git fetch --unshallow"
 git var GIT_COMMITTER_IDENT >/dev/null || refuse "git cannot make commits"
-for page in CHANGELOG.md docs/upgrading.md; do
-	grep '^## ' $page | grep -Fqw "${version%%-*}" || refuse "$page has no section for ${version%%-*}"
-done
+grep '^## ' CHANGELOG.md | grep -Fqw "${version%%-*}" || refuse "CHANGELOG.md has no section for ${version%%-*}"
 
 # If the remote is ahead, it rejects the push. A pull would then let the push through, with tags that lack the pulled
 # commits. A clone without a remote, and a remote without main, have nothing to compare.

@@ -31,7 +31,6 @@ var files = map[string]string{
 	"Makefile":                         "test:\n\tgo build .\n",
 	"README.md":                        "go get " + module + "@main\n",
 	"CHANGELOG.md":                     "## v0.1.1\n## v0.1.0\n",
-	"docs/upgrading.md":                "## v0.1.1\n## v0.1.0\n",
 }
 
 // clone is a repository whose remote is in a folder.
