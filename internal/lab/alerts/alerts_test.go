@@ -188,7 +188,7 @@ type process struct {
 	labels   string
 
 	unreachable bool
-	older       bool // Its exporter has no metrics by key.
+	keyless     bool // Its exporter has no metrics by key.
 }
 
 func newStory(t *testing.T) *story {
@@ -317,7 +317,7 @@ func (s *story) scrape(p *process) {
 	promhttp.HandlerFor(p.registry, promhttp.HandlerOpts{}).ServeHTTP(page, httptest.NewRequestWithContext(s.t.Context(), "GET", "/", nil))
 	for line := range strings.Lines(page.Body.String()) {
 		unused := strings.Contains(line, "_seconds_bucket{") // These are most series, and would slow promtool down.
-		missing := p.older && strings.Contains(line, "_by_key")
+		missing := p.keyless && strings.Contains(line, "_by_key")
 		if !strings.HasPrefix(line, "holdfast_") || unused || missing {
 			continue
 		}

@@ -64,8 +64,8 @@ func TestIncidentsAreNotHidden(t *testing.T) {
 			s.runDaily("report", fail)
 			s.after(20, "NoLeader outbox", "JobOverdue report")
 		},
-		"by an older exporter": func(s *story) {
-			s.older = true
+		"by an exporter without keys": func(s *story) {
+			s.keyless = true
 			s.lead("leader:a", fail)
 			s.runDaily("cron:backup", fail)
 			s.after(20, "NoLeader", "JobOverdue")
@@ -138,8 +138,8 @@ func TestNoFalseAlarm(t *testing.T) {
 				s.quietFor(10)
 			}
 		},
-		"while an older exporter does the work": func(s *story) {
-			s.older = true
+		"while an exporter without keys does the work": func(s *story) {
+			s.keyless = true
 			newer := s.start("shop")
 			for _, p := range []*process{s.process, newer} {
 				p.lead("leader:a", stay)
@@ -152,7 +152,7 @@ func TestNoFalseAlarm(t *testing.T) {
 		"after a rollback": func(s *story) {
 			s.runDaily("cron:backup", fail)
 			s.quietFor(2)
-			s.older = true
+			s.keyless = true
 			s.runDaily("cron:backup", nothing)
 			s.quietFor(30)
 		},

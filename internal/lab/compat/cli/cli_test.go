@@ -1,4 +1,4 @@
-// The command has the flags, exit codes and JSON fields of each release.
+// The command has the flags, exit codes and JSON fields of the latest release.
 package main
 
 import (

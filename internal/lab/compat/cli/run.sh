@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the command holdfast with the flags of each release, and looks at its exit codes and the fields of its JSON.
+# Runs the command holdfast with the flags of the latest release, and looks at its exit codes and the fields of its JSON.
 # It starts and ends its own servers on loopback, and writes temporary files only.
 set -eu
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -167,7 +167,7 @@ code 0 holdfast deadlocks --json
 json 'server string' 'cycle list' 'cycle[].holder string' 'cycle[].owner string' 'cycle[].key string' 'cycle[].waits_for string' \
 	'cycle[].since string' 'cycle[].waits_since string'
 
-# Since the second release: places and readers.
+# Places and readers.
 holdfast run api --limit 3 --holder web-1 --label request=17 --fence -- sleep 600 >/dev/null 2>&1 &
 run=$!
 labelled() { holdfast inspect api --json | grep -q request; }
@@ -227,7 +227,7 @@ for url in "127.0.0.1:$main" "$tmp/socket" "valkey://127.0.0.1:$main" "REDIS://1
 	code 0 holdfast ls '*' --url "$url"
 done
 
-# Since the third release: schedules, the list of jobs, and more ways to connect and to write a duration.
+# Schedules, the list of jobs, and more ways to connect and to write a duration.
 code 0 holdfast run yearly --cron @yearly --tz Europe/Berlin --ttl 5min -- sh -c 'test -n "$HOLDFAST_TICK"'
 code 75 holdfast run yearly --cron '0 0 1 1 *' --tz Europe/Berlin --quiet -- true
 code 0 holdfast jobs yearly --max-age 60w --json
@@ -248,7 +248,7 @@ code 0 holdfast ls '*' --url "127.0.0.1:$port" --password-file "$tmp/password"
 code 0 env REDISCLI_AUTH=word holdfast ls '*' --url "127.0.0.1:$port"
 code 69 holdfast ls '*' --url "127.0.0.1:$port" --tls --timeout 300ms
 
-# Since the fourth release: more variables and flags to connect, exact ages, failures of jobs, and the grace period.
+# More variables and flags to connect, exact ages, failures of jobs, and the grace period.
 code 0 env VALKEYCLI_AUTH=word holdfast ls '*' --url "127.0.0.1:$port"
 code 0 env REDISCLI_AUTH=word VALKEYCLI_AUTH=wrong holdfast ls '*' --url "127.0.0.1:$port"
 code 69 holdfast ls '*' --url "redis://word@127.0.0.1:$port" --sni redis.test --timeout 300ms # each turns TLS on
