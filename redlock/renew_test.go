@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -147,4 +148,22 @@ func TestFullServerWithTwoAddressesHasOneVote(t *testing.T) {
 		time.Sleep(time.Second)
 		require.ErrorIs(t, k.Err(), holdfast.ErrLost)
 	})
+}
+
+// The Locker learns the policy from the INFO by which it counts the clients of a server.
+func TestRenewalsFollowTheEvictionPolicy(t *testing.T) {
+	for policy, want := range map[string]int{"volatile-lru": 30, "noeviction": 3} {
+		virtualCase(t, policy, 3, func(t *testing.T, x *fleet) {
+			isWholeInfo := func(cmd []string) bool { return len(cmd) == 1 && faultproxy.Command("INFO")(cmd) }
+			x.proxies[:1].always(isWholeInfo, faultproxy.Raw(faultproxy.BulkReply("# Memory\r\nmaxmemory:1000\r\nmaxmemory_policy:"+policy+"\r\n")))
+			var renewals atomic.Int32
+			l := x.locker(holdfast.AddObserver(holdfast.Observer{RenewalEnded: func(context.Context, holdfast.Renewal) { renewals.Add(1) }}))
+			k := acquire(t, l, "k")
+			time.Sleep(25 * time.Second)
+			renewals.Store(0)
+			time.Sleep(30 * time.Second)
+			require.InDelta(t, want, renewals.Load(), 1)
+			require.NoError(t, k.Release())
+		})
+	}
 }

@@ -153,3 +153,13 @@ func InfoField(info, name string) string {
 	}
 	return ""
 }
+
+// MayEvict reports whether INFO shows a policy that deletes keys at the memory limit, unless it shows that there is no limit.
+// Some hosted services hide theirs.
+func MayEvict(info string) bool {
+	switch InfoField(info, "maxmemory_policy") {
+	case "", "noeviction":
+		return false
+	}
+	return InfoField(info, "maxmemory") != "0"
+}
