@@ -35,6 +35,7 @@ type forwardingWriter struct{ http.ResponseWriter }
 
 func (w forwardingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
+// The handlers run on virtual time.
 func TestStatusOfAnOvertakenHandler(t *testing.T) {
 	outers := map[string]func(http.Handler) http.Handler{
 		"plain": func(h http.Handler) http.Handler { return h },

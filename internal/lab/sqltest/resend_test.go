@@ -89,7 +89,7 @@ func (e *env) losingProxy() server {
 		wg   sync.WaitGroup
 	)
 	serve := func(front net.Conn) {
-		defer front.Close()
+		defer func() { _ = front.Close() }()
 		back, err := net.Dial("unix", socket)
 		if err != nil {
 			return
