@@ -23,6 +23,7 @@ func stand(ctx context.Context, locker *holdfast.Locker, name string) error {
 		shutDown()
 	}()
 	err := locker.Lead(ctx, key, schedule, holdfast.WithTTL(ttl), holdfast.WithHolder(name), holdfast.WithAnnounce(name+":8080"),
+		holdfast.WithHoldAfterCancel(0),                    // This leader writes nothing, so it can hand over at once.
 		holdfast.WithLogger(slog.New(slog.DiscardHandler))) // schedule tells of a loss
 	if !errors.Is(err, context.Canceled) {
 		return err

@@ -62,7 +62,7 @@ func run(ctx context.Context, listen listenFunc) error {
 	}
 	defer locker.Close()
 
-	lock, err := locker.Acquire(ctx, key, holdfast.WithWait(ttl))
+	lock, err := locker.Acquire(ctx, key, holdfast.WithWait(ttl), holdfast.WithCancelDelay(0)) // The program's time limit also ends the work.
 	if err != nil {
 		return err
 	}

@@ -119,7 +119,7 @@ func (s *shop) start(ctx context.Context, at stage) (*replica, error) {
 		s.ledger.fail(err)
 	})
 	r.work.Go(func() { // ends with running
-		err := locker.Lead(running, "outbox", s.ledger.lead)
+		err := locker.Lead(running, "outbox", s.ledger.lead, holdfast.WithHoldAfterCancel(0)) // It writes nothing.
 		if !errors.Is(err, context.Canceled) {
 			s.ledger.fail(err)
 		}

@@ -48,6 +48,8 @@ func (s *shop) locker(holder string) *holdfast.Locker {
 		holdfast.WithDeadlockAfter(holdfast.Unlimited),
 		// By default a lock is no longer renewed after ten minutes, which would end it too.
 		holdfast.WithMaxHold(holdfast.Unlimited),
+		// The services write nothing, so an interrupt may stop them at once, also where they wait under a lock.
+		holdfast.WithCancelDelay(0),
 		holdfast.WithLogger(slog.New(slog.DiscardHandler)))
 	s.lockers = append(s.lockers, locker)
 	return locker

@@ -62,7 +62,7 @@ func run(ctx context.Context, options redis.Options) error {
 	defer second.close()
 
 	r := &report{}
-	lock, err := first.locker.Acquire(ctx, "report")
+	lock, err := first.locker.Acquire(ctx, "report", holdfast.WithCancelDelay(0)) // The program's time limit also ends the work.
 	if err != nil {
 		return err
 	}
@@ -87,6 +87,7 @@ func run(ctx context.Context, options redis.Options) error {
 	if err := <-takeover; err != nil {
 		return err
 	}
+	defer next.Release()
 	close(network.mended)
 	say("first:  is back, and does not know what happened meanwhile")
 	return comeBack(lock, next, r)
@@ -115,7 +116,7 @@ func lose(lock *holdfast.Lock, network *cable) error {
 	return nil
 }
 
-// takeOver waits for the lock and writes. After an error the lock is released when the worker is closed.
+// takeOver waits for the lock and writes. Unless it fails, the caller must release the lock.
 func (w *worker) takeOver(ctx context.Context, r *report, other *holdfast.Lock) (*holdfast.Lock, error) {
 	say("second: waits for the lock")
 	lock, err := w.locker.Acquire(ctx, "report", holdfast.WithWait(8*time.Second))
@@ -123,11 +124,11 @@ func (w *worker) takeOver(ctx context.Context, r *report, other *holdfast.Lock) 
 		return nil, err
 	}
 	if other.Context().Err() == nil {
-		return nil, errors.New("two workers hold the lock")
+		return nil, errors.Join(errors.New("two workers hold the lock"), lock.Release())
 	}
 	say("second: has the lock; the first one's context had ended before")
 	if err := r.write(lock, "second"); err != nil {
-		return nil, err
+		return nil, errors.Join(err, lock.Release())
 	}
 	say("second: wrote the report")
 	return lock, nil
