@@ -47,7 +47,7 @@ func reportIsDue(stop context.Context, locker *holdfast.Locker, schedule holdfas
 }
 
 func catchUp(stop context.Context, locker *holdfast.Locker, schedule holdfast.Schedule, run func(context.Context, time.Time) error) error {
-	return locker.Do(stop, serviceName+"-report", recoverPanics(func(ctx context.Context) error {
+	return locker.Do(context.Background(), serviceName+"-report", recoverPanics(func(ctx context.Context) error {
 		latest := holdfast.TickFrom(ctx)
 		next := latest
 		jobs, err := locker.Jobs(ctx, serviceName+"-report")
@@ -61,7 +61,7 @@ func catchUp(stop context.Context, locker *holdfast.Locker, schedule holdfast.Sc
 			err = run(ctx, next)
 		}
 		return err
-	}), holdfast.OnSchedule(schedule), holdfast.WithWait(5*time.Minute), holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithoutCancel())
+	}), holdfast.OnSchedule(schedule), holdfast.WithWait(5*time.Minute), holdfast.WithMaxHold(holdfast.Unlimited))
 }
 
 // reporter is a service whose method report can be replaced.

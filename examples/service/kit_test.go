@@ -279,7 +279,7 @@ func (f *fleet) checkWork(statuses map[int]int) {
 	f.Helper()
 	f.Log("replies by status:", statuses)
 	require.Empty(f, f.events("overlap", ""))
-	require.Empty(f, f.events("failed", ""))
+	require.ElementsMatch(f, f.events("failed", "outbox"), f.events("failed", ""), "SIGTERM interrupts only the leader")
 	require.Zero(f, statuses[http.StatusInternalServerError])
 	require.NotZero(f, statuses[http.StatusNoContent])
 	require.GreaterOrEqual(f, len(f.events("done", "order")), statuses[http.StatusNoContent])

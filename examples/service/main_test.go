@@ -79,7 +79,8 @@ func TestReplicasSurvivePanics(t *testing.T) {
 func TestSIGTERMUnderLoad(t *testing.T) {
 	server := redistest.Start(t)
 	f := newFleet(t, "REDIS_ADDRS="+server.Addr(), "PERIOD=1s")
-	finishReport, finishOrder, finishBatch := f.block("report"), f.block("order-slow"), f.block("outbox")
+	finishReport, finishOrder := f.block("report"), f.block("order-slow")
+	f.block("outbox")
 	r := f.start("witnessed")
 	stopLoad := f.load()
 	f.next("done", "order")
@@ -94,8 +95,6 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	report := f.running("report")
 
 	f.terminate(r)
-	require.Contains(t, server.Keys(), "lock:billing-outbox", "the leader finishes its step")
-	finishBatch()
 	f.await("the leader hands over first", func() bool { return server.Admin().Exists(t.Context(), "lock:billing-outbox").Val() == 0 })
 	finishOrder()
 	require.Equal(t, http.StatusNoContent, <-slow)
@@ -110,7 +109,7 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	require.Len(t, f.events("done", "order"), statuses[http.StatusNoContent]+2, "each shipment got its reply")
 	require.Equal(t, report.tick, f.events("done", "report")[0].tick)
 	require.NotEmpty(t, server.Admin().Get(t.Context(), "lock:billing-report:tick:done").Val(), "the success is recorded")
-	for _, key := range []string{"billing-outbox", "billing-outbox:step", "billing-report", "order:0", "order:1", "order:slow"} {
+	for _, key := range []string{"billing-outbox", "billing-report", "order:0", "order:1", "order:slow"} {
 		require.NotContains(t, server.Keys(), "lock:"+key)
 	}
 }

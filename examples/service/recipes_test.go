@@ -120,10 +120,11 @@ func TestSlowAndLeavingClients(t *testing.T) {
 		reply     string
 		shipments int32
 	}{
-		"stays":                    {"{}", time.Hour, "HTTP/1.1 204 No Content\r\n", 1},
-		"stalls in its body":       {"{", time.Hour, "HTTP/1.1 400 Bad Request\r\n", 0},
-		"hangs up during the wait": {"{}", time.Second, "", 0},
-		"hangs up during the work": {"{}", 20 * time.Second, "", 1},
+		"stays":                                  {"{}", time.Hour, "HTTP/1.1 204 No Content\r\n", 1},
+		"stalls in its body":                     {"{", time.Hour, "HTTP/1.1 400 Bad Request\r\n", 0},
+		"hangs up during the wait":               {"{}", time.Second, "", 0},
+		"hangs up during the work":               {"{}", 59 * time.Second, "", 1},
+		"hangs up more than 10 s before the end": {"{}", 20 * time.Second, "", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -152,14 +153,30 @@ func TestSlowAndLeavingClients(t *testing.T) {
 	}
 }
 
-// A step that outlasts SIGTERM still stops when the lead is lost.
+// SIGTERM interrupts a batch whose write is in flight. The next leader begins only after the hold.
+func TestNextLeaderWaitsForAWriteInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var server holdfasttest.Server
+		old, next := inMemory(t, &server), inMemory(t, &server)
+		running, terminate := context.WithCancel(t.Context())
+		old.relayBatch = func(ctx context.Context) error { terminate(); return ctx.Err() }
+		require.ErrorIs(t, old.locker.Lead(running, serviceName+"-outbox", old.relayOutbox), context.Canceled)
+		require.NoError(t, old.locker.Shutdown(t.Context()))
+
+		exited := time.Now()
+		require.NoError(t, next.locker.Lead(t.Context(), serviceName+"-outbox", func(context.Context) error { return nil }))
+		require.Equal(t, 3*time.Second, time.Since(exited).Truncate(time.Second))
+	})
+}
+
+// As docs/usage.md says, a step under a second key can outlast SIGTERM, and still stops when the lead is lost.
 func TestStepStopsWithoutTheLead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server
 		s := inMemory(t, &server)
 		running, terminate := context.WithCancel(t.Context())
 		defer terminate()
-		s.relayBatch = func(ctx context.Context) error {
+		step := func(ctx context.Context) error {
 			terminate()
 			time.Sleep(time.Minute)
 			require.NoError(t, ctx.Err())
@@ -167,6 +184,9 @@ func TestStepStopsWithoutTheLead(t *testing.T) {
 			time.Sleep(time.Minute)
 			require.ErrorIs(t, context.Cause(ctx), holdfast.ErrLost)
 			return ctx.Err()
+		}
+		s.relayBatch = func(ctx context.Context) error {
+			return s.locker.Do(ctx, serviceName+"-outbox:step", step, holdfast.WithoutCancel())
 		}
 		require.ErrorIs(t, s.locker.Lead(running, serviceName+"-outbox", s.relayOutbox), holdfast.ErrLost)
 	})
@@ -246,7 +266,7 @@ func TestKeysHaveTheNameOfTheService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server
 		s, other := inMemory(t, &server), inMemory(t, &server)
-		for _, key := range []string{"report", "outbox", "outbox:step"} {
+		for _, key := range []string{"report", "outbox"} {
 			lock, err := other.locker.Acquire(t.Context(), key)
 			require.NoError(t, err)
 			defer lock.Release()
@@ -260,7 +280,7 @@ func TestKeysHaveTheNameOfTheService(t *testing.T) {
 		s.report()
 		briefly, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		require.ErrorIs(t, s.relayOutbox(briefly), context.DeadlineExceeded)
-		require.Equal(t, []string{"billing-report", "billing-outbox:step"}, keys)
+		require.ErrorIs(t, s.locker.Lead(briefly, serviceName+"-outbox", s.relayOutbox), context.DeadlineExceeded)
+		require.Equal(t, []string{"billing-report", "billing-outbox"}, keys)
 	})
 }

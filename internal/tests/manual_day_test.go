@@ -186,7 +186,7 @@ func TestManualHandlersInARush(t *testing.T) {
 	}
 }
 
-// The caller leaves during a write that takes longer than a TTL. Each recipe lets the write finish under the lock.
+// The caller leaves during a slow write. Each recipe lets the write finish under the lock.
 func TestManualFinishesWrites(t *testing.T) {
 	gate, err := fencing.NewGate()
 	require.NoError(t, err)
@@ -209,7 +209,7 @@ func TestManualFinishesWrites(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
-				write := func(ctx context.Context) error { return sleepUnder(ctx, 45*time.Second) }
+				write := func(ctx context.Context) error { return sleepUnder(ctx, 9*time.Second) }
 				export = func(ctx context.Context, _ string) error { return write(ctx) }
 				move = func(ctx context.Context, _, _ string) error { return write(ctx) }
 				leaving, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -219,6 +219,19 @@ func TestManualFinishesWrites(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A stream outlasts the default maximum hold, ends with its client, and leaves its key free.
+func TestManualStreamEndsWithItsClient(t *testing.T) {
+	aDay(t, func(t *testing.T, server *holdfasttest.Server) {
+		client, hangUp := context.WithCancel(t.Context())
+		time.AfterFunc(time.Hour, hangUp)
+		request := httptest.NewRequestWithContext(client, http.MethodGet, "/", nil)
+		err := streamEvents(request, func(ctx context.Context) error { return sleepUnder(ctx, 2*time.Hour) })
+		require.ErrorIs(t, err, context.Canceled)
+		require.Equal(t, time.Hour, sinceMidnight())
+		require.Empty(t, server.Locks())
+	})
 }
 
 func TestRateForADay(t *testing.T) {

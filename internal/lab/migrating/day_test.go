@@ -145,6 +145,7 @@ func TestReplacements(t *testing.T) {
 					require.NoError(t, <-done)
 				} else {
 					require.ErrorIs(t, <-done, holdfast.ErrMaxHold)
+					time.Sleep(4 * time.Second) // The key of interrupted work stays taken.
 				}
 
 				for _, fail := range outages {

@@ -32,8 +32,7 @@ type locksByName struct {
 
 func (n *locksByName) Lock(ctx context.Context, name string) error {
 	for {
-		lock, err := n.locker.Acquire(ctx, name,
-			holdfast.WithoutCancel(), holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithWait(10*time.Second))
+		lock, err := n.locker.Acquire(ctx, name, holdfast.WithMaxHold(holdfast.Unlimited), holdfast.WithWait(10*time.Second))
 		if errors.Is(err, holdfast.ErrNotAcquired) && ctx.Err() == nil {
 			continue // keep waiting for a holder, but not through an outage
 		}
