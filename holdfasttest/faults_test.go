@@ -208,6 +208,19 @@ var faults = map[string]fault{
 	"releasing does nothing": {"close", "free at once", func(f *faulty) {
 		f.release = func(context.Context, holdfast.Lease) error { return nil }
 	}, nil},
+	"renewing once": {"hang-up", "outlasts its caller", renewEach(func(context.Context, *faulty, holdfast.Lease) error {
+		return errors.New("the lease cannot be renewed")
+	}), nil},
+	"kept too briefly": {"interrupted", "but its hold is", func(f *faulty) {
+		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep /= 2; return f.client.Release(ctx, l) }
+	}, nil},
+	"kept too long": {"interrupted job", "the retry of an interrupted job", func(f *faulty) {
+		f.release = func(ctx context.Context, l holdfast.Lease) error { l.Keep *= 10; return f.client.Release(ctx, l) }
+	}, nil},
+	"leases end before Close does": {"close leaves", "Close has freed", beforeAcquire(func(r *holdfast.Request) { r.TTL /= 100 }), nil},
+	"a leader is not released": {"shutdown", "Shutdown: ", func(f *faulty) {
+		f.release = func(context.Context, holdfast.Lease) error { return errors.New("read-only") }
+	}, nil},
 	"promises change": {"guarantees", "first ", func(f *faulty) {
 		later := madeOne.Swap(true)
 		f.guarantees = func(holdfast.CallSettings) holdfast.Guarantees {

@@ -33,9 +33,9 @@ func hangUp(s *suite) {
 // lease, and even if the Locker is closed at once.
 func interrupted(s *suite) {
 	other := s.locker(s.lasting())
-	for _, hold := range []time.Duration{s.TTL / 2, 5 * s.TTL} {
+	for _, hold := range []time.Duration{s.TTL / 2, 4 * s.TTL} {
 		s.usually("the key of interrupted work is free soon after its hold", func() bool {
-			l := s.locker(s.lasting(), holdfast.WithHoldAfterCancel(hold))
+			l := s.locker(holdfast.WithTTL(2*s.TTL), holdfast.WithHoldAfterCancel(hold))
 			canceledAt, err := s.interrupt(l)
 			if errors.Is(err, holdfast.ErrLost) || errors.Is(err, holdfast.ErrUnavailable) {
 				return false // The machine is slow.

@@ -33,7 +33,7 @@ func TestDeadlockAfterTheCallerHasHungUp(t *testing.T) {
 		for victim, age := range map[string]time.Duration{"stock": time.Millisecond, "cart": -time.Millisecond} {
 			t.Run(name+"/the holder of "+victim+" yields", func(t *testing.T) {
 				bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
-					l := memLocker(t, m, WithDeadlockAfter(deadlockAfter), WithWait(time.Minute))
+					l := memLocker(t, m, WithDeadlockAfter(deadlockAfter), WithWait(time.Minute), WithCancelDelay(0))
 					request, hangUp := context.WithCancel(t.Context())
 					defer hangUp()
 					flow := func(ctx context.Context, key string, delay time.Duration, fn func(context.Context) error) <-chan error {
@@ -64,7 +64,9 @@ func TestDeadlockThroughACanceledLock(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l := memLocker(t, m, WithDeadlockAfter(deadlockAfter))
 		request, hangUp := context.WithCancel(t.Context())
-		cart, stock := holdIn(t, request, l, "cart", WithCancelDelay(0)), hold(t, l, "stock")
+		cart := holdIn(t, request, l, "cart", WithCancelDelay(0))
+		time.Sleep(time.Millisecond) // The younger flow yields.
+		stock := hold(t, l, "stock")
 		cleanUp := acquiring(context.WithoutCancel(cart.Context()), l, "stock")
 		time.Sleep(time.Millisecond)
 		hangUp()

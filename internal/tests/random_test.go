@@ -56,7 +56,7 @@ func exclusion(t *testing.T, m *miniredis.Miniredis, r *dice) {
 		}
 		if !r.oneIn(5) {
 			r.giveUp(k)
-		} // else it is left to the end of ctx
+		} // else it is left to its maximum hold
 	}
 	var lockers []*Locker
 	for range 3 {
@@ -64,7 +64,7 @@ func exclusion(t *testing.T, m *miniredis.Miniredis, r *dice) {
 		for _, op := range []string{"acquire", "renew", "extend", "release"} {
 			s.inject(op, func(c *fakeCall) error { return lossy.send(c.run) })
 		}
-		lockers = append(lockers, fakeLocker(t, s, WithTTL(exclusionTTL), failOnLoggedError(t)))
+		lockers = append(lockers, fakeLocker(t, s, WithTTL(exclusionTTL), WithMaxHold(5*exclusionTTL), failOnLoggedError(t)))
 	}
 	stop := all.watch(r, func(n int) {
 		if r.oneIn(100) {
