@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"regexp"
 	"strings"
 	"testing"
@@ -83,4 +84,22 @@ func TestInspectAsksOnlyTheKeysShardForTheTime(t *testing.T) {
 			t.Errorf("%s was asked %d times", node.Addr(), n)
 		}
 	}
+}
+
+func TestKeyOfInterruptedWorkIsShownAsKept(t *testing.T) {
+	onBothSites(t, func(s *site) {
+		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
+		defer cancel()
+		s.acquire(s.replica("busy"), "stock")
+		_ = s.replica("web").Do(ctx, "order", untilCanceled) // It returns the timeout.
+		time.Sleep(time.Second)
+		for line, want := range map[string]string{"ls": "web (only kept)", "inspect order": "released and only kept", "ls --json": `"kept":true`} {
+			if out := s.holdfast(line); !strings.Contains(out, want) {
+				s.Errorf("%s: want %s:\n%s", line, want, out)
+			}
+		}
+		if out := s.holdfast("inspect stock") + s.holdfast("ls stock"); strings.Contains(out, "kept") {
+			s.Errorf("a lock in use is shown as kept:\n%s", out)
+		}
+	})
 }

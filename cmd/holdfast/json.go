@@ -28,6 +28,7 @@ type lockJSON struct {
 	Holder string `json:"holder,omitempty"`
 	Owner  string `json:"owner,omitempty"`
 	TTL    *int64 `json:"ttl_ms,omitempty"` // none: no expiry, or free
+	Kept   bool   `json:"kept,omitempty"`
 	exactJSON
 	kindJSON
 	Holders []holderJSON `json:"holders,omitempty"` // of a lock that is not exclusive
@@ -48,6 +49,7 @@ type holderJSON struct {
 	TTL    *int64 `json:"ttl_ms,omitempty"`
 	Limit  int    `json:"limit,omitempty"`
 	Slots  []int  `json:"slots,omitempty"`
+	Kept   bool   `json:"kept,omitempty"`
 	detailsJSON
 	exactJSON
 }
@@ -63,13 +65,13 @@ type detailsJSON struct {
 
 func newLockJSON(server string, info holdfast.LockInfo) lockJSON {
 	lock := lockJSON{
-		Server: server, Key: info.Key, Held: !info.Free(), Holder: info.Holder, Owner: info.Owner, TTL: millis(info.TTL),
+		Server: server, Key: info.Key, Held: !info.Free(), Holder: info.Holder, Owner: info.Owner, TTL: millis(info.TTL), Kept: isOnlyKept(info),
 		exactJSON: newExactJSON(info.Key, info.Owner), kindJSON: newKindJSON(kindOf(info)),
 	}
 	for _, h := range info.Holders {
 		if !h.Exclusive() {
 			told := detailsJSON{int64(h.Token), h.Since, h.Host, h.PID, h.Labels}
-			lock.Holders = append(lock.Holders, holderJSON{h.Holder, h.Owner, millis(h.TTL), h.Limit, h.Slots, told, newExactJSON("", h.Owner)})
+			lock.Holders = append(lock.Holders, holderJSON{h.Holder, h.Owner, millis(h.TTL), h.Limit, h.Slots, h.Kept, told, newExactJSON("", h.Owner)})
 		}
 	}
 	return lock
