@@ -52,7 +52,7 @@ func TestOutcomesOfWaits(t *testing.T) {
 		_, err = s.TryAcquire(t.Context(), "b:1")
 		require.ErrorIs(t, err, holdfast.ErrUnavailable)
 		s.server.Answer()
-		require.NoError(t, s.Close())
+		require.ErrorContains(t, s.Close(), "has not released")
 		_, err = s.TryAcquire(t.Context(), "c:1")
 		require.ErrorIs(t, err, holdfast.ErrClosed)
 
@@ -194,7 +194,7 @@ func TestLeader(t *testing.T) {
 		require.Equal(t, map[string]float64{"scheduler": 1}, first.values("holdfast.leader"))
 		require.Equal(t, map[string]float64{"scheduler": 0}, second.values("holdfast.leader"))
 		stopFirst()
-		synctest.Wait()
+		time.Sleep(4 * time.Second) // The key of an interrupted leader stays for three seconds.
 		require.Empty(t, first.values("holdfast.leader"), "it is no candidate any more")
 		require.Equal(t, map[string]float64{"scheduler": 1}, second.values("holdfast.leader"))
 	})

@@ -37,7 +37,7 @@ func TestJobsAndLeadersByKey(t *testing.T) {
 		s.runMixed()
 		require.Equal(t, map[string]float64{"cron:backup cron": 0, "cron:sync cron": float64(time.Now().Unix())}, s.values("holdfast.job.last_success_by_key"))
 		require.Equal(t, map[string]float64{"lead:a lead": 1, "lead:b lead": 1, "lead:c lead": 0}, s.values("holdfast.leader_by_key"))
-		require.NoError(t, s.Close())
+		require.ErrorContains(t, s.Close(), "lead:c")
 		synctest.Wait()
 		require.Empty(t, s.values("holdfast.leader_by_key"))
 	})

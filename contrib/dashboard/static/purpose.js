@@ -6,13 +6,13 @@ const keyText = (key) => html("code", {}, key.text);
 /** Returns the sentences that say what a lock is for, or null if its kind says enough. */
 function purposeOf(lock) {
   const { kind, tick, holders } = lock;
-  if (kind === "kept" && tick) return ["The run of the job ", keyText(tick.job), " has ended. Its lock stays until the minimum hold has passed."];
-  if (kind === "kept") return "Released, but still taken until the minimum hold has passed, as in a rate limit.";
+  if (kind === "kept" && tick) return ["The run of the job ", keyText(tick.job), " has ended. Its lock is only kept, for a minimum hold or because the run was interrupted."];
+  if (kind === "kept") return "Released, and only kept: for a minimum hold, as in a rate limit, or because its work was interrupted.";
   if (kind === "detached") return "Held between requests or processes, as for a reservation. Nobody renews it in the background.";
   if (kind === "leader") return "Held for as long as this replica leads. Any waiters are the other candidates.";
   if (tick) return purposeOfTick(lock);
   if (kind === "job") return "A scheduled job’s own key. With OnSchedule or --cron, the job runs under this lock.";
-  if (holders.some((holder) => holder.kept)) return "Some of its holders have released it, but count until their minimum hold has passed, as in a rate limit.";
+  if (holders.some((holder) => holder.kept)) return "Some of its holders have released it, but still count: for a minimum hold, as in a rate limit, or because their work was interrupted.";
   return null;
 }
 
@@ -30,8 +30,8 @@ function purposeOfTick({ tick, waiterCount }) {
 /** Returns the paragraphs that say what a break does. hold is what breakButton has recorded. */
 function effectsOfBreak({ kept, detached, tick, hasOthers }) {
   if (kept) {
-    return ["The holder has already released this lock, so nothing is canceled. The break ends its minimum hold early, " +
-      "so the next call can begin sooner than WithMinHold allows."];
+    return ["The holder has already released this lock, so nothing is canceled. The break ends its hold early, " +
+      "so the next call can begin sooner than WithMinHold allows, or before a write of interrupted work has landed."];
   }
   if (detached) {
     return ["Nobody works under a detached lock, so nothing is canceled, and the next caller gets the lock. The holder is not notified: " +

@@ -85,7 +85,7 @@ func TestQuestionPromisesNoCancellationIfNobodyWorks(t *testing.T) {
 	require.NoError(t, s.hold("alice", "seat:7").Detach())
 	require.NoError(t, s.hold("mailer", "mail", holdfast.WithLimit(2), holdfast.WithMinHold(time.Hour)).Release())
 	b.open(s.url)
-	for key, want := range map[string]string{"seat:7": "is not notified", "mail": "ends its minimum hold early"} {
+	for key, want := range map[string]string{"seat:7": "is not notified", "mail": "ends its hold early"} {
 		b.askToBreak(key)
 		b.await("#confirm", "nothing is canceled")
 		b.await("#confirm", want)
