@@ -138,8 +138,7 @@ func TestCancelAtRelease(t *testing.T) {
 			r := <-got
 			require.True(t, (r.k == nil) != (r.err == nil))
 			if synctest.Wait(); r.k != nil {
-				require.ErrorIs(t, context.Cause(r.k.Context()), context.Canceled)
-				require.NoError(t, r.k.Release())
+				releaseHeld(t, r.k)
 			}
 			time.Sleep(time.Second)
 			require.Zero(t, s.server.left("k"))
