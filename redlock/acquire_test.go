@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/identity"
 )
 
 // Acquire returns with the majority, whatever becomes of its requests at the other two: held
@@ -156,13 +157,14 @@ func TestRollback(t *testing.T) {
 // After split votes the error names the holder with most of them.
 func TestSplitVotesAreNamed(t *testing.T) {
 	virtual(t, 5, func(t *testing.T, x *fleet) {
-		for i, value := range []string{"y/1", "x/1", "x/1"} {
+		owner := identity.NewOwner("x")
+		for i, value := range []string{identity.NewOwner("y"), owner, owner} {
 			require.NoError(t, x.servers[i].Admin().Set(t.Context(), "k", value, time.Minute).Err())
 		}
 		err := tryErr(t, x.locker(lasting(WithNodeTimeout(5*time.Second))...), "k")
 		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
 		held := as[*holdfast.HeldError](t, err)
-		require.Equal(t, "x/1", held.Holder)
+		require.Equal(t, "x", held.Holder)
 	})
 }
 

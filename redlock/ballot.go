@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/identity"
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -225,5 +226,7 @@ func (b *ballot) rivals() (first *holdfast.HeldError, value string, votes map[st
 			}
 		}
 	}
-	return longest[value], value, votes
+
+	// If one instance only keeps the lock, the others have missed its release, and their leases will keep nobody out.
+	return cmp.Or(longest[value+identity.KeptSuffix], longest[value]), value, votes
 }

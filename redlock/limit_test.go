@@ -127,7 +127,7 @@ func TestFreePermitDoesNotWaitForADistantServer(t *testing.T) {
 		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
 			l, opts := x.locker(), append(opts, holdfast.WithLimit(limit))
 			for range limit - 1 {
-				acquire(t, l, "k", opts...)
+				acquire(t, l, "k", append(opts, holdfast.WithMargin(0))...) // Close releases them.
 			}
 			x.proxies[2].Slow(distance)
 			for range 20 {
