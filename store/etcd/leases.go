@@ -88,6 +88,8 @@ type ownerState struct {
 	// not answered. They are renewed, too.
 	others []clientv3.LeaseID
 
+	keepUntil clock.Instant // This is the latest end of a Keep that a release has asked for.
+
 	release releaseStage
 	deleted bool // somebody has deleted a key of it, so its lease may have the mark of a Break, and is not used again
 }

@@ -54,6 +54,9 @@ var sweptCalls = []sweptCall{
 	{name: "Shutdown", run: callShutdown, states: []keyState{keyFree}},
 }
 
+// noHold is for calls whose work is interrupted. Otherwise a kept key would look like one that the call has left.
+var noHold = holdfast.WithHoldAfterCancel(0)
+
 func noWork(context.Context) error { return nil }
 
 // clockSource is a [fencing.Source] that observes its context.
@@ -89,12 +92,13 @@ func callForTick(ctx context.Context, x *scene, opts []holdfast.Option) error {
 	return callDo(holdfast.ForTick(time.Now().Truncate(time.Millisecond)))(ctx, x, opts)
 }
 
-// callNested waits under a lock that it has entered twice.
+// callNested waits under a lock that it has entered twice. The caller's cancellation reaches that wait at once.
 func callNested(ctx context.Context, x *scene, opts []holdfast.Option) error {
 	outer := x.keys()[0]
 	wait := func(ctx context.Context) error { return x.l.Do(ctx, x.key, noWork, opts...) }
-	reenter := func(ctx context.Context) error { return x.l.Do(ctx, outer, wait, holdfast.Reentrant()) }
-	return x.l.Do(ctx, outer, reenter, holdfast.Reentrant())
+	ofOuter := []holdfast.Option{holdfast.Reentrant(), holdfast.WithCancelDelay(0), noHold}
+	reenter := func(ctx context.Context) error { return x.l.Do(ctx, outer, wait, ofOuter...) }
+	return x.l.Do(ctx, outer, reenter, ofOuter...)
 }
 
 func callAcquireAll(ctx context.Context, x *scene, opts []holdfast.Option) error {
@@ -110,7 +114,7 @@ func callDoAll(ctx context.Context, x *scene, opts []holdfast.Option) error {
 }
 
 func callLead(ctx context.Context, x *scene, opts []holdfast.Option) error {
-	return x.l.Lead(ctx, x.key, noWork, opts...)
+	return x.l.Lead(ctx, x.key, noWork, append(opts, noHold)...)
 }
 
 func callLeaders(ctx context.Context, x *scene, _ []holdfast.Option) error {
@@ -132,7 +136,7 @@ func callFill(ctx context.Context, x *scene, opts []holdfast.Option) error {
 
 // whileHolding calls fn with a lock of l whose acquisition is not swept, and releases that afterwards.
 func (x *scene) whileHolding(l *holdfast.Locker, fn func(*holdfast.Lock) error) error {
-	k, err := l.Acquire(x.t.Context(), x.key)
+	k, err := l.Acquire(x.t.Context(), x.key, noHold)
 	if err != nil {
 		return err
 	}
