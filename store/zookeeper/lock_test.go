@@ -199,15 +199,13 @@ func testTLS(t *testing.T, servers []string, root string) {
 	})
 }
 
-// Close ends all that is held, but for a lock whose margin is longer than it can wait.
+// Close deletes the node of a lock without a margin, and leaves that of a holder that has not released.
 func testClose(t *testing.T, servers []string, root string) {
 	l := locker(t, servers, zookeeper.WithRoot(root))
 	c := client(t, servers)
-	ctx, cancel := context.WithCancel(t.Context())
-	k, err := l.Acquire(ctx, "cleaning", holdfast.WithMargin(8*time.Second))
+	k, err := l.Acquire(t.Context(), "cleaning", holdfast.WithMargin(8*time.Second))
 	require.NoError(t, err)
-	held := storetest.Acquire(t, l, "held")
-	cancel()
+	held := storetest.Acquire(t, l, "held", holdfast.WithMargin(0))
 	require.ErrorContains(t, l.Close(), "cleaning")
 	require.ErrorIs(t, held.Err(), holdfast.ErrClosed)
 	require.Empty(t, nodes(t, c, root+"/held"))

@@ -113,8 +113,17 @@ func (s *zkStore) confirm(ctx context.Context, all []holding, start clock.Instan
 
 // Extend shows what Renew shows, and sets when this process ends the lease.
 func (s *zkStore) Extend(ctx context.Context, l holdfast.Lease) error {
-	start := clock.Now()
-	if err := s.Renew(ctx, []holdfast.Lease{l})[0]; err != nil {
+	if l.Keep > 0 && s.hasEnded() {
+		return s.keepAfterClose(ctx, l)
+	}
+	start, shown := clock.Now(), l
+	if l.Keep > 0 {
+		// Nobody relies on the lease of a released lock, so it may be longer than the session can be shown to live.
+		s.Releasing(l.Owner)
+		s.holds(l, start)
+		shown.TTL = 0
+	}
+	if err := s.Renew(ctx, []holdfast.Lease{shown})[0]; err != nil {
 		return err
 	}
 	if p, path := s.holds(l, start); path != "" {
