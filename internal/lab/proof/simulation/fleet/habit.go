@@ -35,9 +35,10 @@ type Habit struct {
 type ending int
 
 const (
-	releases ending = iota
-	abandons        // It leaves the lock to expire.
-	detaches        // It mostly passes the lock on by Detach, and tries Attach before Acquire.
+	releases   ending = iota
+	abandons          // It leaves a fixed lease to expire.
+	interrupts        // Its caller cancels the work just before the release.
+	detaches          // It mostly passes the lock on by Detach, and tries Attach before Acquire.
 )
 
 // secondKey sorts after all keys of habits.
@@ -88,6 +89,10 @@ func DrawHabit(d world.Dice, store Offer, keys []string, wait, length time.Durat
 		return b
 	}
 	b.ending, b.several, b.nests = world.Pick(d, releases, releases, abandons), d.OneIn(6), d.OneIn(6)
+	if b.ending == abandons && !b.fixed {
+		// Any other lock is renewed until its release.
+		b.ending = interrupts
+	}
 	switch {
 	case store.Readers && d.OneIn(4):
 		b.Share = judge.Reader
@@ -118,5 +123,6 @@ func (b Habit) options() []holdfast.Option {
 	add(b.fixed, holdfast.WithoutRenewal())
 	add(b.unqueued, holdfast.WithoutQueue())
 	add(b.nests, holdfast.Reentrant())
+	add(b.ending == interrupts, holdfast.WithCancelDelay(0))
 	return opts
 }

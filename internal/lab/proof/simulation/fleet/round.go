@@ -35,12 +35,15 @@ func (b Habit) Run(ctx context.Context, p *Process, d world.Dice) {
 
 func (r *round) run(parent context.Context) {
 	ctx, cancel := context.WithCancel(parent)
-	defer cancel() // This also stops the renewals of an abandoned lock.
+	defer cancel()
 	r.acquire(ctx, cancel)
 	if len(r.locks) == 0 {
 		return
 	}
 	r.work()
+	if r.ending == interrupts {
+		cancel()
+	}
 	for _, h := range r.holds {
 		r.p.end(h)
 
@@ -189,12 +192,20 @@ func (r *round) giveUp(k *holdfast.Lock) {
 	switch {
 	case r.ending == abandons && r.stop.Err() == nil:
 		h.Abandoned, h.KeptUntil = true, leaseEnd
+
+		// If Close comes before the lease ends, it interrupts the work.
+		context.AfterFunc(k.Context(), h.BeginRelease)
 	case r.ending == detaches && r.stop.Err() == nil && !r.d.OneIn(4):
 		r.p.fleet.detached[k.Key()], h.Detached, h.KeptUntil = h, true, leaseEnd
+		h.BeginRelease()
 		j.Released(h, j.Within(r.p.Host, "Detach", callLimit, k.Detach))
 		_ = k.Release() // It is for a Detach that has failed.
 	default:
+		h.BeginRelease()
 		j.Released(h, j.Within(r.p.Host, "Release", callLimit, k.Release))
 		h.KeptUntil = time.Now().Add(max(0, r.minHold-time.Since(h.From)))
+		if r.p.leftUnreleased() {
+			h.Abandoned, h.KeptUntil = true, leaseEnd
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -44,7 +45,13 @@ type Hold struct {
 	KeptUntil time.Time
 
 	marginEnd time.Time // It is zero until the lock's context is canceled.
+
+	// interruptedBy is the latest moment at which the work can have been interrupted. It is zero if the work was not.
+	interruptedBy time.Time
 }
+
+// holdAfterCancel is how long the key of an exclusive lock stays after its work was interrupted.
+const holdAfterCancel = 3 * time.Second
 
 func (h *Hold) String() string {
 	owner := h.Lock.Owner()
@@ -53,7 +60,19 @@ func (h *Hold) String() string {
 
 // KeepsKeyAfter reports whether the process has relied on the lock after t, or has left its key in the store on purpose.
 func (h *Hold) KeepsKeyAfter(t time.Time) bool {
-	return h.To.IsZero() || !h.To.Before(t) || h.KeptUntil.After(t)
+	return h.To.IsZero() || !h.To.Before(t) || h.KeptUntil.After(t) || h.interruptedBy.Add(holdAfterCancel).After(t)
+}
+
+// BeginRelease says that the holder is about to give up the lock.
+func (h *Hold) BeginRelease() {
+	if h.Share == Whole && h.Lock.Err() != nil {
+		h.interruptedBy = time.Now()
+	}
+}
+
+// IsLeft reports whether the key is meant to stay in the store after the hold.
+func (h *Hold) IsLeft() bool {
+	return h.Abandoned || h.Detached || h.MinHold > 0 || !h.interruptedBy.IsZero()
 }
 
 // BeginMargin says that the lock's context has been canceled. The holder may go on for a tenth of the TTL.
@@ -83,7 +102,12 @@ func (h *Hold) isTrustedOrInMinHold() bool {
 	// The minimum hold counts from the grant, of which the caller learns a reply's time later.
 	const replyTime = 100 * time.Millisecond
 	wasKept := h.allWell && h.Err == nil
-	return h.isTrusted() || (wasKept && time.Since(h.From) < h.MinHold-replyTime)
+	inMinHold := wasKept && time.Since(h.From) < h.MinHold-replyTime
+
+	// A caller cancels just before the release, so the moment of that interruption is known.
+	wasCanceled := h.allWell && errors.Is(h.Err, context.Canceled)
+	inHoldAfterCancel := wasCanceled && h.Share == Whole && time.Since(h.To) < holdAfterCancel-Precision
+	return h.isTrusted() || inMinHold || inHoldAfterCancel
 }
 
 // isLoss reports whether err says that this lock was lost. An outer lock is judged by itself, and a fixed lease has to run out.
