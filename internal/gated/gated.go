@@ -6,20 +6,42 @@ import "context"
 
 type key struct{}
 
-// With returns ctx with a value that [Overtaken] finds, and the function that cancels that value. The Gate calls the
-// function with the reason when it has seen a newer token, and with nil when the work has returned.
-func With(ctx context.Context) (context.Context, context.CancelCauseFunc) {
-	outer := Overtaken(ctx)
-	if outer == nil {
-		outer = context.Background()
-	}
-	overtaken, cancel := context.WithCancelCause(outer)
-	return context.WithValue(ctx, key{}, overtaken), cancel
+// Signal belongs to one call of a Gate's Do. It is safe for concurrent use.
+type Signal struct {
+	overtaken context.Context // It has no parent, so that only this Gate can cancel it.
+	cancel    context.CancelCauseFunc
+	outer     *Signal // This is the Signal of the next Gate around the call. It may be nil.
 }
 
-// Overtaken returns a context that is canceled when any Gate around ctx has seen a newer token, or the work of the
-// innermost one has returned. Its cause tells which. The result is nil outside a Gate.
-func Overtaken(ctx context.Context) context.Context {
-	overtaken, _ := ctx.Value(key{}).(context.Context)
-	return overtaken
+// With returns a new Signal, and ctx with a value in which [From] finds it.
+func With(ctx context.Context) (context.Context, *Signal) {
+	s := &Signal{outer: From(ctx)}
+	s.overtaken, s.cancel = context.WithCancelCause(context.Background())
+	return context.WithValue(ctx, key{}, s), s
+}
+
+// From returns the Signal of the innermost Gate around ctx, or nil.
+func From(ctx context.Context) *Signal {
+	s, _ := ctx.Value(key{}).(*Signal)
+	return s
+}
+
+// Overtake says that the Gate has seen a newer token. Only the first cause counts.
+func (s *Signal) Overtake(cause error) { s.cancel(cause) }
+
+// Err returns the cause that was passed to [Signal.Overtake], or nil.
+func (s *Signal) Err() error { return context.Cause(s.overtaken) }
+
+// AfterFunc calls fn on a goroutine of its own when this Gate has seen a newer token, and so for each Gate around it.
+// The function that it returns prevents further calls.
+func (s *Signal) AfterFunc(fn func(cause error)) (stop func()) {
+	var stops []func() bool
+	for gate := s; gate != nil; gate = gate.outer {
+		stops = append(stops, context.AfterFunc(gate.overtaken, func() { fn(gate.Err()) }))
+	}
+	return func() {
+		for _, stop := range stops {
+			stop()
+		}
+	}
 }
