@@ -256,3 +256,40 @@ func TestHoldOnAStoreThatRefusesMinHold(t *testing.T) {
 		})
 	}
 }
+
+// Nobody runs the job, so a caller that cannot wait for the end of the hold must get an error that it does not ignore.
+func TestJobWithoutTimeForTheHoldIsNotSkipped(t *testing.T) {
+	for name, opt := range map[string]func() Option{
+		"ForTick":    func() Option { return ForTick(time.Now().Truncate(time.Hour)) },
+		"OnSchedule": func() Option { return OnSchedule(daily) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				first, next := memLocker(t, m), memLocker(t, m)
+				require.Error(t, first.Do(cancelledAfter(t, time.Second), "job", canceledWork, opt()))
+				err := next.Do(timeoutAfter(t, 2*time.Second), "job", noWork, opt())
+				require.ErrorIs(t, err, ErrNotAcquired)
+				require.NotErrorIs(t, err, ErrTickSkipped)
+
+				// A run in progress is still a reason to skip.
+				running := inBackground(func() error { return first.Do(t.Context(), "job", lasting(time.Minute), opt()) })
+				time.Sleep(defaultHold)
+				require.ErrorIs(t, next.Do(timeoutAfter(t, 2*time.Second), "job", noWork, opt(), WithWait(time.Minute)), ErrTickSkipped)
+				require.NoError(t, <-running)
+			})
+		})
+	}
+}
+
+// There the validity no longer tells how long the key lasts.
+func TestCloseCutsALeaseNearTheMaximumHold(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, server *holdfasttest.Server) {
+		other := server.Locker(quiet())
+		k, err := other.Acquire(t.Context(), "k", WithTTL(5*time.Minute), WithMargin(3*time.Second))
+		require.NoError(t, err)
+		defer func() { _ = k.Release() }()
+		time.Sleep(9*time.Minute + 45*time.Second)
+		require.Error(t, other.Close())
+		require.LessOrEqual(t, infoOf(t, l, "k").TTL, 30*time.Second)
+	})
+}
