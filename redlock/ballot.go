@@ -227,6 +227,7 @@ func (b *ballot) rivals() (first *holdfast.HeldError, value string, votes map[st
 		}
 	}
 
-	// If one instance only keeps the lock, the others have missed its release, and their leases will keep nobody out.
+	// If one instance only keeps the lock, the holder has released it, and the others have missed that. The hold
+	// then tells best when the lock will be free.
 	return cmp.Or(longest[value+identity.KeptSuffix], longest[value]), value, votes
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
+// These tests run on virtual time.
+
 const defaultHold = 3 * time.Second
 
 // minorityFaults are the states of one server of three in which interrupted work must be handled as usual. Each function gets

@@ -61,7 +61,7 @@ func TestNextLockIsRenewed(t *testing.T) {
 func TestThousandsOfLocks(t *testing.T) {
 	virtual(t, 5, func(t *testing.T, x *fleet) {
 		const locks, every = 600, time.Second
-		l := x.locker(WithDurableInstances(), holdfast.WithTTL(20*every), holdfast.WithRenewEvery(every))
+		l := x.locker(WithDurableInstances(), holdfast.WithTTL(20*every), holdfast.WithRenewEvery(every), holdfast.WithMargin(0))
 		x.proxies.slow(20 * time.Millisecond)
 		all := make([]*holdfast.Lock, locks)
 		var wg sync.WaitGroup

@@ -134,7 +134,7 @@ func TestWrappedCluster(t *testing.T) {
 	opaque := opaqueClient{redistest.StartCluster(t, 2).Client()}
 	for client, warnings := range map[redis.UniversalClient]int{opaque: 1, unwrappingClient{opaque}: 0} {
 		var log strings.Builder
-		l := newTestLocker(t, client, WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		l := newTestLocker(t, client, WithLogger(slog.New(slog.NewTextHandler(&log, nil))), WithMargin(0))
 		require.Equal(t, warnings, strings.Count(log.String(), "HoldfastClient"))
 		for i := range 10 {
 			hold(t, l, fmt.Sprint("k", i))

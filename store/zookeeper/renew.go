@@ -120,7 +120,7 @@ func (s *zkStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	if l.Keep > 0 {
 		// Nobody relies on the lease of a released lock, so it may be longer than the session can be shown to live.
 		s.Releasing(l.Owner)
-		s.holds(l, start)
+		s.holds(l, start) // This puts off the end of the lease, which could otherwise pass during the request.
 		shown.TTL = 0
 	}
 	if err := s.Renew(ctx, []holdfast.Lease{shown})[0]; err != nil {
