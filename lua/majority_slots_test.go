@@ -75,7 +75,7 @@ func TestTakeASlot(t *testing.T) {
 			call:  take, reply: takenFrom("yyy", 3),
 			then: parts{held, alone},
 		},
-		"in the unsorted list of an earlier release": {
+		"in the unsorted list of an earlier format": {
 			given: parts{slotList("", listedSlot{3, 4, 9000}, listedSlot{1, 5, -500}, listedSlot{0, 4, 2000})},
 			call:  takeVote.inSlot(2, 4, "take"), reply: takenFrom("nyyn", 4),
 			then: parts{slotHeldBy(2, mine, voteTTL), slotList("nynn/4=3, ", listedSlot{0, 4, 2000}, listedSlot{2, 4, voteTTL}, listedSlot{3, 4, 9000})},
