@@ -234,19 +234,39 @@ type sessionStore struct{ storeWithoutKeep }
 
 func (sessionStore) EndsWithSession() {}
 
+// longLeaseStore has no lease that is as short as a hold.
+type longLeaseStore struct{ storeWithoutKeep }
+
+func (s longLeaseStore) CheckCall(c CallSettings) error {
+	if c.TTL < 10*time.Second {
+		return fmt.Errorf("%w: the TTL is too short", ErrInvalid)
+	}
+	return s.storeWithoutKeep.CheckCall(c)
+}
+
+func (s longLeaseStore) Extend(ctx context.Context, l Lease) error {
+	if err := s.CheckCall(CallSettings{TTL: l.TTL}); err != nil {
+		return err
+	}
+	return s.Store.Extend(ctx, l)
+}
+
 func TestHoldOnAStoreThatRefusesMinHold(t *testing.T) {
 	for name, c := range map[string]struct {
 		wrap       func(Store) Store
 		closeTakes time.Duration
 	}{
-		"with leases":  {func(s Store) Store { return storeWithoutKeep{s} }, 0},
-		"with session": {func(s Store) Store { return sessionStore{storeWithoutKeep{s}} }, defaultHold},
+		"with leases":      {func(s Store) Store { return storeWithoutKeep{s} }, 0},
+		"with session":     {func(s Store) Store { return sessionStore{storeWithoutKeep{s}} }, defaultHold},
+		"with long leases": {func(s Store) Store { return longLeaseStore{storeWithoutKeep{s}} }, defaultHold},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				table := memstore.NewTable(memstore.Config{})
 				l, next := fakeLocker(t, c.wrap(table.NewStore())), fakeLocker(t, table.NewStore())
+				began := time.Now()
 				require.Equal(t, context.Canceled, l.Do(cancelledAfter(t, time.Second), "k", canceledWork, WithCancelDelay(0)))
+				require.Equal(t, time.Second, time.Since(began), "the release must return at once")
 				start, waiter := time.Now(), acquiring(t.Context(), next, "k")
 				require.NoError(t, l.Close())
 				require.Equal(t, c.closeTakes, time.Since(start))
