@@ -2,15 +2,21 @@ package once_test
 
 import (
 	"context"
+	"io"
+	"os"
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/fencing/once"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 )
 
 func setEviction(t *testing.T, server *redis.Client, policy, limit string) {
@@ -52,16 +58,15 @@ func TestServerThatCanEvictIsRefused(t *testing.T) {
 	}
 }
 
-// The change is noticed by a store that is in use. An operation that has begun can still end, and a refused one can run later.
+// An operation that has begun can still end, and a refused one can run as soon as the policy is safe.
 func TestPolicyChanges(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	r := newRunner(t, newStore(t, s))
-	r.returns("begun", func(context.Context) ([]byte, error) {
+	newRunner(t, newStore(t, s)).returns("begun", func(context.Context) ([]byte, error) {
 		setEviction(t, s.Admin(), "volatile-lru", "100mb")
-		time.Sleep(20 * time.Millisecond) // The real server's earlier policy is trusted for half as long.
 		return []byte("x"), nil
 	}, "x")
+	r := newRunner(t, newStore(t, s))
 	r.fails("new", gives("x", nil), once.ErrNotDone)
 	r.returns("begun", notCalled, "x")
 	require.NoError(t, r.Resolve(t.Context(), "resolved", nil))
@@ -69,6 +74,104 @@ func TestPolicyChanges(t *testing.T) {
 
 	setEviction(t, s.Admin(), "noeviction", "100mb")
 	r.returns("new", gives("x", nil), "x")
+}
+
+// reporting is a client whose INFO does not reach the server, so scripts cannot see the policy, as on Redis Enterprise.
+type reporting struct {
+	*redis.Client
+	policy string
+	errs   []error // The next calls return these.
+	calls  int
+}
+
+func (c *reporting) Info(context.Context, ...string) *redis.StringCmd {
+	c.calls++
+	if len(c.errs) > 0 {
+		err := c.errs[0]
+		c.errs = c.errs[1:]
+		return redis.NewStringResult("", err)
+	}
+	return redis.NewStringResult("# Memory\r\nmaxmemory_policy:"+c.policy+"\r\n", nil)
+}
+
+// withReporting runs fn on virtual time.
+func withReporting(t *testing.T, policy string, fn func(t *testing.T, c *reporting, r runner)) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // The Runner gives back the refused claims in the background.
+		network := faultproxy.NewMemory()
+		memredis.Miniredis(t, network, "127.0.0.1:1")
+		c := &reporting{Client: memredis.Client(t, network, "127.0.0.1:1"), policy: policy}
+		store, err := once.NewRedis(c)
+		require.NoError(t, err)
+		fn(t, c, newRunner(t, store))
+		time.Sleep(time.Minute)
+	})
+}
+
+func TestSafePolicyIsTrustedForAWhile(t *testing.T) {
+	t.Parallel()
+	withReporting(t, "noeviction", func(t *testing.T, c *reporting, r runner) {
+		for n := range 30 {
+			r.returns(strconv.Itoa(n), gives("x", nil), "x")
+			time.Sleep(time.Second)
+		}
+		require.Equal(t, 1, c.calls)
+		c.policy = "volatile-lru"
+		r.fails("new", notCalled, once.ErrNotDone)
+		r.returns("0", notCalled, "x")
+	})
+}
+
+func TestFailedInfo(t *testing.T) {
+	t.Parallel()
+	busy, outage := refusal.Reply("BUSY Redis is busy running a script"), refusal.Reply("ERR upstream failure")
+	unknown := refusal.Reply("ERR unknown command 'info'")
+	for name, c := range map[string]struct {
+		policy string
+		errs   []error
+		runs   bool
+	}{
+		"one lost reply hides no policy":     {"allkeys-lru", []error{io.EOF}, false},
+		"nor does the outage of a proxy":     {"allkeys-lru", []error{outage}, false},
+		"nor a busy server":                  {"allkeys-lru", []error{busy, busy}, false},
+		"nor do timeouts":                    {"allkeys-lru", []error{os.ErrDeadlineExceeded, os.ErrDeadlineExceeded}, false},
+		"one lost reply refuses nothing":     {"noeviction", []error{io.EOF}, true},
+		"a server without INFO":              {"allkeys-lru", []error{unknown, unknown}, true},
+		"a proxy that hangs up at each INFO": {"allkeys-lru", []error{io.EOF, io.EOF}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withReporting(t, c.policy, func(_ *testing.T, client *reporting, r runner) {
+				client.errs = c.errs
+				for _, id := range []string{"first", "second"} {
+					if c.runs {
+						r.returns(id, gives("x", nil), "x")
+					} else {
+						r.fails(id, notCalled, once.ErrNotDone)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestEachClientOfOneServerIsChecked(t *testing.T) {
+	t.Parallel()
+	set := redistest.StartSentinel(t)
+	client := set.Client()
+	pipelined, err := client.AutoPipeline()
+	require.NoError(t, err)
+	async, err := client.AsyncAutoPipeline()
+	require.NoError(t, err)
+	for n, client := range []redis.UniversalClient{client, pipelined, async} {
+		store, err := once.NewRedis(client)
+		require.NoError(t, err)
+		setEviction(t, set.Client(), "allkeys-lru", "100mb")
+		_, err = store.Begin(t.Context(), strconv.Itoa(n), "run")
+		require.ErrorContains(t, err, "allkeys-lru")
+		setEviction(t, set.Client(), "noeviction", "100mb")
+		_, err = store.Begin(t.Context(), strconv.Itoa(n), "run")
+		require.NoError(t, err)
+	}
 }
 
 // One shard can evict. That another one has just passed the check must not count for it.
@@ -112,10 +215,12 @@ func TestPolicyThatCannotBeRead(t *testing.T) {
 	require.NoError(t, s.Admin().Do(ctx, "ACL", "SETUSER", "app", "on", ">x", "~*", "+@all", "-info").Err())
 	store, err := once.NewRedis(s.Client(func(o *redis.Options) { o.Username, o.Password = "app", "x" }))
 	require.NoError(t, err)
-	newRunner(t, store).returns("a", gives("x", nil), "x")
+	r := newRunner(t, store)
+	r.returns("a", gives("x", nil), "x")
 
-	redistest.NeedVersion(t, 7, 0) // Older servers cannot tell a script its permissions.
+	require.NoError(t, s.Admin().ACLLogReset(ctx).Err())
+	r.returns("b", gives("x", nil), "x")
 	log, err := s.Admin().ACLLog(ctx, 128).Result()
 	require.NoError(t, err)
-	require.Empty(t, log)
+	require.Empty(t, log, "the refusal of INFO is remembered")
 }
