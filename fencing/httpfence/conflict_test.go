@@ -1,6 +1,7 @@
 package httpfence_test
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -102,4 +103,49 @@ func TestInterruptedUploadIsNoSuccess(t *testing.T) {
 		s.overtake(time.Minute)
 		require.Equal(s.t, http.StatusConflict, <-old)
 	})
+}
+
+// compressingWriter sends nothing before its handler has returned, as the writer of a gzip middleware does with a short body.
+type compressingWriter struct {
+	forwardingWriter
+	status     int
+	implies200 bool
+}
+
+func (w *compressingWriter) WriteHeader(status int) { w.status = cmp.Or(w.status, status) }
+
+func (w *compressingWriter) Write(p []byte) (int, error) {
+	if w.implies200 {
+		w.WriteHeader(http.StatusOK)
+	}
+	return len(p), nil
+}
+
+func TestStatusBehindABuffer(t *testing.T) {
+	body := func(w http.ResponseWriter) { _, _ = io.WriteString(w, "sold") }
+	for name, c := range map[string]struct {
+		reply      func(http.ResponseWriter)
+		implies200 bool
+		want       int
+	}{
+		"silence is no success":             {func(http.ResponseWriter) {}, false, http.StatusConflict},
+		"a status stays":                    {func(w http.ResponseWriter) { w.WriteHeader(http.StatusOK) }, false, http.StatusOK},
+		"a body that sets the status stays": {body, true, http.StatusOK},
+		"another body looks like silence":   {body, false, http.StatusConflict},
+	} {
+		t.Run(name, func(t *testing.T) {
+			outer := func(next http.Handler) http.Handler {
+				return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					buffer := &compressingWriter{forwardingWriter: forwardingWriter{w}, implies200: c.implies200}
+					next.ServeHTTP(buffer, r)
+					w.WriteHeader(cmp.Or(buffer.status, http.StatusOK))
+				})
+			}
+			eachProtocol(t, outer, func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done(); c.reply(w) }, func(s *scene) {
+				old := s.begin(nil)
+				s.overtake(never)
+				require.Equal(s.t, c.want, <-old)
+			})
+		})
+	}
 }
