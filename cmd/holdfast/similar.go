@@ -319,13 +319,10 @@ func (s *server) databases(ctx context.Context) []int {
 	return all
 }
 
-// ownerValue matches the value of a lock: a holder's name and a UUID. Inspect takes any string for a lock.
-var ownerValue = regexp.MustCompile(`^[^/]*/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
-
 // hasForeignValue reports whether a key has a value that no Locker has written, which may be a secret. Inspect gives such a
 // value as the holder's name, too.
 func hasForeignValue(info holdfast.LockInfo) bool {
-	return info.Owner != "" && (!ownerValue.MatchString(info.Owner) || !strings.HasPrefix(info.Owner, info.Holder+"/"))
+	return info.Owner != "" && !strings.HasPrefix(info.Owner, info.Holder+"/")
 }
 
 // lookUp is [holdfast.Locker.Inspect] for a key that is only a guess. Other data at the key, and a key that the user

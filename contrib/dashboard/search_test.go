@@ -94,9 +94,10 @@ func TestOtherDataIsNotShownAsALock(t *testing.T) {
 	t.Parallel()
 	client := redistest.Start(t).Client()
 	require.NoError(t, client.Set(t.Context(), "session:1", "secret", 0).Err())
+	require.NoError(t, client.Set(t.Context(), "user:1", "secret img/550e8400-e29b-41d4-a716-446655440000.png", 0).Err())
 	require.NoError(t, client.ZAdd(t.Context(), "ranking", redis.Z{Member: "secret"}).Err())
 	page := New(newLocker(t, client))
-	for _, key := range []string{"session:1", "ranking"} {
+	for _, key := range []string{"session:1", "user:1", "ranking"} {
 		require.Equal(t, &lookup{Key: nameOf(key)}, lookUpOn(t, page, key))
 		require.NotContains(t, get(page, "/?state&filter="+key).Body.String(), "secret")
 	}

@@ -62,3 +62,26 @@ func TestValuesOfOthers(t *testing.T) {
 	}
 	require.LessOrEqual(t, len(Holder(string(long[1:]))), MaxOwner)
 }
+
+func TestIsForeign(t *testing.T) {
+	const id = "/16fd2706-8baf-433b-82eb-8c7fada847da"
+	for _, name := range []string{"web-1", `job "a" of team=b`, strings.Repeat("x", MaxHolder)} {
+		for _, suffix := range []string{"", ".0", ".2:7", ".kept", ".0.detached", ":0.kept", ".group", ".3.kept.group", "#7", "@node-a.kept"} {
+			require.False(t, IsForeign(name+id+suffix), suffix)
+			require.Equal(t, name, Holder(name+id+suffix))
+		}
+	}
+	for _, value := range []string{
+		"hunter2",
+		"user=alice password=hunter2 img" + id + ".png",
+		"hunter2" + id + ".png",
+		"hunter2" + id + "/thumb",
+		"hunter2" + id + "?size=1",
+		"password=hunter2 img" + id + " user=alice",
+		"{'token': 'hunter2', 'avatar': 'img" + id + "'}",
+		`{"token":"hunter2","avatar":"img` + id + `"}`,
+		strings.Repeat("hunter2", MaxOwner) + id,
+	} {
+		require.True(t, IsForeign(value), value)
+	}
+}
