@@ -12,9 +12,13 @@ import (
 
 // This file makes a client learn of a new primary, which it does when one of its own commands is redirected there.
 
-// askNextAfter is the time between two attempts on a Cluster. A client may pick a frozen member several times in a row, and
+// askNextAfter is how long an attempt on a Cluster runs alone. A client may pick a frozen member several times in a row, and
 // a holder has only the grace period.
 const askNextAfter = 25 * time.Millisecond
+
+// maxIntroductions limits the attempts of one call, and so its goroutines. It is generous because rueidis and valkey-go pick a
+// member by the order of a map, which can favor the frozen one.
+const maxIntroductions = 16
 
 // introduce sends a command that meets the redirect to the primary of key. That takes a write, which deletes a key that never
 // exists: a replica answers a read itself if the client has sent READONLY.
@@ -29,21 +33,31 @@ func introduce(ctx context.Context, client Client, key string, build func(wire.C
 }
 
 // introduceByAnyMember is introduce for a Cluster. The client sends the first attempt to the former primary of key, which may be
-// frozen. So further attempts follow until a server replies. They declare no keys, and so may go to any member.
+// frozen. So a further attempt follows each one that fails or is slow, until a server replies or all have failed. They declare no
+// keys, and so may go to any member.
 func introduceByAnyMember(ctx context.Context, client Client, key string) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	next := time.NewTicker(askNextAfter)
-	defer next.Stop()
-	for build := commandOf; ctx.Err() == nil; build = commandWithoutKeys {
-		go func() { // It ends with ctx. Nobody waits for it, because the client may be in a dial that it cannot cancel.
-			err := refusal.Contain(func() error { return introduce(ctx, client, key, build) })
-			if err == nil || refusal.IsReply(err) || errors.Is(err, ErrClosed) {
-				cancel()
+	results := make(chan error, maxIntroductions)
+	for started, failed := 0, 0; failed < maxIntroductions && ctx.Err() == nil; {
+		var slow <-chan time.Time
+		if started < maxIntroductions {
+			build := commandWithoutKeys
+			if started == 0 {
+				build = commandOf
 			}
-		}()
+			// The deferred cancel ends it. Waiting for that would delay the holder, because a client may be in a dial that it cannot cancel.
+			go func() { results <- refusal.Contain(func() error { return introduce(ctx, client, key, build) }) }()
+			started++
+			slow = time.After(askNextAfter)
+		}
 		select {
-		case <-next.C:
+		case err := <-results:
+			if err == nil || refusal.IsReply(err) || errors.Is(err, ErrClosed) {
+				return
+			}
+			failed++
+		case <-slow:
 		case <-ctx.Done():
 		}
 	}

@@ -47,8 +47,9 @@ func TestIntroductionEndsWithTheFirstReply(t *testing.T) {
 				return net.ErrClosed
 			}
 			return nil
-		}, 3, 2 * askNextAfter},
-		"all are frozen": {func(ctx context.Context, _ int32, _ Command) error { return hang(ctx) }, int32(limit/askNextAfter) + 1, limit},
+		}, 3, askNextAfter},
+		"all are dead":   {func(context.Context, int32, Command) error { return net.ErrClosed }, maxIntroductions, 0},
+		"all are frozen": {func(ctx context.Context, _ int32, _ Command) error { return hang(ctx) }, maxIntroductions, limit},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
