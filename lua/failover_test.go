@@ -144,7 +144,7 @@ func TestPrimaryKeepsItsRecord(t *testing.T) {
 func TestPrimarySaysWhoMayRestore(t *testing.T) {
 	restOfGraceToRestore := outlook{graceLeft: restOfGrace.graceLeft, mayRestore: 1}
 	afterUnseen := func(since int) record { return ownRecord.with(record{"previous": unseenID, "previous-since": since}) }
-	doubted := ownRecord.with(record{"doubt": ownSince, "previous": "", "previous-since": ownSince})
+	doubted := ownRecord.with(record{"doubt": ownSince, "previous-since": ownSince})
 	formerDoubt := record{"doubt": formerSince}
 	afterLoss := newRecord.with(record{"previous": "", "previous-since": clockMs})
 	withInfo := func(section, line string, p promise) promise {
@@ -157,9 +157,10 @@ func TestPrimarySaysWhoMayRestore(t *testing.T) {
 		"one from a primary that the record has missed": recording(afterUnseen(formerSince).fresh(), followingVisit, ownRecord, restOfGraceToRestore),
 		"not one from this primary":                     recording(ownRecord.fresh(), visitor{saw: ownID, sawSince: ownSince}.call(), ownRecord, restOfGrace),
 
-		"not one that doubts":           recording(ownRecord.fresh(), visitor{doubts: true, saw: formerID, sawSince: formerSince}.call(), doubted, restOfGrace),
-		"nobody after a doubt":          recording(doubted.fresh(), visitor{saw: formerID, sawSince: ownSince}.call(), doubted.with(record{"previous": formerID}), restOfGrace),
-		"a doubt ends with its primary": recording(formerRecord.with(formerDoubt).fresh(), followingVisit, newRecord.with(formerDoubt), wholeGraceToRestore),
+		"not one that doubts":                       recording(ownRecord.fresh(), visitor{doubts: true, saw: formerID, sawSince: formerSince}.call(), doubted, restOfGrace),
+		"nobody after a doubt":                      recording(doubted.fresh(), followingVisit, doubted, restOfGrace),
+		"nor after one that has cleared 'previous'": recording(doubted.with(record{"previous": ""}).fresh(), visitor{saw: formerID, sawSince: ownSince}.call(), doubted, restOfGrace),
+		"a doubt ends with its primary":             recording(formerRecord.with(formerDoubt).fresh(), followingVisit, newRecord.with(formerDoubt), wholeGraceToRestore),
 
 		"nobody if a record may have been flushed": withInfo("commandstats", "cmdstat_flushall:calls=1", recording(nil, followingVisit, afterLoss, wholeGrace)),
 		"nobody if a record may have been evicted": withInfo("stats", "evicted_keys:10", recording(nil, followingVisit, afterLoss, wholeGrace)),
