@@ -2,7 +2,12 @@
 // that once its caller has canceled it, and work under a lock outlasts its caller.
 package gated
 
-import "context"
+import (
+	"context"
+	"sync"
+
+	"github.com/holdfast-go/holdfast/store/clock"
+)
 
 type key struct{}
 
@@ -11,6 +16,9 @@ type Signal struct {
 	overtaken context.Context // It has no parent, so that only this Gate can cancel it.
 	cancel    context.CancelCauseFunc
 	outer     *Signal // This is the Signal of the next Gate around the call. It may be nil.
+
+	first sync.Once
+	at    clock.Instant // This is when the Gate saw the newer token. It is set before overtaken is canceled.
 }
 
 // With returns a new Signal, and ctx with a value in which [From] finds it.
@@ -27,17 +35,22 @@ func From(ctx context.Context) *Signal {
 }
 
 // Overtake says that the Gate has seen a newer token. Only the first cause counts.
-func (s *Signal) Overtake(cause error) { s.cancel(cause) }
+func (s *Signal) Overtake(cause error) {
+	s.first.Do(func() {
+		s.at = clock.Now()
+		s.cancel(cause)
+	})
+}
 
 // Err returns the cause that was passed to [Signal.Overtake], or nil.
 func (s *Signal) Err() error { return context.Cause(s.overtaken) }
 
 // AfterFunc calls fn on a goroutine of its own when this Gate has seen a newer token, and so for each Gate around it.
 // The function that it returns prevents further calls.
-func (s *Signal) AfterFunc(fn func(cause error)) (stop func()) {
+func (s *Signal) AfterFunc(fn func(cause error, at clock.Instant)) (stop func()) {
 	var stops []func() bool
 	for gate := s; gate != nil; gate = gate.outer {
-		stops = append(stops, context.AfterFunc(gate.overtaken, func() { fn(gate.Err()) }))
+		stops = append(stops, context.AfterFunc(gate.overtaken, func() { fn(gate.Err(), gate.at) }))
 	}
 	return func() {
 		for _, stop := range stops {
