@@ -294,7 +294,7 @@ func TestJobWithoutTimeForTheHoldIsNotSkipped(t *testing.T) {
 				// A run in progress is still a reason to skip.
 				running := inBackground(func() error { return first.Do(t.Context(), "job", lasting(time.Minute), opt()) })
 				time.Sleep(defaultHold)
-				require.ErrorIs(t, next.Do(timeoutAfter(t, 2*time.Second), "job", noWork, opt(), WithWait(time.Minute)), ErrTickSkipped)
+				require.ErrorIs(t, next.Do(timeoutAfter(t, 2*time.Second), "job", noWork, opt(), WithWait(time.Second)), ErrTickSkipped)
 				require.NoError(t, <-running)
 			})
 		})
@@ -311,5 +311,32 @@ func TestCloseCutsALeaseNearTheMaximumHold(t *testing.T) {
 		time.Sleep(9*time.Minute + 45*time.Second)
 		require.Error(t, other.Close())
 		require.LessOrEqual(t, infoOf(t, l, "k").TTL, 30*time.Second)
+	})
+}
+
+// The waiter has only seen the running job, but that has been interrupted since.
+func TestJobThatHasWaitedIsNotSkipped(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, server *holdfasttest.Server) {
+		other := server.Locker(quiet())
+		defer other.Close()
+		interrupted := inBackground(func() error {
+			return other.Do(cancelledAfter(t, time.Second), "job", canceledWork, WithCancelDelay(0))
+		})
+		synctest.Wait()
+		err := l.Do(timeoutAfter(t, 3*time.Second), "job", noWork, OnSchedule(daily), WithWait(time.Minute))
+		require.ErrorIs(t, err, ErrNotAcquired)
+		require.NotErrorIs(t, err, ErrTickSkipped)
+		require.Error(t, <-interrupted)
+	})
+}
+
+// The process ends before the late release, so the lease must not be much longer than the store demands.
+func TestHoldOnAStoreWithLongLeasesEndsByItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := memstore.NewTable(memstore.Config{})
+		l, next := fakeLocker(t, longLeaseStore{storeWithoutKeep{table.NewStore()}}), fakeLocker(t, table.NewStore())
+		require.Error(t, l.Do(cancelledAfter(t, time.Second), "k", canceledWork,
+			WithCancelDelay(0), WithTTL(time.Hour), WithHoldAfterCancel(6*time.Second)))
+		require.Equal(t, 12*time.Second, infoOf(t, next, "k").TTL)
 	})
 }
