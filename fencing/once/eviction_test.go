@@ -224,3 +224,14 @@ func TestPolicyThatCannotBeRead(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, log, "the refusal of INFO is remembered")
 }
+
+func TestEvictingPolicyIsNotForgotten(t *testing.T) {
+	t.Parallel()
+	withReporting(t, "allkeys-lru", func(_ *testing.T, c *reporting, r runner) {
+		r.fails("first", notCalled, once.ErrNotDone)
+		c.errs = []error{io.EOF, io.EOF}
+		r.fails("without INFO", notCalled, once.ErrNotDone)
+		c.policy = "noeviction"
+		r.returns("safe", gives("x", nil), "x")
+	})
+}
