@@ -66,7 +66,7 @@ func TestValuesOfOthers(t *testing.T) {
 func TestIsForeign(t *testing.T) {
 	const id = "/16fd2706-8baf-433b-82eb-8c7fada847da"
 	for _, name := range []string{"web-1", `job "a" of team=b`, strings.Repeat("x", MaxHolder)} {
-		for _, suffix := range []string{"", ".0", ".2:7", ".kept", ".0.detached", ":0.kept", ".group", ".3.kept.group", "#7", "@node-a.kept"} {
+		for _, suffix := range []string{"", ".0", ".2:7", ".kept", ".0.detached", ":0.kept", ".group", ".3.kept.group", "#7", "@node-a.kept", "/7", "@db.example", "#YQ==", ";7"} {
 			require.False(t, IsForeign(name+id+suffix), suffix)
 			require.Equal(t, name, Holder(name+id+suffix))
 		}
