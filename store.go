@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
-	"github.com/holdfast-go/holdfast/internal/deadlock"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -57,29 +56,6 @@ const (
 	KeptInFailover     = store.KeptInFailover     // it is kept as long as a majority keeps its data
 )
 
-// supports reports whether the Locker's store has the optional interface T.
-func supports[T any](l *Locker) bool {
-	_, ok := l.store.(T)
-	return ok
-}
-
-// keepsEntries reports whether the store has an entry for each holder and waiter, as etcd and ZooKeeper do.
-func (l *Locker) keepsEntries() bool {
-	return supports[store.Awaiter](l) && supports[store.WaitRecorder](l)
-}
-
-// need is [Locker.check] for a method that needs the optional interface T of the store, which it returns.
-func need[T any](ctx context.Context, l *Locker, method string) (s T, err error) {
-	if err := l.check(ctx); err != nil {
-		return s, err
-	}
-	s, ok := l.store.(T)
-	if !ok {
-		return s, unsupported(method)
-	}
-	return s, nil
-}
-
 // callSettings are those of a call with a lease of length ttl.
 func (c *config) callSettings(ttl time.Duration) CallSettings {
 	return CallSettings{
@@ -101,42 +77,27 @@ func (l *Locker) checkCall(cfg *config) error {
 
 // checkStore refuses what the store cannot keep.
 func (l *Locker) checkStore(cfg *config, ttl time.Duration) error {
-	if cfg.description != "" && !supports[store.Inspector](l) {
+	if cfg.description != "" && l.can.inspector == nil {
 		return unsupported("WithInspect, WithLabels")
 	}
 	findsDeadlocks := cfg.breakDeadlocks || (cfg.deadlockAfter != 0 && cfg.deadlockAfter != Unlimited)
-	if _, ok := deadlock.StoreOf(l.store); findsDeadlocks && !ok {
+	if findsDeadlocks && l.can.deadlocks == nil {
 		return unsupported("WithDeadlockAfter, WithDeadlockBreak")
 	}
-	if !supports[store.KindAware](l) && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
+	if !l.can.kindAware && !cfg.kind.Exclusive() { // its CheckCall may be older than these options
 		return CallSettings{Kind: cfg.kind}.Allow("this store")
 	}
-	err := l.checkSettings(cfg.callSettings(ttl))
+	err := l.can.checkSettings(cfg.callSettings(ttl))
 	if err != nil {
 		return err
 	}
 	return l.checkGuarantees(cfg)
 }
 
-// checkSettings asks the store whether it supports settings. Without a [store.CallChecker] its other interfaces decide.
-func (l *Locker) checkSettings(settings CallSettings) error {
-	if s, ok := l.store.(store.CallChecker); ok {
-		return s.CheckCall(settings)
-	}
-	supported := []string{"WithFencing", "WithMinHold"}
-	if !supports[store.Awaiter](l) {
-		supported = append(supported, "WithMaxWaiters")
-	}
-	if supports[store.KindAware](l) {
-		supported = append(supported, "WithLimit", "WithPlaces", "Shared")
-	}
-	return settings.Allow("this store", supported...)
-}
-
 // drain ends what the store does in the background.
 func (l *Locker) drain(limit time.Duration) {
-	if d, ok := l.store.(store.Drainer); ok {
-		_ = refusal.Contain(func() error { d.Drain(limit); return nil })
+	if l.can.drainer != nil {
+		_ = refusal.Contain(func() error { l.can.drainer.Drain(limit); return nil })
 	}
 }
 
@@ -153,8 +114,8 @@ func (l *Locker) Guarantees() Guarantees { return l.guarantees(l.config) }
 func (l *Locker) Store() Store { return l.store }
 
 func (l *Locker) guarantees(cfg *config) (g Guarantees) {
-	if s, ok := l.store.(store.Guarantor); ok { // one that panics promises nothing
-		g, _ = refusal.Call(func() (Guarantees, error) { return s.Guarantees(cfg.callSettings(cfg.ttl)), nil })
+	if l.can.guarantor != nil { // one that panics promises nothing
+		g, _ = refusal.Call(func() (Guarantees, error) { return l.can.guarantor.Guarantees(cfg.callSettings(cfg.ttl)), nil })
 	}
 	switch {
 	case cfg.source != nil:

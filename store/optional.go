@@ -16,6 +16,7 @@ type Configurer interface {
 type CallChecker interface {
 	// CheckCall returns an error that wraps [ErrInvalid] for settings that the store does not support; see
 	// [CallSettings.Allow]. It gets those of the Locker, of each call with options, and of each Extend.
+	// The Locker also asks it which holds after interrupted work the store can keep, see [Store.Extend].
 	CheckCall(CallSettings) error
 }
 

@@ -135,7 +135,7 @@ func (r Records) jobInfo(ctx context.Context, key string) (info Info, recorded b
 	if !failure.Equal(attempted) {
 		info.LastFailure = failure
 	}
-	if supports[store.LeaderReader](r.Store) {
+	if r.ReadsLeaders {
 		holder, err := r.Locker.Leader(ctx, key)
 		// A job that locks only its ticks may have the name of the user's data, which has no holder.
 		isData := refusal.Has(err, "WRONGTYPE") || identity.IsForeign(holder.Owner)

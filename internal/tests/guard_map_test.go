@@ -22,7 +22,7 @@ func TestEngineKnowsNoRedis(t *testing.T) {
 			importers = append(importers, s.path)
 		}
 	}
-	require.Equal(t, []string{"diagnose.go", "locker.go", "survey.go"}, importers)
+	require.Equal(t, []string{"capabilities.go", "diagnose.go", "locker.go", "survey.go"}, importers)
 }
 
 // The map, the walk through Acquire and the protocols name only what exists, and put it into the right file.

@@ -25,7 +25,7 @@ func (s *Store) Break(ctx context.Context, l store.Lease) error {
 		err = s.Release(ctx, l)
 	}
 	if mayBeBroken(err) {
-		s.events.Broken(l.Owner)
+		s.broken(l.Owner)
 		_, _ = bound.Run(ctx, func(ctx context.Context) (struct{}, error) { // else it finds out at its next renewal
 			s.tellAll(ctx, l.Key, l.Owner)
 			return struct{}{}, nil
@@ -40,7 +40,7 @@ func (s *Store) BreakRecorded(ctx context.Context, r deadlock.Record) error {
 	// Readers and places are released by the same script.
 	err := s.Release(ctx, store.Lease{Key: r.Key, Owner: r.Owner, Kind: store.Kind{Shared: r.Member}})
 	if mayBeBroken(err) {
-		s.events.Broken(r.Owner)
+		s.broken(r.Owner)
 		_ = refusal.Contain(func() error { return s.tellBroken(ctx, r) }) // else it finds out at its next renewal
 	}
 	return err

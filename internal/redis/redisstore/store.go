@@ -24,12 +24,10 @@ import (
 	"github.com/holdfast-go/holdfast/store/group"
 )
 
-// Events are what a Store tells its Locker. None may wait.
+// Events are what only a store on one Redis tells its Locker. None may wait.
 type Events struct {
-	Broken     func(owner string)                               // a message says that this lock was broken
-	Subscribed func(channel string)                             // messages of a channel come from now on
-	Failing    func(key string, since clock.Instant, err error) // heartbeats of waiters fail
-	Warn       func(text string)                                // something about the client is worth a line in the log
+	Failing func(key string, since clock.Instant, err error) // heartbeats of waiters fail
+	Warn    func(text string)                                // something about the client is worth a line in the log
 
 	// Unclaimed says that a lock was handed to an owner that is no longer waiting.
 	Unclaimed func(owner string)
@@ -60,6 +58,8 @@ type Store struct {
 	ordinary, renewals, reading wire.Sender
 	group                       *group.Group
 	events                      Events
+	broken                      func(owner string)   // This is [store.Settings.Broken].
+	onSubscribed                func(channel string) // See [contract.Roles.OnSubscribed].
 	listener                    *listen.Listener
 	channel                     string // of this Locker, where one serves all keys
 	probe                       probe
@@ -79,6 +79,7 @@ type Store struct {
 
 var (
 	_ store.Store         = (*Store)(nil)
+	_ store.Configurer    = (*Store)(nil)
 	_ store.CallChecker   = (*Store)(nil)
 	_ store.Guarantor     = (*Store)(nil)
 	_ store.Drainer       = (*Store)(nil)
@@ -115,6 +116,19 @@ func New(ctx context.Context, adapter *route.Adapter, g *group.Group, events Eve
 	})
 	context.AfterFunc(ctx, s.listener.Close)
 	return s
+}
+
+// Configure implements [store.Configurer]. A Store belongs to the Locker that has made it, so it ignores the settings of a
+// second one, which a decorator may pass on.
+func (s *Store) Configure(settings store.Settings) error {
+	if s.broken != nil {
+		return nil
+	}
+	if len(settings.Options) > 0 {
+		return contract.Invalid("%s is an option of another store; remove it", contract.OptionName(settings.Options[0]))
+	}
+	s.broken = settings.Broken
+	return nil
 }
 
 // Router returns the Store's way to Redis.

@@ -23,7 +23,7 @@ func (a *acquisition) retryToken(n int, err error, settled <-chan struct{}) bool
 		return false
 	}
 	if n == 1 {
-		a.l.warnings.warn(a.k, fault.RetryingToken, err)
+		a.l.warnings.warn(a.k.grant, fault.RetryingToken, err)
 	}
 	ctx, _, done := a.waitContext()
 	defer done()
@@ -38,10 +38,10 @@ func (a *acquisition) retryToken(n int, err error, settled <-chan struct{}) bool
 // blameSource makes a failure of the source during this call the reason for its end. The holders that the call has
 // seen were then waiting for tokens, and ErrNotAcquired would say that they do the work.
 func (a *acquisition) blameSource() {
-	if a.k.config.source == nil {
+	if a.config.source == nil {
 		return
 	}
-	failure := a.l.sources.FailureSince(a.k.key, max(a.start, clock.Now().Add(-fault.BlameSourceFor)))
+	failure := a.l.sources.FailureSince(a.key, max(a.start, clock.Now().Add(-fault.BlameSourceFor)))
 	a.lastSeen.Failure = cmp.Or(fault.TokenCause(failure, a.lastSeen.Failure), failure)
 }
 
@@ -56,56 +56,56 @@ const confirmTries = 3
 // holder that was stopped between grant and draw may get one that is greater than that of
 // the next, but not the renewal.
 func (a *acquisition) drawToken() error {
-	l, k := a.l, a.k
+	l, k, key, source := a.l, a.k, a.key, a.config.source
 	stop := a.ctx.Done() // This is still part of the wait.
 	ctx := bound.New(k.ctx, l.open, stop, min(attemptLimit, a.timeLeft(clock.Now(), a.attempts == 1)))
 	defer ctx.End()
-	l.sources.Begin(k.key)
+	l.sources.Begin(key)
 	l.group.Add()
 	token, err := bound.Call(ctx, func() (fencing.Token, error) { // the user's code may panic, or ignore ctx
 		defer l.group.Done()
-		return refusal.Call(func() (fencing.Token, error) { return k.config.source.Next(ctx, k.key) })
+		return refusal.Call(func() (fencing.Token, error) { return source.Next(ctx, key) })
 	})
 	switch {
 	case err != nil:
 		err = fmt.Errorf("source of tokens: %w", err)
 		if a.timeIsUp() {
-			l.sources.Cancel(k.key)
+			l.sources.Cancel(key)
 		} else {
-			l.sources.Record(k.key, fault.NoToken(err))
+			l.sources.Record(key, fault.NoToken(err))
 		}
 	case token <= 0:
 		err = refusal.Final(fmt.Errorf("source of tokens: it returned %d, but a fencing token must be positive", token))
-		l.sources.Record(k.key, fault.NoToken(err))
+		l.sources.Record(key, fault.NoToken(err))
 	default:
-		l.sources.Record(k.key, nil)
-		err = l.confirmDrawn(ctx, k)
+		l.sources.Record(key, nil)
+		err = l.confirmDrawn(ctx, k.grant)
 	}
 	if err != nil {
 		err = fault.NoToken(err)
-		k.own.cancel(err)
+		k.own.Discard(err)
 		a.unknown, a.lastSeen.Failure = true, err
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k.token, k.ctx = token, fencing.WithClaim(k.ctx, fencing.Claim{Token: token, Owner: k.owner})
+	k.token, k.ctx = token, fencing.WithClaim(k.ctx, fencing.Claim{Token: token, Owner: k.grant.owner})
 	return nil
 }
 
 // confirmDrawn renews the lock once, after its token was drawn.
-func (l *Locker) confirmDrawn(ctx context.Context, k *Lock) error {
-	lease := Lease{Key: k.key, Owner: k.owner, TTL: k.config.ttl, Kind: k.kind()}
+func (l *Locker) confirmDrawn(ctx context.Context, g *grant) error {
+	lease := Lease{Key: g.key, Owner: g.owner, TTL: g.config.ttl, Kind: g.kind()}
 	for n := 1; ; n++ {
 		sent := clock.Now()
-		_, err := l.run(&call{op: opRenew, request: Request{Lease: lease}, lock: k, caller: ctx, stop: ctx.Done(), limit: k.tryLimit(sent)})
+		_, err := l.run(&call{op: opRenew, request: Request{Lease: lease}, grant: g, caller: ctx, stop: ctx.Done(), limit: g.tryLimit(sent)})
 		if err == nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			if k.stage != live || clock.Now() >= k.validUntil() {
+			if g.stage != live || clock.Now() >= g.validUntil() {
 				return errTooLate
 			}
-			l.confirm(k, sent, lease.TTL)
+			l.confirm(g, sent, lease.TTL)
 			return nil
 		}
 		if ctx.Err() != nil {

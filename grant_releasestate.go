@@ -2,8 +2,8 @@ package holdfast
 
 // releaseState is how far the release of a lock has come. It is guarded by Locker.mu.
 type releaseState struct {
-	progress releaseProgress // changed only by [Lock.advanceRelease]
-	found    releaseFinding  // changed only by [Lock.noteFinding]
+	progress releaseProgress // changed only by [grant.advanceRelease]
+	found    releaseFinding  // changed only by [grant.noteFinding]
 
 	// unsure says that a try went out whose answer never came. It can become true in several values of progress, and then stays true.
 	unsure bool
@@ -20,10 +20,6 @@ const (
 	releaseSettling                         // that got no reply, and the settler has taken over
 	releaseResending                        // a further Release or Detach is in flight, beside the settler
 	releaseDone                             // a caller has had the definite result
-
-	// releaseDelegated is the only progress that a nested Lock makes: it was the last on its grant, so its
-	// Release is that of the root.
-	releaseDelegated
 )
 
 // inFlight reports whether a call of Release or Detach is waiting for the store.
@@ -39,7 +35,7 @@ func (p releaseProgress) unresolved() bool {
 func (p releaseProgress) leadsTo(next releaseProgress) bool {
 	switch p {
 	case releaseNotBegun:
-		return next == releaseDetaching || next == releaseSending || next == releaseDelegated
+		return next == releaseDetaching || next == releaseSending
 	case releaseDetaching:
 		return next == releaseDone || next == releaseNotBegun
 	case releaseSending, releaseResending:
@@ -63,47 +59,45 @@ const (
 )
 
 // beginRelease notes that a Release or Detach is in flight; l.mu is held.
-func (k *Lock) beginRelease(op operation) {
+func (g *grant) beginRelease(op operation) {
 	switch {
-	case k.release.progress == releaseSettling:
-		k.advanceRelease(releaseResending)
+	case g.release.progress == releaseSettling:
+		g.advanceRelease(releaseResending)
 	case op == opDetach:
-		k.advanceRelease(releaseDetaching)
+		g.advanceRelease(releaseDetaching)
 	default:
-		k.advanceRelease(releaseSending)
+		g.advanceRelease(releaseSending)
 	}
 }
 
 // advanceRelease sets the progress, after the stage has been set; l.mu is held.
-func (k *Lock) advanceRelease(next releaseProgress) {
-	was := k.release
-	k.release.progress = next
-	if !was.progress.leadsTo(next) || !k.releaseConsistent() {
-		k.logReleaseBug(was)
+func (g *grant) advanceRelease(next releaseProgress) {
+	was := g.release
+	g.release.progress = next
+	if !was.progress.leadsTo(next) || !g.releaseConsistent() {
+		g.logReleaseBug(was)
 	}
 }
 
 // noteFinding sets what the settler has found, after the stage has been set; l.mu is held.
-func (k *Lock) noteFinding(found releaseFinding) {
-	was := k.release
-	k.release.found = found
-	if (was.found != foundNothing && was.found != found) || !k.releaseConsistent() {
-		k.logReleaseBug(was)
+func (g *grant) noteFinding(found releaseFinding) {
+	was := g.release
+	g.release.found = found
+	if (was.found != foundNothing && was.found != found) || !g.releaseConsistent() {
+		g.logReleaseBug(was)
 	}
 }
 
 // releaseConsistent reports whether the invariants of the release state hold; l.mu is held.
-func (k *Lock) releaseConsistent() bool {
-	p, found := k.release.progress, k.release.found
+func (g *grant) releaseConsistent() bool {
+	p, found := g.release.progress, g.release.found
 	switch {
-	case k.root != nil || p == releaseDelegated:
-		return k.root != nil && k.release == releaseState{progress: releaseDelegated}
-	case p != releaseNotBegun && k.stage < over: // it would still be renewed
+	case p != releaseNotBegun && g.stage < over: // it would still be renewed
 		return false
-	case (p == releaseDone || found == foundOurs) && k.stage != gone:
+	case (p == releaseDone || found == foundOurs) && g.stage != gone:
 		return false
 	case p == releaseSettling || p == releaseResending:
-		return k.extraForRead().releaseErr != nil && found != foundAfterLoss
+		return g.extraForRead().releaseErr != nil && found != foundAfterLoss
 	default:
 		return p == releaseDone || found == foundNothing || found == foundAfterLoss
 	}
@@ -111,12 +105,12 @@ func (k *Lock) releaseConsistent() bool {
 
 // logReleaseBug reports an illegal change of the release state, which fails the random tests. It does not
 // panic, because that would cost the process all its other locks. l.mu is held.
-func (k *Lock) logReleaseBug(was releaseState) {
-	now, stage := k.release, k.stage
-	k.l.notify.Add(func() {
-		k.config.guard(k.Key(), func() {
-			k.config.log().Error("holdfast: illegal release state; please report this bug",
-				"key", k.Key(), "from", was, "to", now, "stage", stage)
+func (g *grant) logReleaseBug(was releaseState) {
+	now, stage := g.release, g.stage
+	g.l.notify.Add(func() {
+		g.config.guard(g.name(), func() {
+			g.config.log().Error("holdfast: illegal release state; please report this bug",
+				"key", g.name(), "from", was, "to", now, "stage", stage)
 		})
 	})
 }

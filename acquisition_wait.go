@@ -17,6 +17,8 @@ import (
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
+// This file makes an acquisition wait between its attempts, in whichever queue the store has.
+
 // queueKind says where a waiter takes its place.
 type queueKind uint8
 
@@ -32,11 +34,11 @@ func (a *acquisition) queueKind() queueKind {
 	switch {
 	case a.place != nil:
 		return leaderFeed
-	case supports[store.Awaiter](a.l):
+	case a.l.can.awaiter != nil:
 		return storeQueue
-	case a.k.config.polls():
+	case a.config.polls():
 		return noQueue
-	case a.l.roles.Queue.HandsOver(a.k.key):
+	case a.l.roles.Queue.HandsOver(a.key):
 		return handOverQueue
 	}
 	return localQueue
@@ -48,9 +50,9 @@ func (a *acquisition) waitForLock() error {
 	kind, first, contended := a.queueKind(), attempt{op: opAcquire}, false
 	switch {
 	case kind == handOverQueue && !a.isBrief(clock.Early()): // A brief wait may have time for only one attempt.
-		first.op, contended = opAcquireBeforeJoin, a.l.roles.Queue.Contended(a.k.key)
+		first.op, contended = opAcquireBeforeJoin, a.l.roles.Queue.Contended(a.key)
 	case kind == localQueue:
-		contended = a.l.turns.Contended(a.k.key)
+		contended = a.l.turns.Contended(a.key)
 	}
 	if contended {
 		return a.waitInQueue(kind, nil)
@@ -64,7 +66,7 @@ func (a *acquisition) waitForLock() error {
 
 // waitInQueue is waitForLock after its first attempt, which has failed with err. err is nil if no attempt was made.
 func (a *acquisition) waitInQueue(kind queueKind, err error) error {
-	l, key := a.l, a.k.key
+	l, key := a.l, a.key
 	if kind == noQueue && a.lastSeen.Failure == nil && a.othersQueue() {
 		kind = handOverQueue
 	}
@@ -95,7 +97,7 @@ func (a *acquisition) waitInQueue(kind queueKind, err error) error {
 		}
 		if a.lastSeen.Failure != nil {
 			outage.lastFailure = clock.Early()
-			l.warnOfSilence(a.k.config, key, outage.since, a.lastSeen.Failure)
+			l.warnOfSilence(a.config, key, outage.since, a.lastSeen.Failure)
 		} else if kind == noQueue && a.othersQueue() {
 			queued := a.joinQueue(handOverQueue, held)
 			if queued != nil {
@@ -115,7 +117,7 @@ func (a *acquisition) waitInQueue(kind queueKind, err error) error {
 // othersQueue reports whether a waiter that polls would starve, because others hand the lock over among themselves
 // or share it.
 func (a *acquisition) othersQueue() (busy bool) {
-	queue, key := a.l.roles.Queue, a.k.key // If the function below used a, every acquisition would be moved to the heap.
+	queue, key := a.l.roles.Queue, a.key // If the function below used a, every acquisition would be moved to the heap.
 	if !queue.HandsOver(key) {
 		return false
 	}
@@ -137,8 +139,8 @@ func (a *acquisition) waitForAnswer() error {
 		if errors.Is(err, ErrNotAcquired) || !a.keepsWaiting(err) {
 			return err
 		}
-		if a.k.config.job != "" && a.lastSeen.Failure != nil {
-			a.l.warnOfJobOutage(a.k.config, since, a.lastSeen.Failure)
+		if a.config.job != "" && a.lastSeen.Failure != nil {
+			a.l.warnOfJobOutage(a.config, since, a.lastSeen.Failure)
 		}
 		if !bound.Sleep(ctx, schedule.Pause(n)) {
 			return err
@@ -158,10 +160,10 @@ func (a *acquisition) givesUpAt() clock.Instant {
 
 // joinQueue takes a place, or returns nil if the queue of this process is full.
 func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
-	l, cfg, holds := a.l, a.k.config, listHolds(held)
+	l, cfg, holds := a.l, a.config, listHolds(held)
 	switch kind {
 	case handOverQueue:
-		a.queued = !supports[store.SelfCleaner](l)
+		a.queued = !l.can.selfCleaner
 		return l.roles.Queue.Join(contract.Waiter{
 			Request: a.newRequest(true), Terms: cfg.Terms, Holds: holds, End: a.givesUpAt(),
 			RenewsAfterHandOver: cfg.noRenewal || cfg.replicas > 0, MayHold: a.unknown,
@@ -170,9 +172,9 @@ func (a *acquisition) joinQueue(kind queueKind, held []*Lock) contract.Place {
 		return a.place
 	case storeQueue:
 		a.queued = true
-		return &storePlace{store: l.store.(store.Awaiter), k: a.k, values: store.WithHolds(a.ctx, holds), request: a.newRequest(true)}
+		return &storePlace{store: l.can.awaiter, grant: a.k.grant, values: store.WithHolds(a.ctx, holds), request: a.newRequest(true)}
 	}
-	if turn := l.turns.Join(a.k.key, cfg.maxWaiters); turn != nil {
+	if turn := l.turns.Join(a.key, cfg.maxWaiters); turn != nil {
 		turn.Polls = kind == noQueue
 		return turn
 	}
@@ -189,7 +191,7 @@ func listHolds(held []*Lock) (keys []string) {
 			if len(keys) == maxHolds {
 				return keys
 			}
-			keys = append(keys, k.key)
+			keys = append(keys, k.grant.key)
 		}
 	}
 	return keys
@@ -200,8 +202,8 @@ func (a *acquisition) tryFrom(p contract.Place) error {
 	next := attempt{op: opAcquire, contended: true}
 	if atServer, ok := p.(contract.QueuePlace); ok {
 		a.primaryChanges = a.l.primaryChanges.Load()
-		if g, sent, ok := atServer.Handed(); ok {
-			return a.acceptFromQueue(g, sent)
+		if reply, sent, ok := atServer.Handed(); ok {
+			return a.acceptFromQueue(reply, sent)
 		}
 		next.op, next.place = opAcquireFromQueue, atServer
 	}
@@ -299,7 +301,7 @@ const minLook = time.Second
 // up the place that it may have left.
 type storePlace struct {
 	store   store.Awaiter
-	k       *Lock
+	grant   *grant
 	values  context.Context
 	request Request
 
@@ -334,15 +336,15 @@ func (p *storePlace) Await(ctx context.Context, last error) error {
 
 // await makes one call. It returns nil when it is the waiter's turn, time for a look, or wait has ended.
 func (p *storePlace) await(wait context.Context) error {
-	k, r, limit := p.k, p.request, p.look()
+	g, r, limit := p.grant, p.request, p.look()
 	ctx := bound.New(p.values, wait, nil, limit)
 	defer ctx.End()
 	silent := clock.Now().Add(limit + attemptLimit)
 	answer := make(chan error, 1)
-	k.setAwaiting(true)
-	k.l.group.Start(func() { // ends with the store's answer, which is to come when ctx ends
+	g.setAwaiting(true)
+	g.l.group.Start(func() { // ends with the store's answer, which is to come when ctx ends
 		err := refusal.Contain(func() error { return p.store.Await(ctx, r) })
-		k.setAwaiting(false)
+		g.setAwaiting(false)
 		answer <- err
 	})
 	select {
@@ -371,13 +373,4 @@ func (p *storePlace) look() time.Duration {
 	}
 	d = max(d, minLook)
 	return d + rand.N(d/4)
-}
-
-// setAwaiting notes whether an Await is under way. One that has outlived its acquisition gives up the place.
-func (k *Lock) setAwaiting(awaiting bool) {
-	k.l.mu.Lock()
-	defer k.l.mu.Unlock()
-	if k.awaiting = awaiting; k.stage == gone {
-		k.l.settlePlace(k)
-	}
 }

@@ -45,7 +45,7 @@ type breakSubscription struct {
 	// target is the lock whose channel the subscription should use, or nil if no lock needs one. A released target is replaced
 	// even before moveAt. A target stays until it is released, so among locks with the same TTL the choice soon settles on a
 	// stuck one, which is the most likely to be broken.
-	target   *Lock
+	target   *grant
 	searchAt clock.Instant // Without a target, the locks are not searched before this time, because they may be many.
 }
 
@@ -100,18 +100,18 @@ func (s *breakSubscription) needsTarget(now clock.Instant) bool {
 }
 
 // lockToListenFor returns a lock that needs a subscription and has been held for subscribeAfter, or nil; l.mu is held.
-func (l *Locker) lockToListenFor(now clock.Instant) *Lock {
-	for _, k := range l.watch.expiries.All() {
-		if k.needsSubscription() && now >= k.since.Add(subscribeAfter) {
-			return k
+func (l *Locker) lockToListenFor(now clock.Instant) *grant {
+	for _, g := range l.watch.expiries.All() {
+		if g.needsSubscription() && now >= g.since.Add(subscribeAfter) {
+			return g
 		}
 	}
 	return nil
 }
 
 // needsSubscription reports whether a lock is held and would hear late, from its renewals alone, that it was broken.
-func (k *Lock) needsSubscription() bool {
-	return k.held() && (k.config.noRenewal || k.renewEvery() > subscribeAfter)
+func (g *grant) needsSubscription() bool {
+	return g.held() && (g.config.noRenewal || g.renewEvery() > subscribeAfter)
 }
 
 // subscribed is told that messages of a channel come from now on. If they are those of
@@ -127,34 +127,34 @@ func (l *Locker) subscribed(channel string) {
 // checkForMissedBreaks verifies all locks that rely on the subscription; l.mu is held.
 func (l *Locker) checkForMissedBreaks() {
 	l.watch.breaks.checkAt = 0
-	l.verify(slices.DeleteFunc(slices.Clone(l.watch.expiries.All()), func(k *Lock) bool { return !k.needsSubscription() }))
+	l.verify(slices.DeleteFunc(slices.Clone(l.watch.expiries.All()), func(g *grant) bool { return !g.needsSubscription() }))
 }
 
 // verifyOwner is told that the lock of an owner, which may be one of this Locker, may have ended.
-func (l *Locker) verifyOwner(owner string, broken bool) {
+func (l *Locker) verifyOwner(owner string, why suspicion) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if k := l.liveLock(owner); k != nil {
-		k.broken = k.broken || broken
-		l.verify([]*Lock{k})
+	if g := l.liveLock(owner); g != nil {
+		g.suspicion = max(g.suspicion, why)
+		l.verify([]*grant{g})
 		return
 	}
-	for _, k := range l.acquiring.All() { // its grant may be on the way
-		if k.owner == owner {
-			k.doubted, k.broken = true, k.broken || broken
+	for _, g := range l.acquiring.All() { // its grant may be on the way
+		if g.owner == owner {
+			g.suspicion = max(g.suspicion, why)
 		}
 	}
 }
 
 // verify ends those of some live locks that the store says are not ours any more; l.mu is held. It asks
 // for one batch after the other, so that renewals get their turn.
-func (l *Locker) verify(locks []*Lock) {
+func (l *Locker) verify(grants []*grant) {
 	l.group.Start(func() { // ends with the list, each batch within attemptLimit
-		for batch := range slices.Chunk(locks, maxBatch) {
+		for batch := range slices.Chunk(grants, maxBatch) {
 			leases, now := make([]Lease, len(batch)), clock.Now()
-			for i, k := range batch {
+			for i, g := range batch {
 				// It only asks: a renewal never shortens, and no more than this is believed anyway.
-				leases[i] = Lease{Key: k.key, Owner: k.owner, Kind: k.kind(), TTL: max(k.validUntil().Sub(now), time.Millisecond)}
+				leases[i] = Lease{Key: g.key, Owner: g.owner, Kind: g.kind(), TTL: max(g.validUntil().Sub(now), time.Millisecond)}
 			}
 			ctx, cancel := context.WithTimeout(l.open, attemptLimit)
 			results, _ := l.askRenew(ctx, leases, contract.Acknowledgement{})

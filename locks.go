@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/fault"
 	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/internal/work"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -26,7 +27,7 @@ type Locks struct {
 	locks  []*Lock         // by key; the context of each is canceled with that of the one before, see linkContext
 	base   context.Context // the parent of the first
 	ctx    context.Context
-	shared work // It is the work of each of the locks.
+	shared work.Work // It is the work of each of the locks.
 
 	// These save Err from asking each lock, see surelyValid.
 	validUntil atomic.Int64 // no lock's validity ends before
@@ -99,7 +100,7 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 	start := clock.Early()
 	all := &Locks{keys: keys, prefix: cfg.prefix, locks: make([]*Lock, len(keys))}
 	policy := cfg.cancelPolicyOf(mode == waitEachScoped)
-	all.base = all.shared.begin(ctx, policy.rule)
+	all.base = all.shared.Begin(ctx, policy.Rule)
 	inner := all.base
 
 	// The wait for each key ends with the caller's context, and when an earlier lock is lost.
@@ -127,22 +128,22 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 			l.settleTaken(taken)
 			return nil, all.abandon(all.locks[:i], err)
 		}
-		if k.root != nil {
+		if k.isNested() {
 			all.disturb()
 		}
 		if len(taken) > 0 {
-			if k.root != nil { // it stands on a grant whose key was gone
+			if k.isNested() { // it stands on a grant whose key was gone
 				l.settleTaken(taken[:1])
 			}
 			taken = taken[1:]
 		}
 		all.locks[i], inner, keyWait = k, &linkContext{k.Context(), all}, &nextKeyContext{waiting, k}
 	}
-	all.shared.link(all.base, policy, all.locks[0].l)
+	all.shared.Link(all.base, policy, l.watch.callers, outerOf)
 	all.ctx = &locksContext{
 		Context: all.locks[len(keys)-1].Context(), all: all,
 		fenced: slices.ContainsFunc(all.locks, func(k *Lock) bool { return k.Token() != 0 }),
-		fixed:  slices.DeleteFunc(all.All(), func(k *Lock) bool { return !k.config.noRenewal }),
+		fixed:  slices.DeleteFunc(all.All(), func(k *Lock) bool { return !k.grant.config.noRenewal }),
 	}
 	return all, nil
 }
@@ -162,7 +163,7 @@ func (l *Locker) takeAtOnce(ctx context.Context, keys []string, cfg *config, sta
 	sent, primaryChanges := clock.Early(), l.primaryChanges.Load()
 	taken, leases := make([]takenLock, len(keys)), make([]Lease, len(keys))
 	for i, key := range keys {
-		leases[i] = Lease{Key: cfg.prefix + key, Owner: a.newOwner(cfg), TTL: cfg.ttl}
+		leases[i] = Lease{Key: cfg.prefix + key, Owner: a.newOwner(), TTL: cfg.ttl}
 		taken[i] = takenLock{Lease: leases[i], sent: sent, primaryChanges: primaryChanges}
 	}
 	var tokens []fencing.Token
@@ -240,9 +241,9 @@ func (s *Locks) Err() error {
 func (s *Locks) surelyValid() bool {
 	now := clock.Now()
 	if now >= clock.Instant(s.validUntil.Load()) {
-		earliest := s.locks[0].validUntil()
+		earliest := s.locks[0].grant.validUntil()
 		for _, k := range s.locks {
-			earliest = min(earliest, k.validUntil())
+			earliest = min(earliest, k.grant.validUntil())
 		}
 		s.validUntil.Store(int64(earliest))
 	}
@@ -258,11 +259,11 @@ func (s *Locks) disturb() {
 
 // upTo returns the lock with a key as on the server, if that is k or was acquired before it; else nil.
 func (s *Locks) upTo(k *Lock, key string) *Lock {
-	if key == k.key {
+	if key == k.grant.key {
 		return k
 	}
 	name, ok := strings.CutPrefix(key, s.prefix)
-	if !ok || key > k.key { // the later ones may be being acquired
+	if !ok || key > k.grant.key { // the later ones may be being acquired
 		return nil
 	}
 	return s.Lock(name)
@@ -307,30 +308,30 @@ func (s *Locks) releaseWork(result error) error {
 	return s.releaseBy(s.locks, (*Lock).releaseFinished, releaseLimit)
 }
 
-func (s *Locks) work() *work { return &s.shared }
+func (s *Locks) work() *work.Work { return &s.shared }
 
 // minReleaseBatch is from how many locks on a batch pays: it costs those that have waiters a second round trip.
 const minReleaseBatch = 8
 
 // releaseBy releases locks side by side: in batches that take at most limit, and the others by release.
 func (s *Locks) releaseBy(locks []*Lock, release func(*Lock) error, limit time.Duration) error {
-	s.shared.end(ownRelease)
+	s.shared.End(work.OwnRelease)
 	errs := make([]error, len(locks))
-	batched := len(locks) >= minReleaseBatch && locks[0].l.roles.Batcher.Batches()
+	batched := len(locks) >= minReleaseBatch && locks[0].grant.l.roles.Batcher.Batches()
 	var begun []releasing
 	var wg sync.WaitGroup
 	for i, k := range locks {
 		if batched {
 			lease, ok := k.beginBatchRelease()
 			if ok {
-				begun = append(begun, releasing{k, lease, &errs[i]})
+				begun = append(begun, releasing{k.grant, lease, &errs[i]})
 				continue
 			}
 		}
 		wg.Go(func() { errs[i] = release(k) }) // ends within releaseLimit
 	}
 	if len(begun) > 0 {
-		l := begun[0].k.l
+		l := begun[0].grant.l
 		for _, part := range byServer(l, begun, func(r releasing) string { return r.lease.Key }) {
 			for batch := range slices.Chunk(part, maxBatch) {
 				wg.Go(func() { l.releaseBatch(batch, limit) }) // ends within limit
@@ -355,7 +356,7 @@ func joinFirst(errs []error, n int) error {
 
 // releasing is a lock whose release in a batch has begun.
 type releasing struct {
-	k      *Lock
+	grant  *grant
 	lease  Lease
 	result *error
 }
@@ -365,10 +366,10 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 	now := clock.Now()
 	end, leases := now.Add(limit), make([]Lease, len(batch))
 	for i, r := range batch {
-		end, leases[i] = min(end, r.k.releaseBound()), r.lease
+		end, leases[i] = min(end, r.grant.releaseBound()), r.lease
 	}
 	var results []error
-	c := call{op: opOther, caller: batch[0].k.ctx, limit: end.Sub(now) / 2}
+	c := call{op: opOther, caller: batch[0].grant.first.ctx, limit: end.Sub(now) / 2}
 	c.other = func(ctx context.Context) error {
 		results = l.roles.Batcher.ReleaseAll(ctx, leases)
 		return nil
@@ -385,10 +386,10 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 			released = append(released, r)
 			continue
 		}
-		wg.Go(func() { *r.result = r.k.finishBatchRelease(r.lease, err, end) }) // ends by end
+		wg.Go(func() { *r.result = r.grant.finishBatchRelease(r.lease, err, end) }) // ends by end
 	}
 	for _, r := range released { // last, because the observer takes its own time
-		*r.result = r.k.finishRelease(opRelease, nil)
+		*r.result = r.grant.finishRelease(opRelease, nil)
 	}
 	wg.Wait()
 }

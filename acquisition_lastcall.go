@@ -18,15 +18,15 @@ import (
 
 // settleAndRecordMiss is [Locker.settlePlace] for a queue with last calls. If the release succeeds, it has found the
 // lock and not just a place, so the waiter has missed a hand-over.
-func (l *Locker) settleAndRecordMiss(k *Lock, place contract.LastCaller) {
+func (l *Locker) settleAndRecordMiss(g *grant, place contract.LastCaller) {
 	began := clock.Now()
 	answered := func(err error, first, unsure bool) {
 		if err == nil {
 			place.RecordMiss(clock.Now().Sub(began))
 		}
-		k.cleaned(err, first, unsure)
+		g.cleaned(err, first, unsure)
 	}
-	l.settler.Add(settle.Entry{Lease: k.longestLease(), Once: true, Answered: answered})
+	l.settler.Add(settle.Entry{Lease: g.longestLease(), Once: true, Answered: answered})
 }
 
 // needsLastCall reports whether a waiter whose WithWait has ended should make a last call.
@@ -36,8 +36,8 @@ func (a *acquisition) needsLastCall() bool {
 	}
 
 	// Nobody knows how long a fencing.Source takes, or the requests that follow this acquisition.
-	laterKeysAwaitReplicas := a.k.config.replicas > 0 && a.laterKeys() > 0
-	if a.k.config.source != nil || a.requestsFollow || laterKeysAwaitReplicas {
+	laterKeysAwaitReplicas := a.config.replicas > 0 && a.laterKeys() > 0
+	if a.config.source != nil || a.requestsFollow || laterKeysAwaitReplicas {
 		return false
 	}
 	roundTrip, overloaded := a.leftPlace.RecentMiss()
@@ -54,7 +54,7 @@ func (a *acquisition) needsLastCall() bool {
 // lastCallRoundTrips returns how many round trips a last call and [acquisition.acceptFromQueue] may need.
 // Each later key of AcquireAll may need as many.
 func (a *acquisition) lastCallRoundTrips() int {
-	if a.k.config.replicas > 0 {
+	if a.config.replicas > 0 {
 		return 4 // These are the last call, an attempt on a connection of its own, a renewal, and WAIT.
 	}
 	return 2 * (1 + a.laterKeys()) // These are the last call and a renewal.
@@ -81,7 +81,7 @@ func (a *acquisition) makeLastCall() error {
 		return errWaitOver
 	}
 	a.primaryChanges = a.l.primaryChanges.Load()
-	g, err := a.l.run(c)
+	reply, err := a.l.run(c)
 	if errors.Is(err, ErrNotAcquired) { // The caller has left the queue, so it need not wait for the release.
 		a.cleanupEnd = sent
 	}
@@ -90,11 +90,11 @@ func (a *acquisition) makeLastCall() error {
 	}
 
 	lastSeen, earlier := a.lastSeen, a.earlier
-	err = a.acceptFromQueue(g, sent)
+	err = a.acceptFromQueue(reply, sent)
 
 	// Replicas may lag by much more than a round trip. Each last call would then block the lock in vain.
 	_, tooFewReplicas := errors.AsType[*ReplicaError](err)
-	if a.k.config.replicas > 0 && (err == nil || tooFewReplicas || clock.Now() >= a.end) {
+	if a.config.replicas > 0 && (err == nil || tooFewReplicas || clock.Now() >= a.end) {
 		a.leftPlace.RecordAcknowledgement(err == nil)
 	}
 	if err == nil || fault.IsFinal(err) {

@@ -1,0 +1,173 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file changes a live grant: the length of its lease, its kind, or the cap on its hold.
+
+// recordUncappedTTL keeps the outcome of one try of [Lock.Extend] for [Lock.Detach].
+func (g *grant) recordUncappedTTL(ttl time.Duration, err error) {
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	switch {
+	case err == nil:
+		g.extra.uncapped = ttl
+	case refusal.MayHaveRun(err):
+		g.extra.uncapped = min(g.extra.uncapped, ttl)
+	}
+}
+
+// startExtend reports whether an Extend may begin, which endExtend must then end; l.mu is held.
+func (g *grant) startExtend() bool {
+	busy := g.extraForRead().extending
+	g.extraForWrite().extending = true
+	return !busy
+}
+
+func (g *grant) endExtend() {
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	g.extra.extending = false
+	g.l.changed.Broadcast()
+}
+
+// trim shortens a lease that a renewal of this epoch has found longer than its TTL, as after the
+// server's clock was set back. The renewal must not do that itself: it may have run after an Extend.
+func (l *Locker) trim(g *grant, epoch int32) {
+	l.mu.Lock()
+	ttl, due := g.ttl, g.held() && epoch == g.extraForRead().epoch && g.startExtend()
+	l.mu.Unlock()
+	if due {
+		defer g.endExtend()
+		_ = l.tryExtend(l.open, g, ttl) // else after the next renewal
+	}
+}
+
+// tryExtend makes one try.
+//
+// Invariant: validity never exceeds what the server keeps, in whatever order the
+// commands under way arrive. A shorter lease counts from before it is sent, and
+// one whose fate is unknown stays a ceiling, because it may still be set. Renewals
+// that were sent before say nothing any more (epoch), and the script of a renewal
+// never shortens. Only one Extend of a lock is under way at a time.
+func (l *Locker) tryExtend(ctx context.Context, g *grant, ttl time.Duration) error {
+	l.mu.Lock()
+	if g.stage != live {
+		l.mu.Unlock()
+		return errInterrupted
+	}
+	sent := clock.Now()
+	before := g.ttl
+	g.extra.epoch++
+	g.extra.longest = max(g.extra.longest, ttl)
+	if ttl < g.ttl {
+		l.setLease(g, ttl)
+		until := g.config.validUntil(sent, ttl, g.holdEnd)
+		l.setValidity(g, min(g.validUntil(), until))
+		l.renewBy(g, sent.Add(g.renewEvery()))
+		l.wakeWatchdog()
+	}
+	l.mu.Unlock()
+
+	lease := Lease{Key: g.key, Owner: g.owner, TTL: ttl, Kind: g.kind()}
+	_, err := l.run(&call{op: opExtend, request: Request{Lease: lease}, grant: g, caller: ctx, stop: ctx.Done(), limit: g.tryLimit(sent)})
+	lost, ok := errors.AsType[*LostError](err)
+	if !ok {
+		return l.extended(g, before, ttl, sent, err)
+	}
+	return l.lostInChange(g, lost)
+}
+
+// lostInChange ends a lock that a change has found lost, and returns the error of that try.
+func (l *Locker) lostInChange(g *grant, lost *LostError) error {
+	if lost = l.loseIfLive(g, lost); lost == nil {
+		return errInterrupted // it has ended meanwhile, and its context says why
+	}
+	return lost
+}
+
+// setLease changes the length of later leases; l.mu is held.
+func (l *Locker) setLease(g *grant, ttl time.Duration) {
+	if g.extra.ceiling > 0 {
+		ttl = min(ttl, g.extra.ceiling)
+	}
+	g.ttl = ttl
+}
+
+// extended takes in the answer to one try.
+func (l *Locker) extended(g *grant, before, ttl time.Duration, sent clock.Instant, err error) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err != nil && !refusal.MayHaveRun(err) {
+		if g.stage == live {
+			l.setLease(g, before)
+		}
+		return err
+	}
+	if err != nil {
+		if g.extra.ceiling == 0 || ttl < g.extra.ceiling { // it may still run
+			g.extra.ceiling = ttl
+		}
+		return err
+	}
+	if g.stage != live || clock.Now() >= g.validUntil() {
+		if g.stage != over && g.release.progress != releaseDone {
+			l.settleLost(g)
+		}
+		return errTooLate
+	}
+	l.setLease(g, ttl)
+	if end := contract.CapAt(g.since, g.config.maxHoldOf(ttl)); end > g.holdEnd && g.hold != holdDraining {
+		g.holdEnd, g.hold = end, holdRunning
+	}
+	renewalDue := g.renewAt
+	l.confirm(g, sent, g.ttl)
+	if l.roles.RenewalsRestore {
+		l.renewBy(g, renewalDue)
+	}
+	l.scheduleHoldWarning(g)
+	l.wakeWatchdog()
+	return nil
+}
+
+// tryShare makes one try. The lock counts as shared from before it is sent: stores treat the lease of a
+// reader that is still exclusive as its own.
+func (l *Locker) tryShare(ctx context.Context, g *grant) error {
+	l.mu.Lock()
+	if g.stage != live { // the release of the exclusive lock may be under way
+		l.mu.Unlock()
+		return errInterrupted
+	}
+	if g.extraForRead().nested > 0 && !g.kind().Shared {
+		l.mu.Unlock()
+		return errSharedGrant("Share", g)
+	}
+	g.member.CompareAndSwap(nil, &membership{kind: Kind{Shared: true}})
+	r := Request{Lease: g.lease(), Fencing: g.config.fencing, ClockFloor: g.config.counterExpires}
+	l.mu.Unlock()
+	reply, err := l.run(&call{op: opShare, request: r, grant: g, caller: ctx, stop: ctx.Done(), limit: g.tryLimit(clock.Now())})
+	if lost, ok := errors.AsType[*LostError](err); ok {
+		return l.lostInChange(g, lost)
+	}
+	if err == nil && r.Fencing {
+		g.member.Store(&membership{kind: r.Kind, claim: readersClaim(reply.Token)})
+	}
+	return err
+}
+
+// limitDrain caps the hold of a leader whose context has been canceled: a function that never returns
+// must not keep the others from leading.
+func (g *grant) limitDrain() {
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	if end := clock.Now().Add(max(defaultMaxHold, g.ttl)); end < g.holdEnd && g.held() {
+		g.holdEnd, g.hold = end, holdDraining
+	}
+}

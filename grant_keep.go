@@ -1,0 +1,64 @@
+package holdfast
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file decides for how long a key stays taken after its release: for [WithMinHold], and after interrupted work, whose
+// last write may still be in flight.
+
+// If a holder has given up by itself, the default hold is holdsPerRun times as long as its work had run, but at least
+// minHoldAfterGivingUp. With the full hold, each short timeout of a downstream call would block a busy key for seconds.
+const (
+	holdsPerRun          = 3
+	minHoldAfterGivingUp = 100 * time.Millisecond
+)
+
+// holdAfterCancelOf returns the full hold of a lock of this kind.
+func (c *config) holdAfterCancelOf(kind Kind) time.Duration {
+	hasSeveralHolders := kind.Shared || kind.Limit > 1
+	switch {
+	case c.holdAfterCancel >= 0:
+		return c.holdAfterCancel
+	case hasSeveralHolders:
+		return 0
+	}
+	return defaultHoldAfterCancel
+}
+
+// interruptedUntil returns the end of the hold after interrupted work, or 0.
+func (g *grant) interruptedUntil() clock.Instant { return clock.Instant(g.keepAfterCancel.Load()) }
+
+// keepUntil returns the moment until which the key is to stay after its release, or 0.
+func (g *grant) keepUntil() clock.Instant {
+	until := g.interruptedUntil()
+	if g.config.minHold == 0 || g.unused {
+		return until
+	}
+	return max(until, g.since.Add(g.config.minHold))
+}
+
+// askRelease makes one call that releases a lease. A store that refuses WithMinHold may ignore lease.Keep, so there the
+// lease is set to end with the hold.
+func (l *Locker) askRelease(ctx context.Context, lease Lease, release func(context.Context, Lease) error) error {
+	if lease.Keep == 0 || l.can.keepsKeys() {
+		return release(ctx, lease)
+	}
+	hold, sessionBound := max(lease.Keep, minTTL), l.can.sessionBound
+	last := Lease{Key: lease.Key, Owner: lease.Owner, TTL: hold, Keep: hold, Kind: lease.Kind}
+	for !sessionBound && last.TTL < lease.TTL && l.can.checkSettings(CallSettings{TTL: last.TTL}) != nil {
+		// The store has no lease that is so short.
+		last.TTL = min(2*last.TTL, lease.TTL)
+	}
+	err := l.store.Extend(ctx, last)
+	if err == nil && (sessionBound || last.TTL > hold) {
+		// The key would outlast the hold if the process exited now. Close waits for the settler, which releases it late.
+		lease.TTL = max(lease.TTL, hold)
+		l.settler.Add(settle.Entry{Lease: lease, Delay: hold, KeepUntil: clock.Now().Add(hold), Once: true})
+	}
+	return err
+}

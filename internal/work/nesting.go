@@ -1,0 +1,145 @@
+package work
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/store"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file passes the endings of outer work, and of Gates, on to the work inside them.
+
+// Outer is the lock under which a caller works. The zero value says that there is none.
+type Outer struct {
+	Work    *Work
+	Context context.Context // It is only asked for its deadline.
+}
+
+// notifyInner passes an ending on to the inner work.
+func (w *Work) notifyInner(e *Ending) {
+	ln := w.links.Load()
+	if ln == nil {
+		return
+	}
+	ln.mu.Lock()
+	inner := slices.Collect(maps.Keys(ln.inner))
+	ln.mu.Unlock()
+	if e == OwnRelease && len(inner) > 0 {
+		// For the inner work, it is somebody else's release.
+		e = NewEnding(fault.ErrReleased)
+	}
+	for _, in := range inner {
+		in.outerEnded(e)
+	}
+}
+
+// outerEnded ends the work if its rule says that an ending of outer work counts.
+func (w *Work) outerEnded(e *Ending) {
+	ln := w.links.Load()
+	switch {
+	case errors.Is(e.Cause, store.ErrLost):
+		// Work that needs both locks must stop, whatever its rule.
+		w.End(e)
+	case ln.rule == IgnoreAllButLoss, ln.rule == IgnoreCaller && errors.Is(e.Cause, fault.ErrReleased):
+	case e == OwnRelease:
+		// The release has preceded this work, and may be long ago.
+		if ln.callerEnded() {
+			w.End(NewEnding(fault.ErrReleased))
+		}
+	default:
+		w.endWithCaller(ln, e)
+	}
+}
+
+// propagationLimit is how long a cancellation may take from an outer lock or a Gate to the caller's context. Package
+// context uses a goroutine to pass it through a context of an unknown type.
+const propagationLimit = 250 * time.Millisecond
+
+// endWithCaller ends the work, whose links are ln, if the cancellation of an outer lock or a Gate reaches its caller. It does
+// not reach a background task, whose context has only the values of theirs.
+func (w *Work) endWithCaller(ln *links, e *Ending) {
+	if ln.callerEnded() {
+		w.End(e)
+		return
+	}
+	left := propagationLimit - clock.Now().Sub(e.At)
+	if left <= 0 {
+		return
+	}
+
+	// Work that has ended must still pass the ending on to its inner work.
+	var ended <-chan struct{}
+	if !ln.hasInner() {
+		ended = ln.ctx.Done()
+	}
+	go func() { // ends within propagationLimit
+		select {
+		case <-ln.callerDone:
+			w.End(&Ending{Cause: e.Cause, At: clock.Now(), TimedOut: e.TimedOut})
+		case <-ended:
+		case <-time.After(left):
+		}
+	}()
+}
+
+func (ln *links) hasInner() bool {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	return len(ln.inner) > 0
+}
+
+// joinOuter adds the work to the inner work of its outer lock. If the outer work has ended in the meantime, it may have
+// left its own outer lock, and then joins that again.
+func (w *Work) joinOuter() {
+	outer := w.links.Load().outer.Work
+	if outer == nil {
+		return
+	}
+	if outer.links.Load() == nil {
+		outer.links.CompareAndSwap(nil, new(links))
+	}
+	ln := outer.links.Load()
+	ln.mu.Lock()
+	_, joined := ln.inner[w]
+	if ln.inner == nil {
+		ln.inner = make(map[*Work]struct{})
+	}
+	ln.inner[w] = struct{}{}
+	ln.mu.Unlock()
+	if e := outer.ending.Load(); e != nil && !joined {
+		outer.joinOuter()
+		w.outerEnded(e)
+	}
+}
+
+// leaveOuter removes the work from that of its outer lock if it has ended and has no inner work. The same may then
+// be true of the outer work.
+func (w *Work) leaveOuter() {
+	for w.ending.Load() != nil {
+		ln := w.links.Load()
+		if ln == nil || ln.outer.Work == nil || !ln.leave(w) {
+			return
+		}
+		w = ln.outer.Work
+	}
+}
+
+// leave removes w, whose links these are, from its outer work unless w has inner work. It reports whether it has.
+func (ln *links) leave(w *Work) bool {
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	outer := ln.outer.Work.links.Load()
+	if len(ln.inner) > 0 || outer == nil {
+		return false
+	}
+	outer.mu.Lock()
+	defer outer.mu.Unlock()
+	_, joined := outer.inner[w]
+	delete(outer.inner, w)
+	return joined
+}

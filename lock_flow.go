@@ -1,0 +1,167 @@
+package holdfast
+
+import (
+	"context"
+	"iter"
+	"reflect"
+	"slices"
+
+	"github.com/holdfast-go/holdfast/internal/work"
+)
+
+// A flow is all that runs under contexts derived from Lock.Context.
+
+// LockFrom returns the innermost lock from whose context ctx is derived, or nil. Use it in a function that you pass to
+// Do or Lead, for example to call [Lock.Slot], [Lock.Err] or [Lock.Extend].
+func LockFrom(ctx context.Context) *Lock {
+	k, _ := ctx.Value(lockKey{}).(*Lock)
+	return k
+}
+
+// flowOf yields the locks in ctx that are still in effect, the innermost first.
+func flowOf(ctx context.Context) iter.Seq[*Lock] {
+	return func(yield func(*Lock) bool) {
+		for k := LockFrom(ctx); k != nil; k = LockFrom(k.ctx) {
+			if k.inEffect() && !yield(k) {
+				return
+			}
+		}
+	}
+}
+
+// flowWithKey yields those locks of [flowOf] that have a key. It does not go through all locks of an AcquireAll.
+func flowWithKey(ctx context.Context, key string) iter.Seq[*Lock] {
+	return func(yield func(*Lock) bool) {
+		for k := LockFrom(ctx); k != nil; {
+			found, outer := k, k.ctx
+			if k.among != nil {
+				found, outer = k.among.upTo(k, key), k.among.base
+			}
+			if found != nil && found.grant.key == key && found.inEffect() && !yield(found) {
+				return
+			}
+			k = LockFrom(outer)
+		}
+	}
+}
+
+// underLock reports whether ctx belongs to work under a lock, and not to a background task that such work has started.
+func underLock(ctx context.Context) bool {
+	outer := LockFrom(ctx)
+	return outer != nil && !outlives(ctx, outer)
+}
+
+// heldIn returns the locks on resource that ctx's flow holds, the innermost first. Of an AcquireAll it returns only the last
+// one, so that waiting for each of many keys takes linear time; [Lock.withEarlier] adds the others.
+func heldIn(ctx context.Context, resource any) (held []*Lock) {
+	for k := LockFrom(ctx); k != nil; k = LockFrom(ctx) {
+		ctx = k.ctx
+		if k.among != nil {
+			ctx = k.among.base
+		}
+		if k.grant.l.resource != resource {
+			continue
+		}
+		for last := range k.withEarlier() {
+			if last.hasOwnGrant() {
+				held = append(held, last)
+				break
+			}
+		}
+	}
+	return held
+}
+
+// withEarlier yields k, and then those locks with a grant of their own that its AcquireAll has taken before it, the latest first.
+func (k *Lock) withEarlier() iter.Seq[*Lock] {
+	return func(yield func(*Lock) bool) {
+		if !yield(k) || k.among == nil {
+			return
+		}
+		position, _ := slices.BinarySearch(k.among.keys, k.grant.key[len(k.among.prefix):]) // A Reentrant lock has the prefix of its root.
+		for _, earlier := range slices.Backward(k.among.locks[:position]) {
+			if earlier.hasOwnGrant() && !yield(earlier) {
+				return
+			}
+		}
+	}
+}
+
+// heldForCertain returns those locks of [heldIn] whose release waits for the work under ctx. To the others, which are
+// farther out, that work is a background task.
+func heldForCertain(ctx context.Context, held []*Lock) []*Lock {
+	for i, k := range held {
+		if outlives(ctx, k) {
+			return held[:i]
+		}
+		ctx = k.ctx
+	}
+	return held
+}
+
+// innermostIn returns the innermost lock on resource that ctx's flow holds, or nil.
+func innermostIn(ctx context.Context, resource any) *Lock {
+	for k := LockFrom(ctx); k != nil; k = LockFrom(k.ctx) {
+		if !k.isNested() && k.grant.l.resource == resource && k.inEffect() {
+			return k
+		}
+	}
+	return nil
+}
+
+// outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
+// background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
+// Package context cannot name a parent, so the walk follows exported fields of that type, such as an embedded Context.
+// Where a type has none, the context counts as part of the flow.
+func outlives(ctx context.Context, k *Lock) bool {
+	for ctx != nil && ctx.Done() != k.ctx.Done() {
+		if among := acquiredWith(ctx); among != nil && among == k.among {
+			return false // nothing cuts the locks of an AcquireAll off from each other
+		}
+		parent := parentOf(ctx)
+		_, ours := work.CallerOf(ctx)
+		cutsOff := ctx.Done() == nil && (parent == nil || parent.Done() != nil)
+		if cutsOff && !ours {
+			return LockFrom(ctx) != nil // else the walk has passed all locks
+		}
+		ctx = parent
+	}
+	return false
+}
+
+// acquiredWith returns the locks of the AcquireAll that has made ctx for one of its keys, or nil.
+func acquiredWith(ctx context.Context) *Locks {
+	switch ctx := ctx.(type) {
+	case *linkContext:
+		return ctx.among
+	case *nextKeyContext:
+		return ctx.previous.among
+	}
+	return nil
+}
+
+// parentOf returns the context that ctx is derived from, or nil if that is not known. Package context has no
+// function for this, but by convention a derived context has its parent in an exported field, mostly by embedding it.
+func parentOf(ctx context.Context) context.Context {
+	switch ctx := ctx.(type) {
+	case *lockContext:
+		return ctx.ctx
+	case *linkContext:
+		return ctx.among.base
+	}
+	if caller, ok := work.CallerOf(ctx); ok {
+		return caller
+	}
+	derived := reflect.Indirect(reflect.ValueOf(ctx))
+	if derived.Kind() != reflect.Struct {
+		return nil
+	}
+	for _, field := range reflect.VisibleFields(derived.Type()) {
+		value, err := derived.FieldByIndexErr(field.Index)
+		if err == nil && value.CanInterface() && field.Type == reflect.TypeFor[context.Context]() {
+			parent, _ := value.Interface().(context.Context)
+			return parent
+		}
+	}
+	return nil
+}
