@@ -101,7 +101,7 @@ func (l *Locker) acquireKey(ctx context.Context, key string, cfg *config, how ap
 		return nil, err
 	}
 	if how.among == nil {
-		k.own.Link(k.ctx, a.cancelPolicy(), l.watch.callers, outerOf)
+		k.link(k.ctx, a.cancelPolicy())
 	}
 	observed.end(a.attempts, nil)
 	if !k.isNested() {
@@ -361,6 +361,10 @@ func (a *acquisition) report(err error) error {
 	}
 	if age := clock.Early().Sub(a.lastSeen.Since); held.TTL > 0 && age >= time.Millisecond {
 		held.TTL = max(0, held.TTL-age)
+		held.Kept = held.Kept && held.TTL > 0 // Otherwise the next holder has it by now.
+	}
+	if a.config.kind.Limit > 1 { // Holder is one of several, and the others may be at work.
+		held.Kept = false
 	}
 	err = &held
 	if a.from != nil && !contract.SawValue(&held) {

@@ -77,7 +77,9 @@ func (a *acquisition) waitInQueue(kind queueKind, err error) error {
 			err = a.makeAttempt(attempt{op: opAcquire})
 		}
 		if held := a.lastSeen.Held; held != nil {
-			a.lastSeen.Held = &HeldError{Holder: held.Holder, Foreign: held.Foreign, TTL: held.TTL, Full: true, Taken: held.Taken, Limit: held.Limit}
+			full := *held
+			full.Full = true
+			a.lastSeen.Held = &full
 		}
 		return err
 	}

@@ -90,6 +90,8 @@ type extraState struct {
 
 	observed *observedHold // nil: there are no observers
 
+	lostAt clock.Instant // This is when grant.loss was set.
+
 	// copiesLeft says that the lock was lost with [contract.ErrCopiesLeft], and that [Locker.releaseCopies] has not finished yet.
 	copiesLeft bool
 

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
+	"github.com/holdfast-go/holdfast/internal/work"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -34,7 +35,7 @@ func (l *Locker) settleLost(g *grant) {
 	}
 	// A lock that is still live has expired, and the watchdog is about to record the loss.
 	if g.loss.Load() != nil || g.held() {
-		g.first.keepAfterInterruption(notified, false)
+		g.first.keepAfterInterruption(work.InterruptedAt(notified))
 	}
 	stopped := notified.Add(g.config.MarginOf(g.ttl))
 	l.settler.Add(settle.Entry{Lease: g.longestLease(), KeepUntil: g.interruptedUntil(), Delay: max(0, stopped.Sub(now)), Answered: g.cleaned})

@@ -11,13 +11,6 @@ import (
 // This file decides for how long a key stays taken after its release: for [WithMinHold], and after interrupted work, whose
 // last write may still be in flight.
 
-// If a holder has given up by itself, the default hold is holdsPerRun times as long as its work had run, but at least
-// minHoldAfterGivingUp. With the full hold, each short timeout of a downstream call would block a busy key for seconds.
-const (
-	holdsPerRun          = 3
-	minHoldAfterGivingUp = 100 * time.Millisecond
-)
-
 // holdAfterCancelOf returns the full hold of a lock of this kind.
 func (c *config) holdAfterCancelOf(kind Kind) time.Duration {
 	hasSeveralHolders := kind.Shared || kind.Limit > 1

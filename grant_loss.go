@@ -36,6 +36,7 @@ func (l *Locker) dropLost(g *grant, why *LostError) bool {
 		return false
 	}
 	g.loss.Store(why)
+	g.extraForWrite().lostAt = clock.Now()
 	return l.drop(g, gone)
 }
 
@@ -73,12 +74,13 @@ func (l *Locker) expire(g *grant) error {
 // expiredError tells why validity has ended; l.mu is held.
 func (g *grant) expiredError() *LostError {
 	if g.validUntil() >= g.holdEnd {
-		text := fmt.Sprintf("the maximum hold is %v; raise WithMaxHold, or set it to holdfast.Unlimited", g.holdEnd.Sub(g.since))
+		text := fmt.Sprintf("the work hangs, or needs more than the maximum hold of %v: find out where it waits, "+
+			"and otherwise raise WithMaxHold, or set it to holdfast.Unlimited", g.holdEnd.Sub(g.since))
 		switch {
 		case g.hold == holdDraining:
 			text = "the leader's function has not returned, long after its context was canceled; make it return when its context is canceled"
 		case !g.runsFunction():
-			text = "Release was not called, and " + text
+			text = "Release was not called: it is missing, or " + text
 		}
 		return &LostError{Key: g.name(), Reason: LostMaxHold, Err: fault.Chain(text, ErrMaxHold)}
 	}

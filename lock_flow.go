@@ -3,10 +3,9 @@ package holdfast
 import (
 	"context"
 	"iter"
-	"reflect"
 	"slices"
 
-	"github.com/holdfast-go/holdfast/internal/work"
+	"github.com/holdfast-go/holdfast/internal/flow"
 )
 
 // A flow is all that runs under contexts derived from Lock.Context.
@@ -14,7 +13,7 @@ import (
 // LockFrom returns the innermost lock from whose context ctx is derived, or nil. Use it in a function that you pass to
 // Do or Lead, for example to call [Lock.Slot], [Lock.Err] or [Lock.Extend].
 func LockFrom(ctx context.Context) *Lock {
-	k, _ := ctx.Value(lockKey{}).(*Lock)
+	k, _ := ctx.Value(flow.LockKey{}).(*Lock)
 	return k
 }
 
@@ -43,12 +42,6 @@ func flowWithKey(ctx context.Context, key string) iter.Seq[*Lock] {
 			k = LockFrom(outer)
 		}
 	}
-}
-
-// underLock reports whether ctx belongs to work under a lock, and not to a background task that such work has started.
-func underLock(ctx context.Context) bool {
-	outer := LockFrom(ctx)
-	return outer != nil && !outlives(ctx, outer)
 }
 
 // heldIn returns the locks on resource that ctx's flow holds, the innermost first. Of an AcquireAll it returns only the last
@@ -109,24 +102,12 @@ func innermostIn(ctx context.Context, resource any) *Lock {
 	return nil
 }
 
-// outlives reports whether ctx, which is derived from the context of k, is cut off from its cancellation, as that of a
-// background task is by [context.WithoutCancel]: whether a context in between can never be canceled.
-// Package context cannot name a parent, so the walk follows exported fields of that type, such as an embedded Context.
-// Where a type has none, the context counts as part of the flow.
+// outlives reports whether ctx, which is derived from the context of k, is that of a background task; see [flow.CutOff].
 func outlives(ctx context.Context, k *Lock) bool {
-	for ctx != nil && ctx.Done() != k.ctx.Done() {
-		if among := acquiredWith(ctx); among != nil && among == k.among {
-			return false // nothing cuts the locks of an AcquireAll off from each other
-		}
-		parent := parentOf(ctx)
-		_, ours := work.CallerOf(ctx)
-		cutsOff := ctx.Done() == nil && (parent == nil || parent.Done() != nil)
-		if cutsOff && !ours {
-			return LockFrom(ctx) != nil // else the walk has passed all locks
-		}
-		ctx = parent
-	}
-	return false
+	return flow.CutOff(ctx, flow.LockKey{}, func(c context.Context) bool {
+		// Nothing cuts the locks of an AcquireAll off from each other.
+		return c.Done() == k.ctx.Done() || (k.among != nil && acquiredWith(c) == k.among)
+	})
 }
 
 // acquiredWith returns the locks of the AcquireAll that has made ctx for one of its keys, or nil.
@@ -136,32 +117,6 @@ func acquiredWith(ctx context.Context) *Locks {
 		return ctx.among
 	case *nextKeyContext:
 		return ctx.previous.among
-	}
-	return nil
-}
-
-// parentOf returns the context that ctx is derived from, or nil if that is not known. Package context has no
-// function for this, but by convention a derived context has its parent in an exported field, mostly by embedding it.
-func parentOf(ctx context.Context) context.Context {
-	switch ctx := ctx.(type) {
-	case *lockContext:
-		return ctx.ctx
-	case *linkContext:
-		return ctx.among.base
-	}
-	if caller, ok := work.CallerOf(ctx); ok {
-		return caller
-	}
-	derived := reflect.Indirect(reflect.ValueOf(ctx))
-	if derived.Kind() != reflect.Struct {
-		return nil
-	}
-	for _, field := range reflect.VisibleFields(derived.Type()) {
-		value, err := derived.FieldByIndexErr(field.Index)
-		if err == nil && value.CanInterface() && field.Type == reflect.TypeFor[context.Context]() {
-			parent, _ := value.Interface().(context.Context)
-			return parent
-		}
 	}
 	return nil
 }

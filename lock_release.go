@@ -122,31 +122,37 @@ func (k *Lock) releaseUnused() error {
 	if k.isNested() {
 		return k.releaseNested()
 	}
-	g := k.grant
-	g.l.mu.Lock()
-	if g.stage == live { // else Close may be at it
-		g.unused = true
-	}
-	g.l.mu.Unlock()
-	return g.giveUp(opRelease, clock.Now().Add(2*releaseLeast), false)
+	k.markUnused()
+	return k.grant.giveUp(opRelease, clock.Now().Add(2*releaseLeast), false)
 }
 
-// beginBatchRelease begins the release of a lock whose key has only to be deleted, as giveUp does. It reports false, and
-// does nothing, for any other lock.
+// markUnused notes that the caller has never seen the lock, so that WithMinHold does not keep its key.
+func (k *Lock) markUnused() {
+	g := k.grant
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	if !k.isNested() && g.stage == live { // else Close may be at it
+		g.unused = true
+	}
+}
+
+// beginBatchRelease begins the release of a lock whose key has only to be deleted or kept, as [grant.giveUp] does. It reports
+// false, and does nothing, for any other lock.
 func (k *Lock) beginBatchRelease() (Lease, bool) {
 	g, l := k.grant, k.grant.l
 	l.mu.Lock()
-	simple := !k.isNested() && g.stage == live && g.release == releaseState{} && len(g.extraForRead().nestedLocks) == 0 &&
-		g.kind().Exclusive() && g.keepUntil() == 0
-	if !simple {
+	isAlone := !k.isNested() && len(g.extraForRead().nestedLocks) == 0
+	isUntouched := g.loss.Load() == nil && g.release == releaseState{}
+	if !isAlone || !isUntouched || !g.kind().Exclusive() {
 		l.mu.Unlock()
 		return Lease{}, false
 	}
+	e := g.endingAtRelease()
 	l.drop(g, over)
 	g.beginRelease(opRelease)
 	lease := g.longestLease()
 	l.group.Add() // Close waits for it
 	l.mu.Unlock()
-	k.end(work.OwnRelease)
+	k.end(e)
 	return lease, true
 }

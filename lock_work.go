@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/flow"
 	"github.com/holdfast-go/holdfast/internal/work"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
@@ -19,18 +19,29 @@ import (
 
 // cancelPolicyOf returns the policy of a call that runs a function, if scoped is true, or of one that returns its lock.
 func (c *config) cancelPolicyOf(scoped bool) work.Policy {
+	policy := c.cancel
 	switch {
-	case c.cancel.Rule != work.ByDefault:
-		return c.cancel
+	case policy.Rule != work.ByDefault:
 	case scoped:
-		return work.Policy{Rule: work.AfterDelay, Delay: defaultCancelDelay}
+		policy = work.Policy{Rule: work.AfterDelay, Delay: work.DefaultDelay()}
+	default:
+		policy.Rule = work.IgnoreCaller
 	}
-	return work.Policy{Rule: work.IgnoreCaller}
+
+	// A semaphore has no hold by default either, but the work under it may write what an outer lock protects.
+	policy.ReadsOnly = c.holdAfterCancel == 0 || (c.holdAfterCancel < 0 && c.kind.Shared)
+	return policy
+}
+
+// link connects the lock's work, whose context is ctx, with what may cancel it. A nested Lock may stand on the grant of another
+// Locker, and only the watchdog of that one is sure to run.
+func (k *Lock) link(ctx context.Context, policy work.Policy) {
+	k.work().Link(ctx, policy, k.grant.l.watch.callers, outerOf)
 }
 
 // outerOf returns the lock under which a caller works. A background task has none.
 func outerOf(caller context.Context) work.Outer {
-	if !underLock(caller) {
+	if !flow.UnderLock(caller) {
 		return work.Outer{}
 	}
 	k := LockFrom(caller)
@@ -68,66 +79,86 @@ func (k *Lock) beginJob() {
 	k.beforeWork = false
 }
 
-// finishWork precedes the holder's release, and decides whether the work was interrupted. Only the first release of a Lock
-// counts. result is the error of the lock's function, or nil.
+// finishWork precedes the holder's release, and decides whether the work was interrupted. result is the error of the lock's
+// function, or nil.
 func (k *Lock) finishWork(result error) {
 	if k.releaseEndsWork() {
 		k.work().ForgetCaller()
 	}
-	at, gaveUp := k.interruption(result)
-	if at == 0 {
+	k.keepAfterWork(k.work().Interruption(result, k.grant.since), result)
+}
+
+// keepAfterWork is finishWork after package work has found out what it can. Only the first release of a Lock counts.
+func (k *Lock) keepAfterWork(found work.Interruption, result error) {
+	found = found.Merge(k.pendingInterruption())
+	if found.Latest == 0 {
 		return
 	}
-	k.grant.l.mu.Lock()
-	defer k.grant.l.mu.Unlock()
-	if !k.released() && k.grant.release.progress == releaseNotBegun {
-		k.keepAfterInterruption(at, gaveUp)
+	g := k.grant
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	if k.released() || g.release.progress != releaseNotBegun {
+		return
+	}
+	k.work().InterruptOuter(found)
+	if g.loss.Load() != nil {
+		// The work may have gone on after an earlier cancellation, until it has learned of the loss.
+		found = found.Merge(work.InterruptedAt(g.extra.lostAt))
+	}
+	if k.keepAfterInterruption(found) && result != nil {
+		k.warnOfOverrun()
 	}
 }
 
-// interruption returns when the work was interrupted, or 0 if it was not. gaveUp reports that the holder itself did it.
-func (k *Lock) interruption(result error) (at clock.Instant, gaveUp bool) {
-	if e := k.work().FirstEnding(); e != nil && e != work.OwnRelease {
-		return e.At, errors.Is(e.Cause, ErrReleased)
+// pendingInterruption returns an interruption that has happened, but has not ended the work yet.
+func (k *Lock) pendingInterruption() work.Interruption {
+	g := k.grant
+	if e := k.work().Ending(); e != nil && e != work.OwnRelease {
+		return work.Interruption{}
 	}
-	if k.grant.loss.Load() != nil || k.grant.l.open.Err() != nil {
-		// The goroutine that dropped the lock may not have ended the work yet.
-		return clock.Now(), false
-	}
+
+	// The goroutine that dropped the grant may not have ended the work yet.
+	dropped := g.loss.Load() != nil || g.l.open.Err() != nil
 
 	// A driver that copies the deadline to its socket can give up just before the context is canceled.
-	if deadline, ok := k.ctx.Deadline(); ok && time.Until(deadline) <= 0 {
-		return clock.Now(), false
+	deadline, hasDeadline := k.ctx.Deadline()
+	switch {
+	case dropped, hasDeadline && time.Until(deadline) <= 0:
+		return work.InterruptedAt(clock.Now())
+	case g.config.noRenewal && clock.Early() >= g.validUntil():
+		return work.InterruptedAt(g.validUntil())
 	}
-	if k.grant.config.noRenewal && clock.Early() >= k.grant.validUntil() {
-		return k.grant.validUntil(), false
-	}
-	if stoppedWaiting(result) {
-		return clock.Now(), true
-	}
-	return 0, false
+	return work.Interruption{}
 }
 
-// stoppedWaiting reports whether err says that a function has stopped waiting for something that may still happen.
-// Nothing is in flight after a failed wait for another lock, and others may need this key to get out of a deadlock.
-func stoppedWaiting(err error) bool {
-	canceled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
-	return canceled && !errors.Is(err, ErrNotAcquired)
-}
-
-// keepAfterInterruption notes the hold for work that was interrupted at some moment. The grant keeps the latest end of the
-// holds of all its Locks. l.mu is held.
-func (k *Lock) keepAfterInterruption(at clock.Instant, gaveUp bool) {
+// keepAfterInterruption notes the hold for interrupted work, and reports whether the lock has one. The grant keeps the latest
+// end of the holds of all its Locks. l.mu is held.
+func (k *Lock) keepAfterInterruption(i work.Interruption) bool {
 	g := k.grant
 	hold := g.config.holdAfterCancelOf(g.kind())
 	if hold == 0 || k.beforeWork || g.closeReleases() {
+		return false
+	}
+	end := i.DefaultEnd
+	if g.config.holdAfterCancel > 0 {
+		end = i.Latest.Add(hold)
+	}
+	g.keepAfterCancel.Store(int64(max(g.interruptedUntil(), end)))
+	return true
+}
+
+// warnOfOverrun logs that a function has failed because its caller has canceled it while it was young. A loss or Close
+// since then has a message of its own. l.mu is held.
+func (k *Lock) warnOfOverrun() {
+	g, e := k.grant, k.work().Ending()
+	if e == nil || !g.held() || !e.TakeOverrun() {
 		return
 	}
-	if gaveUp && g.config.holdAfterCancel < 0 {
-		hold = min(hold, max(holdsPerRun*at.Sub(g.since), minHoldAfterGivingUp))
-	}
-	until := &g.keepAfterCancel
-	until.Store(max(until.Load(), int64(at.Add(hold))))
+	ran, hold := e.At.Sub(g.since).Round(time.Millisecond), g.interruptedUntil().Sub(e.At).Round(time.Millisecond)
+	g.l.notify.Add(func() {
+		g.l.warnings.warn(g, "work interrupted", fmt.Errorf("its caller had left (%w), so it was canceled %v after the grant; "+
+			"a write that lands over %v after that is not protected: find out what was slow, or raise WithCancelDelay", e.Cause, ran, hold))
+	})
 }
 
 // handle is a *Lock or *Locks.

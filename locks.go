@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/flow"
 	"github.com/holdfast-go/holdfast/internal/settle"
 	"github.com/holdfast-go/holdfast/internal/work"
 	"github.com/holdfast-go/holdfast/store/clock"
@@ -139,7 +140,7 @@ func (l *Locker) acquireAll(ctx context.Context, keys []string, opts []Option, m
 		}
 		all.locks[i], inner, keyWait = k, &linkContext{k.Context(), all}, &nextKeyContext{waiting, k}
 	}
-	all.shared.Link(all.base, policy, l.watch.callers, outerOf)
+	all.locks[0].link(all.base, policy)
 	all.ctx = &locksContext{
 		Context: all.locks[len(keys)-1].Context(), all: all,
 		fenced: slices.ContainsFunc(all.locks, func(k *Lock) bool { return k.Token() != 0 }),
@@ -205,6 +206,7 @@ func (s *Locks) abandon(taken []*Lock, err error) error {
 		if lost := k.ownLoss(); lost != nil {
 			err = lost
 		}
+		k.markUnused()
 	}
 	_ = s.releaseBy(taken, (*Lock).releaseUnused, 2*releaseLeast)
 	return err
@@ -302,8 +304,10 @@ func (s *Locks) Release() error {
 
 // releaseWork is Release after a function that has returned result.
 func (s *Locks) releaseWork(result error) error {
+	s.shared.ForgetCaller()
+	found := s.shared.Interruption(result, s.locks[len(s.locks)-1].grant.since)
 	for _, k := range s.locks {
-		k.finishWork(result)
+		k.keepAfterWork(found, result)
 	}
 	return s.releaseBy(s.locks, (*Lock).releaseFinished, releaseLimit)
 }
@@ -367,6 +371,7 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 	end, leases := now.Add(limit), make([]Lease, len(batch))
 	for i, r := range batch {
 		end, leases[i] = min(end, r.grant.releaseBound()), r.lease
+		leases[i].Keep = max(0, r.grant.keepUntil().Sub(now))
 	}
 	var results []error
 	c := call{op: opOther, caller: batch[0].grant.first.ctx, limit: end.Sub(now) / 2}
@@ -401,7 +406,7 @@ type nextKeyContext struct {
 }
 
 func (c *nextKeyContext) Value(key any) any {
-	if key == (lockKey{}) {
+	if key == (flow.LockKey{}) {
 		return c.previous
 	}
 	return c.Context.Value(key)
@@ -414,10 +419,13 @@ type linkContext struct {
 	among *Locks
 }
 
+// FlowParent implements [flow.Inner].
+func (c *linkContext) FlowParent() context.Context { return c.among.base }
+
 func (c *linkContext) Deadline() (time.Time, bool) { return c.among.locks[0].Context().Deadline() }
 
 func (c *linkContext) Value(key any) any {
-	if key == (lockKey{}) {
+	if key == (flow.LockKey{}) {
 		return c.Context.Value(key)
 	}
 	v := c.among.base.Value(key)

@@ -241,15 +241,21 @@ func TestReleaseWithoutAQueue(t *testing.T) {
 
 func TestFreeAll(t *testing.T) {
 	const leftAlone = 2
-	freeAll := invocation{lua.FreeAll, []string{"l", "{l}:queue", "k", ticketsKey}, []any{"me/2", mine}}
+	freeAll := invocation{lua.FreeAll, []string{"l", "{l}:queue", "k", ticketsKey}, []any{"me/2", "", mine, ""}}
+	keepSecond := invocation{lua.FreeAll, freeAll.keys, []any{"me/2", "", mine, 700}}
 	first, firstGone, onlyFirst := textAt("l", "me/2", 700), parts{lacking("l")}, []any{replyDone, leftAlone}
 	promises{
-		"the owner's":       {given: parts{first, heldByMe}, call: freeAll, reply: []any{replyDone, replyDone}, then: parts{lacking("l", "k")}},
-		"another owner's":   {given: parts{first, heldByOther}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"somebody waits":    {given: parts{first, heldByMe, queueOf(ann)}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"absent":            {given: parts{first}, call: freeAll, reply: onlyFirst, then: firstGone},
-		"unreadable queues": {given: parts{first, heldByMe}, refused: forbidding("EXISTS"), call: freeAll, reply: []any{leftAlone, leftAlone}},
-		"on a replica":      {given: parts{first, heldByMe}, refused: asReplica, call: freeAll, reply: []any{leftAlone, leftAlone}},
+		"the owner's": {given: parts{first, heldByMe}, call: freeAll, reply: []any{replyDone, replyDone}, then: parts{lacking("l", "k")}},
+		"one is kept": {
+			given: parts{first, heldByMe}, call: keepSecond, reply: []any{replyDone, replyDone}, then: parts{lacking("l"), lockedBy(mine+".kept", 700)},
+		},
+		"one to keep has a waiter":  {given: parts{first, heldByMe, queueOf(ann)}, call: keepSecond, reply: onlyFirst, then: firstGone},
+		"one to keep, on a replica": {given: parts{first, heldByMe}, refused: asReplica, call: keepSecond, reply: []any{leftAlone, leftAlone}},
+		"another owner's":           {given: parts{first, heldByOther}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"somebody waits":            {given: parts{first, heldByMe, queueOf(ann)}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"absent":                    {given: parts{first}, call: freeAll, reply: onlyFirst, then: firstGone},
+		"unreadable queues":         {given: parts{first, heldByMe}, refused: forbidding("EXISTS"), call: freeAll, reply: []any{leftAlone, leftAlone}},
+		"on a replica":              {given: parts{first, heldByMe}, refused: asReplica, call: freeAll, reply: []any{leftAlone, leftAlone}},
 	}.check(t)
 }
 

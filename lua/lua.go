@@ -70,7 +70,7 @@ var (
 
 	// All takes several locks, or none.
 	All = join("read", "token", "others", "all")
-	// FreeAll deletes those of several locks that nobody waits for.
+	// FreeAll releases those of several locks that nobody waits for.
 	FreeAll = join("read", "freeall")
 	// Holder tells who holds a lock, with its token and its description.
 	Holder = join("read", "others", "holder")

@@ -13,7 +13,7 @@ func HeldBy(key, value string, ttl time.Duration) *store.HeldError {
 	if identity.IsForeign(value) {
 		return &store.HeldError{Key: key, TTL: ttl, Foreign: true}
 	}
-	return &store.HeldError{Key: key, TTL: ttl, Holder: identity.Holder(value)}
+	return &store.HeldError{Key: key, TTL: ttl, Holder: identity.Holder(value), Kept: identity.IsKept(value)}
 }
 
 // SawValue reports whether the store has found a value in the key. Otherwise the key was gone, or was not read.

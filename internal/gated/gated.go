@@ -6,6 +6,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/holdfast-go/holdfast/internal/flow"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -15,22 +16,26 @@ type key struct{}
 type Signal struct {
 	overtaken context.Context // It has no parent, so that only this Gate can cancel it.
 	cancel    context.CancelCauseFunc
-	outer     *Signal // This is the Signal of the next Gate around the call. It may be nil.
+	done      <-chan struct{} // This belongs to the context of the Gate's work.
+	outer     *Signal         // This is the Signal of the next Gate around the call. It may be nil.
 
 	first sync.Once
 	at    clock.Instant // This is when the Gate saw the newer token. It is set before overtaken is canceled.
 }
 
-// With returns a new Signal, and ctx with a value in which [From] finds it.
+// With returns a new Signal, and ctx with a value in which [Around] finds it. ctx must be cancelable.
 func With(ctx context.Context) (context.Context, *Signal) {
-	s := &Signal{outer: From(ctx)}
+	s := &Signal{done: ctx.Done(), outer: Around(ctx)}
 	s.overtaken, s.cancel = context.WithCancelCause(context.Background())
 	return context.WithValue(ctx, key{}, s), s
 }
 
-// From returns the Signal of the innermost Gate around ctx, or nil.
-func From(ctx context.Context) *Signal {
+// Around returns the Signal of the innermost Gate around ctx, or nil. A background task has none, even if it has begun in a Gate.
+func Around(ctx context.Context) *Signal {
 	s, _ := ctx.Value(key{}).(*Signal)
+	if s == nil || flow.CutOff(ctx, key{}, func(c context.Context) bool { return c.Done() == s.done }) {
+		return nil
+	}
 	return s
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // flowContext is the parent of a work's context. It has the values of the caller's context, but not its cancellation.
-// Unlike that of [context.WithoutCancel], its work is no background task: it stays part of the caller's flow, see [CallerOf].
+// Unlike that of [context.WithoutCancel], its work is no background task: it stays part of the caller's flow.
 type flowContext Work
 
 func (c *flowContext) Done() <-chan struct{} { return nil }
@@ -15,7 +15,7 @@ func (c *flowContext) Err() error { return nil }
 
 func (c *flowContext) Value(key any) any { return c.caller.Value(key) }
 
-// Deadline is the caller's deadline plus the delay, or that of the outer lock before it.
+// Deadline is the one that the [Delay] makes of the caller's, or that of the outer lock before it.
 func (c *flowContext) Deadline() (deadline time.Time, ok bool) {
 	ln := c.links.Load()
 	if ln == nil || ln.rule != AfterDelay {
@@ -31,10 +31,5 @@ func (c *flowContext) Deadline() (deadline time.Time, ok bool) {
 	return deadline, ok
 }
 
-// CallerOf returns the caller's context if ctx is the parent that [Work.Begin] has put in its place.
-func CallerOf(ctx context.Context) (caller context.Context, ok bool) {
-	if c, ok := ctx.(*flowContext); ok {
-		return c.caller, true
-	}
-	return nil, false
-}
+// FlowParent implements [flow.Inner].
+func (c *flowContext) FlowParent() context.Context { return c.caller }

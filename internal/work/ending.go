@@ -4,16 +4,45 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
-// Ending is one reason to cancel work. It is never changed.
+// Ending is one reason to cancel work. Its exported fields are never changed.
 type Ending struct {
 	Cause    error
 	At       clock.Instant
 	TimedOut bool // A deadline of the caller has passed.
+
+	overrun atomic.Bool // See [Ending.TakeOverrun].
+}
+
+// TakeOverrun reports whether the caller left while the work was young, and the work has then used up its [Delay]. Inner work
+// shares the ending, so it returns true only once.
+func (e *Ending) TakeOverrun() bool { return e.overrun.Swap(false) }
+
+// weight orders endings by how much inner work they cancel: whatever follows a release also follows a cancellation, and
+// everything follows a loss.
+type weight uint8
+
+const (
+	noEnding weight = iota
+	byRelease
+	byCancellation
+	byLoss
+)
+
+func (e *Ending) weight() weight {
+	switch {
+	case errors.Is(e.Cause, store.ErrLost):
+		return byLoss
+	case errors.Is(e.Cause, fault.ErrReleased):
+		return byRelease
+	}
+	return byCancellation
 }
 
 // OwnRelease is the ending of work whose holder has released the lock. It interrupts nothing, and so needs no time.

@@ -2,13 +2,11 @@ package work
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/fault"
-	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -20,21 +18,31 @@ type Outer struct {
 	Context context.Context // It is only asked for its deadline.
 }
 
-// notifyInner passes an ending on to the inner work.
-func (w *Work) notifyInner(e *Ending) {
+// notifyInner passes an ending on to the inner work, unless all of that has heard of one that weighs as much. Afterwards it has
+// heard of one that weighs lasting. The release of a part leaves nothing lasting, because the next may reach other work.
+func (w *Work) notifyInner(e *Ending, lasting weight) {
 	ln := w.links.Load()
 	if ln == nil {
 		return
 	}
 	ln.mu.Lock()
-	inner := slices.Collect(maps.Keys(ln.inner))
+	if len(ln.inner) == 0 || e.weight() <= ln.notified {
+		ln.mu.Unlock()
+		return
+	}
+	inner, joins := slices.Collect(maps.Keys(ln.inner)), ln.joins
 	ln.mu.Unlock()
-	if e == OwnRelease && len(inner) > 0 {
+	if e == OwnRelease {
 		// For the inner work, it is somebody else's release.
 		e = NewEnding(fault.ErrReleased)
 	}
 	for _, in := range inner {
 		in.outerEnded(e)
+	}
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	if ln.joins == joins {
+		ln.notified = max(ln.notified, lasting)
 	}
 }
 
@@ -42,10 +50,10 @@ func (w *Work) notifyInner(e *Ending) {
 func (w *Work) outerEnded(e *Ending) {
 	ln := w.links.Load()
 	switch {
-	case errors.Is(e.Cause, store.ErrLost):
+	case e.weight() == byLoss:
 		// Work that needs both locks must stop, whatever its rule.
 		w.End(e)
-	case ln.rule == IgnoreAllButLoss, ln.rule == IgnoreCaller && errors.Is(e.Cause, fault.ErrReleased):
+	case ln.rule == IgnoreAllButLoss, ln.rule == IgnoreCaller && e.weight() == byRelease:
 	case e == OwnRelease:
 		// The release has preceded this work, and may be long ago.
 		if ln.callerEnded() {
@@ -87,6 +95,29 @@ func (w *Work) endWithCaller(ln *links, e *Ending) {
 	}()
 }
 
+// endedLongAgo reports whether the cancellation of the work, which may be nil, has had the time to reach each context that it
+// ever will. A release has no time, but precedes the end of the work around it.
+func (w *Work) endedLongAgo() bool {
+	for w != nil && w.ending.Load() == OwnRelease {
+		ln := w.links.Load()
+		if ln == nil {
+			return false
+		}
+		w = ln.outer.Work
+	}
+	if w == nil {
+		return false
+	}
+	e := w.ending.Load()
+	return e != nil && e != OwnRelease && clock.Now().Sub(e.At) > propagationLimit
+}
+
+// HasInner reports whether any work under other locks would still hear of an ending.
+func (w *Work) HasInner() bool {
+	ln := w.links.Load()
+	return ln != nil && ln.hasInner()
+}
+
 func (ln *links) hasInner() bool {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
@@ -100,16 +131,15 @@ func (w *Work) joinOuter() {
 	if outer == nil {
 		return
 	}
-	if outer.links.Load() == nil {
-		outer.links.CompareAndSwap(nil, new(links))
-	}
-	ln := outer.links.Load()
+	ln := outer.linksForWrite()
 	ln.mu.Lock()
 	_, joined := ln.inner[w]
 	if ln.inner == nil {
 		ln.inner = make(map[*Work]struct{})
 	}
 	ln.inner[w] = struct{}{}
+	ln.notified = noEnding
+	ln.joins++
 	ln.mu.Unlock()
 	if e := outer.ending.Load(); e != nil && !joined {
 		outer.joinOuter()

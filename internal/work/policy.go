@@ -1,9 +1,5 @@
 package work
 
-import (
-	"time"
-)
-
 // Rule says what cancels work, besides the loss of its lock or of an outer lock, Close, and its own release.
 type Rule uint8
 
@@ -18,8 +14,11 @@ const (
 // FollowsCaller reports whether the caller's cancellation reaches the work, sooner or later.
 func (r Rule) FollowsCaller() bool { return r == AtOnce || r == AfterDelay }
 
-// Policy is the one setting of WithCancelDelay and WithoutCancel.
+// Policy has what the options of a call say about its work.
 type Policy struct {
 	Rule  Rule
-	Delay time.Duration // Only AfterDelay uses it.
+	Delay Delay // Only AfterDelay uses it.
+
+	// ReadsOnly says that no write of the work needs protection, so its interruption keeps no key of an outer lock.
+	ReadsOnly bool
 }

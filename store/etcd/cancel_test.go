@@ -22,7 +22,7 @@ func TestCancellation(t *testing.T) {
 	storetest.Cancellation(t, func(opts ...holdfast.Option) *holdfast.Locker { return x.locker(x.client(), opts...) })
 }
 
-func TestInspectShowsKeptKey(t *testing.T) {
+func TestInspectAndRefusalShowKeptKey(t *testing.T) {
 	t.Parallel()
 	x := start(t, 1)
 	l := x.locker(x.client())
@@ -31,6 +31,12 @@ func TestInspectShowsKeptKey(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, state.Holders, 1)
 	require.True(t, state.Holders[0].Kept)
+
+	_, err = l.TryAcquire(t.Context(), "k")
+	require.ErrorContains(t, err, "its key is kept for another")
+	storetest.Acquire(t, l, "held")
+	_, err = l.TryAcquire(t.Context(), "held")
+	require.ErrorContains(t, err, "is held by")
 }
 
 // A hold that is shorter than any lease ends by a revocation, for which Close waits.

@@ -197,7 +197,7 @@ func (q *Queue) answered(b Batch, k Kept, share float64) {
 // lease ends, and so finds that a holder is dead. Behind a foreign holder, who announces no release, it polls.
 func (q *Queue) learn(kq *keyQueue, held *store.HeldError, first, foreign bool) {
 	now := clock.Now()
-	seen := &store.HeldError{Holder: held.Holder, Foreign: held.Foreign, TTL: held.TTL, Taken: held.Taken, Limit: held.Limit}
+	seen := &store.HeldError{Holder: held.Holder, Foreign: held.Foreign, Kept: held.Kept, TTL: held.TTL, Taken: held.Taken, Limit: held.Limit}
 	kq.lastSeen, kq.failures = contract.LastSeen{Held: seen, Since: now}, 0
 	if q.contend(kq.key); first && held.TTL > 0 {
 		end := now.Add(max(held.TTL, minInterval))

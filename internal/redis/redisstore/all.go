@@ -146,7 +146,7 @@ func (s *Store) ReleaseAll(ctx context.Context, leases []store.Lease) []error {
 		var sent []int
 		for _, i := range group {
 			if c, ok := s.companions(leases[i].Key); ok {
-				keys, owners, sent = append(keys, leases[i].Key, c.Queue), append(owners, leases[i].Owner), append(sent, i)
+				keys, owners, sent = append(keys, leases[i].Key, c.Queue), append(owners, leases[i].Owner, keepArg(leases[i])), append(sent, i)
 			}
 		}
 		if len(sent) > 0 {

@@ -13,8 +13,13 @@ import (
 
 // This file is the model of what cancels work.
 
-// lateness is how late a delayed cancellation may be.
-const lateness = 250 * time.Millisecond
+const (
+	// lateness is how late the delayed cancellation of very young work may be.
+	lateness = 250 * time.Millisecond
+
+	// sameDeadline is how close a deadline may be to that of the outer lock and still count as that.
+	sameDeadline = time.Second
+)
 
 // reason is what inner work needs to know of an event.
 type reason uint8
@@ -60,18 +65,26 @@ func (e event) until(end time.Duration) []event {
 	return []event{e.onlyIf(e.latest < end)}
 }
 
-// rule returns the option that applies to n, and its delay. Lead follows its caller at once, whatever its option. A function
-// follows it after 10 s by default, and a lock that is returned never does.
-func (n *node) rule() (option, time.Duration) {
+// rule returns the option that applies to n. Lead follows its caller at once, whatever its option. By default a function
+// follows it after a delay, and a lock that is returned never does.
+func (n *node) rule() option {
 	switch {
 	case n.kind == lead:
-		return atOnce, 0
+		return atOnce
 	case n.call.option != noOption:
-		return n.call.option, n.call.delay
+		return n.call.option
 	case n.kind.runsFunction():
-		return afterDelay, 10 * time.Second
+		return afterDelay
 	}
-	return unlimited, 0
+	return unlimited
+}
+
+// times states that the least time of work is 25 s and its delay 10 s, and that WithCancelDelay sets both.
+func (n *node) times() (least, delay time.Duration) {
+	if n.call.option == afterDelay {
+		return n.call.delay, n.call.delay
+	}
+	return 25 * time.Second, 10 * time.Second
 }
 
 // sharers returns n, and the Reentrant calls that have stood on its grant.
@@ -95,11 +108,11 @@ func (w *world) lastRelease(n *node) (at time.Duration) {
 
 // events returns what cancels the work of n, or passes through it to inner work.
 func (w *world) events(n *node) []event {
-	return append(w.interruptions(n), exactly(w.lastRelease(n), release))
+	return append(w.eventsFromOutside(n), exactly(w.lastRelease(n), release))
 }
 
-// interruptions returns the events of n other than its own release. None comes before the work begins.
-func (w *world) interruptions(n *node) []event {
+// eventsFromOutside returns the events of n other than its own release. None comes before the work begins.
+func (w *world) eventsFromOutside(n *node) []event {
 	all := slices.Concat(w.fromGrant(n), n.fromCaller(), n.fromGates(), w.fromOuter(n))
 	for i, e := range all {
 		all[i].earliest, all[i].latest = max(e.earliest, n.began), max(e.latest, n.began)
@@ -124,6 +137,10 @@ func (w *world) fromGrant(n *node) (all []event) {
 	mayBeLost := c.lost != never || c.maxHold > 0
 	sawClose := n.done == p.closed && errors.Is(n.cause, holdfast.ErrClosed) && reasonOf(n.cause) == cancellation
 	all = append(all, exactly(p.closed, cancellation).onlyIf(!mayBeLost || sawClose).until(end)...)
+	if p.closed <= end {
+		// A lock that Close has left is lost when its validity ends, which only inner work can notice.
+		all = append(all, exactly(c.validUntil, loss).onlyIf(!mayBeLost).until(end)...)
+	}
 	if n.kind == lead {
 		all = append(all, exactly(p.shutdown, cancellation).until(c.released)...)
 	}
@@ -133,7 +150,7 @@ func (w *world) fromGrant(n *node) (all []event) {
 // fromCaller states when the end of the caller's context cancels work. It counts only until the work has been canceled.
 func (n *node) fromCaller() []event {
 	caller, why := n.parent, reasonOf(n.parent.cause)
-	switch rule, delay := n.rule(); {
+	switch rule := n.rule(); {
 	case caller.done == never:
 	case rule == atOnce && caller.done < n.done:
 		return []event{exactly(caller.done, cancellation)}
@@ -141,22 +158,56 @@ func (n *node) fromCaller() []event {
 		// The work may have had another reason at the same time.
 		return exactly(caller.done, why).onlyIf(false).until(n.done)
 	case rule == afterDelay:
-		return event{caller.done + delay, max(caller.done, n.began) + delay + lateness, why, true}.until(n.done)
+		return n.afterDelay(why).until(n.done)
 	}
 	return nil
+}
+
+// afterDelay states that work gets its least time from its grant. Beyond that, the caller's deadline applies on time, and its
+// cancellation after the delay.
+func (n *node) afterDelay(why reason) event {
+	least, delay := n.times()
+	canceled, deadline := max(n.began+least, n.parent.done+delay), n.ownDeadline()
+	e := exactly(min(canceled, deadline), why)
+	if outer := n.outer(); outer != nil && outer.deadline-deadline < sameDeadline {
+		e.latest = canceled // The outer lock sees to the deadline.
+	}
+	if n.parent.done < n.began+lateness {
+		e.latest += lateness
+	}
+	return e
+}
+
+// ownDeadline returns the deadline that work with a delay makes of its caller's.
+func (n *node) ownDeadline() time.Duration {
+	least, _ := n.times()
+	return max(n.parent.deadline, n.began+least)
+}
+
+// checkDeadline states that work with a delay sees its own deadline, unless an outer lock ends it first.
+func (n *node) checkDeadline() []string {
+	want := n.ownDeadline()
+	if n.rule() != afterDelay || n.deadline == want {
+		return nil
+	}
+	for p := n.parent; p != nil; p = p.parent {
+		if p.call != nil && n.deadline == p.deadline && p.deadline-want < sameDeadline {
+			return nil
+		}
+	}
+	return []string{fmt.Sprintf("#%d has the deadline %s, and not %s", n.id, show(n.deadline), show(want))}
 }
 
 // fromGates states that a Gate which sees a newer token cancels the work in its flow at once. Work with WithoutCancel is
 // exempt, and shields the work inside it. Work that follows its caller at once needs no rule of its own.
 func (n *node) fromGates() (all []event) {
-	if rule, _ := n.rule(); rule != afterDelay && rule != unlimited {
+	if rule := n.rule(); rule != afterDelay && rule != unlimited {
 		return nil
 	}
 	shielded := false
 	for _, p := range n.flow() {
 		if p.call != nil {
-			rule, _ := p.rule()
-			shielded = shielded || rule == onlyLoss
+			shielded = shielded || p.rule() == onlyLoss
 		}
 		reachesCaller := !shielded && n.parent.done <= p.overtaken
 		all = append(all, exactly(p.overtaken, cancellation).onlyIf(reachesCaller).until(n.done)...)
@@ -171,7 +222,7 @@ func (w *world) fromOuter(n *node) (all []event) {
 	if outer == nil {
 		return nil
 	}
-	rule, _ := n.rule()
+	rule := n.rule()
 	for _, e := range w.events(outer) {
 		ignored := (rule == onlyLoss && e.reason != loss) || (rule == unlimited && e.reason == release)
 		if !ignored {
@@ -183,6 +234,7 @@ func (w *world) fromOuter(n *node) (all []event) {
 
 // checkCancellation checks that the work of n was canceled when it had to be, and only for a reason.
 func (w *world) checkCancellation(n *node, seen *coverage) (faults []string) {
+	faults = n.checkDeadline()
 	c, due, hasReason := n.call, never, false
 	for _, e := range w.events(n) {
 		if e.certain {
@@ -233,11 +285,14 @@ func (n *node) isHiddenBackgroundTask() bool {
 	return false
 }
 
-// reachedByGateThoughCutOff reports whether a Gate has canceled n through a background task, or through work with WithoutCancel.
+// reachedByGateThoughCutOff reports whether a Gate has canceled n through work with WithoutCancel, or through a background
+// task behind a custom context.
 func (n *node) reachedByGateThoughCutOff() bool {
 	stale, ok := errors.AsType[*fencing.StaleError](n.cause)
+	behindCustom := false
 	for p := n.parent; ok && p != nil && strconv.Itoa(p.id) != stale.Resource; p = p.parent {
-		if p.kind == withoutCancel || (p.call != nil && p.call.option == onlyLoss) {
+		behindCustom = behindCustom || p.kind == custom
+		if (p.kind == withoutCancel && behindCustom) || (p.call != nil && p.call.option == onlyLoss) {
 			return true
 		}
 	}

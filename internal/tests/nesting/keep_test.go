@@ -29,28 +29,32 @@ func (w window) atLeast(other window) window {
 func certainly(at time.Duration) window { return window{at, at} }
 func possibly(at time.Duration) window  { return window{0, at} }
 
-// fullHold states that a key is kept for 3 s after an interruption, but not that of a reader.
-func (c *call) fullHold() time.Duration {
+// interruption is a moment after which a write may be in flight.
+type interruption struct {
+	at       time.Duration
+	gaveUp   bool          // The holder did it itself.
+	ran      time.Duration // This is how long the work had run.
+	reported time.Duration // From then on the locks around the work know of it.
+	certain  bool          // Otherwise it has raced with something else.
+}
+
+// holdEnd states that a key is kept for 3 s after an interruption, but not that of a reader. If the holder has given up by
+// itself, it is kept for three times as long as the work had run, within limits. WithHoldAfterCancel sets both.
+func (c *call) holdEnd(i interruption) time.Duration {
 	switch {
 	case c.hold != defaultHold:
-		return c.hold
+		return i.at + c.hold
 	case c.shared:
-		return 0
+		return i.at
+	case i.gaveUp:
+		return i.at + min(3*time.Second, max(3*i.ran, 100*time.Millisecond))
 	}
-	return 3 * time.Second
+	return i.at + 3*time.Second
 }
 
-// afterGivingUp states that the default hold is three times as long as the work has run if the holder has given up by itself.
-func (n *node) afterGivingUp(at time.Duration) time.Duration {
-	if n.call.hold != defaultHold {
-		return at + n.call.hold
-	}
-	return at + min(n.call.fullHold(), max(3*(at-n.began), 100*time.Millisecond))
-}
-
-// racing returns the reasons of the interruptions of n that may have come at some moment.
+// racing returns the reasons of the events of n that may have come at some moment, other than its own release.
 func (w *world) racing(n *node, at time.Duration) (reasons []reason) {
-	for _, e := range w.interruptions(n) {
+	for _, e := range w.eventsFromOutside(n) {
 		if e.covers(at) {
 			reasons = append(reasons, e.reason)
 		}
@@ -58,56 +62,104 @@ func (w *world) racing(n *node, at time.Duration) (reasons []reason) {
 	return reasons
 }
 
-// holdOf returns the end of the hold that the work of m asks for. It works under the grant of n.
-func (w *world) holdOf(m, n *node) window {
-	full, short := m.done+n.call.fullHold(), n.afterGivingUp(m.done)
-	if m.done >= m.call.released {
-		return w.holdOfFinished(m, n)
+// interruptions returns those of the work of n itself.
+func (w *world) interruptions(n *node) (all []interruption) {
+	c, since := n.call, n.began
+	if c.root != nil {
+		since = c.root.began
+	}
+	forced := func(at time.Duration, certain bool) {
+		all = append(all, interruption{at: at, reported: at, certain: certain})
+	}
+	gaveUp := func(at time.Duration, certain bool) {
+		all = append(all, interruption{at: at, gaveUp: true, ran: at - since, reported: c.released, certain: certain})
 	}
 
-	// The release of an outer lock counts as giving up, and every other interruption gets the full hold.
-	racing := w.racing(m, m.done)
-	byRelease := reasonOf(m.cause) == release
-	hold := certainly(full)
-	if byRelease || slices.Contains(racing, release) {
-		hold.earliest = short
+	// Work is interrupted if it is canceled before its release. The release of an outer lock counts as giving up.
+	racing := w.racing(n, n.done)
+	if n.done != never && (n.done < c.released || len(racing) > 0 || reasonOf(n.cause) != release) {
+		mayBeRelease := reasonOf(n.cause) == release || slices.Contains(racing, release)
+		mayBeForced := reasonOf(n.cause) != release || slices.Contains(racing, loss) || slices.Contains(racing, cancellation)
+		gaveUp(n.done, n.done < c.released)
+		if mayBeForced {
+			forced(n.done, n.done < c.released && !mayBeRelease)
+		}
 	}
-	if byRelease && !slices.Contains(racing, loss) && !slices.Contains(racing, cancellation) {
-		hold.latest = short
+	if n.done >= c.released && len(w.racing(n, c.released)) > 0 {
+		forced(c.released, false)
 	}
-	return hold
+
+	// A function that returns a timeout has given up, even after a cancellation, unless that is the timeout of its own context.
+	if n.kind.runsFunction() && errors.Is(c.result, context.DeadlineExceeded) {
+		passesOn := n.done <= c.released && errors.Is(n.cause, context.DeadlineExceeded)
+		if !passesOn {
+			gaveUp(c.released, n.done != c.released)
+		}
+	}
+	return all
 }
 
-// holdOfFinished is holdOf for work that was not canceled before its release.
-func (w *world) holdOfFinished(m, n *node) (hold window) {
-	released := m.call.released
-	racedWithRelease := len(w.racing(m, released)) > 0 || (m.done == released && reasonOf(m.cause) != release)
-	switch {
-	case racedWithRelease:
-		return possibly(released + n.call.fullHold())
-	case m.kind.runsFunction() && errors.Is(m.call.result, context.DeadlineExceeded):
-		return certainly(n.afterGivingUp(released))
+// readsOnly states that the interruption of a reader, or of a lock without a hold, keeps no key of an outer lock.
+func (c *call) readsOnly() bool { return c.hold == 0 || (c.shared && c.hold == defaultHold) }
+
+// innerInterruptions states that interrupted work also keeps the keys of the locks around it, unless it is a background task.
+// A task behind a custom context cannot be told from such work.
+func (w *world) innerInterruptions(n *node) (all []interruption) {
+	for _, m := range w.nodes {
+		if m.call == nil || m.began == never || m.call.readsOnly() {
+			continue
+		}
+		inFlow, visible, p := true, true, m.parent
+		for behindCustom := false; p != nil && p != n; p = p.parent {
+			behindCustom = behindCustom || p.kind == custom
+			if p.kind == withoutCancel {
+				inFlow, visible = false, visible && behindCustom
+			}
+		}
+		if p == nil || !visible {
+			continue
+		}
+		for _, i := range w.interruptions(m) {
+			if i.reported <= n.call.released {
+				i.certain = i.certain && inFlow && i.reported < n.call.released
+				all = append(all, i)
+			}
+		}
 	}
-	return hold
+	return all
 }
 
-// freeWindow returns when the keys of n become free.
+// freeWindow returns when the keys of n become free. The hold counts from the latest interruption of any work under the grant.
 func (w *world) freeWindow(n *node) window {
-	released, closed := w.lastRelease(n), w.processes[n.call.locker].closed
-	free := certainly(released)
+	c, released, closed := n.call, w.lastRelease(n), w.processes[n.call.locker].closed
+	var all []interruption
 	for _, m := range w.sharers(n) {
-		free = free.atLeast(w.holdOf(m, n))
+		all = slices.Concat(all, w.interruptions(m), w.innerInterruptions(m))
 	}
 	if closed <= released {
 		// Close counts the hold of a lock that it leaves from its own start.
-		free = free.atLeast(possibly(closed + n.call.fullHold()))
+		all = append(all, interruption{at: closed})
+	}
+
+	// The maximum hold interrupts work even if that has been canceled before.
+	unrenewed := closed
+	if end := n.began + c.maxHold; c.maxHold > 0 {
+		unrenewed = min(unrenewed, end)
+		if end <= released {
+			all = append(all, interruption{at: end, certain: end < min(released, closed)})
+		}
+	}
+
+	free := certainly(released)
+	for _, i := range all {
+		if i.certain {
+			free = free.atLeast(certainly(c.holdEnd(i)))
+		} else {
+			free = free.atLeast(possibly(c.holdEnd(i)))
+		}
 	}
 
 	// A lease that is no longer renewed may expire under its holder.
-	unrenewed := closed
-	if n.call.maxHold > 0 {
-		unrenewed = min(unrenewed, n.began+n.call.maxHold)
-	}
 	free.earliest = min(free.earliest, unrenewed+leastLease)
 	return free
 }

@@ -21,7 +21,7 @@ import (
 )
 
 // horizon is how long a context or a key is watched. Everything in a tree happens before that.
-const horizon = 5 * time.Minute
+const horizon = 3 * time.Minute
 
 // world is one tree, and the processes that play it.
 type world struct {
@@ -89,6 +89,11 @@ func (w *world) run(t *testing.T) {
 	}
 	w.begin(context.Background(), w.nodes[0])
 	w.wg.Wait()
+	for _, n := range w.nodes {
+		if n.call != nil && n.began != never {
+			n.call.validUntil = n.call.lock.ValidUntil().Sub(w.start)
+		}
+	}
 	for _, l := range []*holdfast.Locker{w.processes[0].locker, w.processes[1].locker, w.rival} {
 		_ = l.Close() // If it has been closed before, it may report the locks that it left then.
 	}
@@ -118,7 +123,10 @@ func (w *world) stop(p *process) {
 
 // begin records that n has its context, and starts its children.
 func (w *world) begin(ctx context.Context, n *node) {
-	n.ctx, n.began = ctx, w.now()
+	n.began = w.now()
+	if deadline, ok := ctx.Deadline(); ok {
+		n.deadline = deadline.Sub(w.start)
+	}
 	w.wg.Go(func() {
 		select {
 		case <-ctx.Done():
@@ -228,10 +236,11 @@ func (w *world) playCall(ctx context.Context, n *node) {
 // work is what n does under its locks.
 func (w *world) work(ctx context.Context, n *node) error {
 	c := n.call
-	if c.root != nil && holdfast.LockFrom(ctx).Owner() != holdfast.LockFrom(c.root.ctx).Owner() {
+	if c.root != nil && holdfast.LockFrom(ctx).Owner() != c.root.call.lock.Owner() {
 		w.unmodeled.Store(true)
 		return nil
 	}
+	c.lock = holdfast.LockFrom(ctx)
 	w.begin(ctx, n)
 	if c.root == nil && n.kind != eachTick {
 		w.watchKeys(c)

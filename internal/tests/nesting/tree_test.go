@@ -69,8 +69,8 @@ type node struct {
 	call     *call         // It is nil unless the node takes a lock.
 
 	// The rest is recorded. A time is never if the event has not happened.
-	ctx       context.Context
 	began     time.Duration
+	deadline  time.Duration
 	done      time.Duration
 	cause     error
 	overtaken time.Duration // Its Gate has seen a newer token.
@@ -93,10 +93,12 @@ type call struct {
 	result    error
 
 	// The rest is recorded.
-	released time.Duration
-	lost     time.Duration
-	err      error
-	free     []time.Duration // This is when another process got each key. It is nil if nobody has tried.
+	lock       *holdfast.Lock
+	validUntil time.Duration // This is what the lock reports when all is over.
+	released   time.Duration
+	lost       time.Duration
+	err        error
+	free       []time.Duration // This is when another process got each key. It is nil if nobody has tried.
 }
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }
@@ -107,7 +109,7 @@ func steps(r *rand.Rand, of ...time.Duration) time.Duration { return pick(r, of.
 func upTo(r *rand.Rand, n int) time.Duration { return time.Duration(1+r.IntN(n)) * grid }
 
 func (w *world) addNode(parent *node, k kind) *node {
-	n := &node{id: len(w.nodes), kind: k, parent: parent, began: never, done: never, overtaken: never}
+	n := &node{id: len(w.nodes), kind: k, parent: parent, began: never, deadline: never, done: never, overtaken: never}
 	w.nodes = append(w.nodes, n)
 	if parent != nil {
 		parent.children = append(parent.children, n)
@@ -124,7 +126,7 @@ func (w *world) grow(r *rand.Rand, parent *node, depth int) {
 		n := w.addNode(parent, pick(r,
 			withCancel, withCancel, withTimeout, withValue, withoutCancel, custom, gate,
 			acquire, acquire, acquire, do, do, do, acquireAll, doAll, lead, onSchedule, eachTick))
-		n.after, n.life = steps(r, 0, 0, 0, 1, 1, 2), steps(r, 1, 2, 3, 4, 6, 8, 16, 24, 30)
+		n.after, n.life = steps(r, 0, 0, 0, 1, 1, 2), steps(r, 1, 2, 3, 4, 6, 8, 16, 24, 40, 56, 80)
 		if n.kind.takesLock() {
 			n.call = drawCall(r, n)
 		}
@@ -248,7 +250,7 @@ func (w *world) String() string {
 		for p := n.parent; p != nil; p = p.parent {
 			b.WriteString("  ")
 		}
-		fmt.Fprintf(&b, "#%d %s: began %s, done %s (%.40v)", n.id, n.kind, show(n.began), show(n.done), n.cause)
+		fmt.Fprintf(&b, "#%d %s: began %s, deadline %s, done %s (%.40v)", n.id, n.kind, show(n.began), show(n.deadline), show(n.done), n.cause)
 		if n.overtaken != never {
 			fmt.Fprint(&b, ", overtaken ", n.overtaken)
 		}
