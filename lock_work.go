@@ -72,13 +72,6 @@ func (k *Lock) end(e *work.Ending) {
 // AcquireAll, the holder may go on under the earlier ones.
 func (k *Lock) releaseEndsWork() bool { return k.among == nil || k.among.locks[0] == k }
 
-// beginJob notes that the job's function begins under the lock.
-func (k *Lock) beginJob() {
-	k.grant.l.mu.Lock()
-	defer k.grant.l.mu.Unlock()
-	k.beforeWork = false
-}
-
 // finishWork precedes the holder's release, and decides whether the work was interrupted. result is the error of the lock's
 // function, or nil.
 func (k *Lock) finishWork(result error) {
