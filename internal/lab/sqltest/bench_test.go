@@ -44,16 +44,27 @@ func BenchmarkGate(b *testing.B) {
 	})
 }
 
+// querier returns one of the wrappers, or for "conn" a connection, on which Update sends nothing but its statement.
+func querier(b *testing.B, name string, db *sql.DB) sqlfence.Querier {
+	if name != "conn" {
+		return wrappers[name](db)
+	}
+	conn, err := db.Conn(b.Context())
+	require.NoError(b, err)
+	b.Cleanup(func() { require.NoError(b, conn.Close()) })
+	return conn
+}
+
 func BenchmarkUpdate(b *testing.B) {
 	eachDriver(b, func(b *testing.B, d sqlfence.Dialect, db *sql.DB) {
-		for _, name := range []string{"pool", "embedding"} {
+		for _, name := range []string{"conn", "pool", "embedding"} {
 			b.Run(name, func(b *testing.B) {
 				rows := sqlfence.Rows{Dialect: d, Table: fmt.Sprint("stock_", names.Add(1)), ID: "id", Token: "token"}
 				for _, statement := range []string{"CREATE TABLE %s (id INT PRIMARY KEY, pairs INT, token BIGINT)", "INSERT INTO %s VALUES (1, 0, 0)"} {
 					_, err := db.ExecContext(b.Context(), fmt.Sprintf(statement, rows.Table))
 					require.NoError(b, err)
 				}
-				q := wrappers[name](db)
+				q := querier(b, name, db)
 				for b.Loop() {
 					require.NoError(b, rows.Update(b.Context(), q, 1, 1, "pairs = pairs + 1"))
 				}

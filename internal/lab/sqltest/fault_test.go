@@ -177,6 +177,9 @@ type tappedQuerier struct {
 }
 
 func (q tappedQuerier) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	if !strings.HasPrefix(query, "UPDATE") { // The faults are meant for the write, and not for a SELECT that precedes it.
+		return q.DB.ExecContext(ctx, query, args...)
+	}
 	q.tap.Pause()
 	result, err := q.DB.ExecContext(ctx, query, args...)
 	return result, q.tap.Reply(err)

@@ -41,6 +41,17 @@ func (p loggingPool) ExecContext(ctx context.Context, query string, args ...any)
 	return p.DB.ExecContext(ctx, query, args...)
 }
 
+// timingPool converts the arguments after the statement, as a logger of durations does.
+type timingPool struct{ sqlfence.Querier }
+
+func (p timingPool) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	result, err := p.Querier.ExecContext(ctx, query, args...)
+	for _, arg := range args {
+		_, _ = driver.DefaultParameterConverter.ConvertValue(arg)
+	}
+	return result, err
+}
+
 // unitOfWork is a pool that runs its statements in the current transaction.
 type unitOfWork struct {
 	*sql.DB
@@ -56,6 +67,8 @@ var wrappers = map[string]func(*sql.DB) sqlfence.Querier{
 	"embedding": func(db *sql.DB) sqlfence.Querier { return embeddingPool{db} },
 	"opaque":    func(db *sql.DB) sqlfence.Querier { return opaquePool{db} },
 	"logging":   func(db *sql.DB) sqlfence.Querier { return loggingPool{db} },
+	"timing":    func(db *sql.DB) sqlfence.Querier { return timingPool{db} },
+	"both":      func(db *sql.DB) sqlfence.Querier { return timingPool{loggingPool{db}} },
 }
 
 func libPQ() server {
@@ -131,24 +144,52 @@ func TestUpdateIsNotResent(t *testing.T) {
 	}
 	eachServer(t, test)
 	run(t, "lib/pq", libPQ(), test)
+	run(t, "lib/pq binary", libPQ().with(" binary_parameters=yes"), test)
+	for _, mode := range []string{"exec", "describe_exec", "cache_describe"} {
+		run(t, "postgres "+mode, postgres.with(" default_query_exec_mode="+mode), test)
+	}
+}
+
+// fill leaves idle connections in a pool, each of which has run a statement.
+func (e *env) fill(db *sql.DB, statement string) {
+	ctx := e.bounded()
+	var conns []*sql.Conn
+	for range 8 {
+		conn, err := db.Conn(ctx)
+		require.NoError(e, err)
+		_, err = conn.ExecContext(ctx, statement)
+		require.NoError(e, err)
+		conns = append(conns, conn)
+	}
+	for _, conn := range conns {
+		require.NoError(e, conn.Close())
+	}
+}
+
+// After a failover, the open connections are read-only, and new ones are not.
+func TestUpdateLeavesReadOnlyConnections(t *testing.T) {
+	t.Parallel()
+	run(t, "mariadb", mariadb, func(e *env) {
+		stock := e.stock()
+		for name, wrap := range wrappers {
+			db := open(e.T, e.with("&rejectReadOnly=true"))
+			e.fill(db, "SET SESSION TRANSACTION READ ONLY")
+			require.NoError(e, stock.Update(e.bounded(), wrap(db), 1, 1, "pairs = pairs - 1"), name)
+			require.NoError(e, db.Close())
+		}
+		require.EqualValues(e, 10-len(wrappers), e.int("SELECT pairs FROM "+stock.Table))
+	})
 }
 
 // The server closes the idle connections, as at a restart.
 func TestUpdateSkipsClosedConnections(t *testing.T) {
 	t.Parallel()
-	run(t, "lib/pq", libPQ(), func(e *env) {
+	test := func(e *env) {
 		ctx, stock := e.bounded(), e.stock()
 		for name, wrap := range wrappers {
 			db := open(e.T, e.with(" application_name="+stock.Table+name))
-			var conns []*sql.Conn
-			for range 5 {
-				conn, err := db.Conn(ctx)
-				require.NoError(e, err)
-				conns = append(conns, conn)
-			}
-			for _, conn := range conns {
-				require.NoError(e, conn.Close())
-			}
+			e.fill(db, "SELECT 1")
+			e.fill(db, "SELECT 1") // pgx pings a connection at its first reuse, which would hide the fault.
 			redistest.Eventually(e, limit, "the sessions have ended", func() bool {
 				return e.int("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = ?", stock.Table+name) == 0
 			})
@@ -156,9 +197,13 @@ func TestUpdateSkipsClosedConnections(t *testing.T) {
 
 			db.SetMaxOpenConns(1)
 			require.ErrorIs(e, stock.Update(ctx, wrap(db), 1, 1, "pairs = 0"), fencing.ErrStale, name)
+			require.NoError(e, db.Close())
 		}
 		require.EqualValues(e, 10-len(wrappers), e.int("SELECT pairs FROM "+stock.Table))
-	})
+	}
+	run(t, "lib/pq", libPQ(), test)
+	run(t, "postgres", postgres, test)
+	run(t, "postgres simple protocol", postgres.with(" default_query_exec_mode=simple_protocol"), test)
 }
 
 func TestUpdateGoesThroughItsWrapper(t *testing.T) {
