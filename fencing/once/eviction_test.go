@@ -207,6 +207,16 @@ func TestEachShardHasItsPolicy(t *testing.T) {
 		defer ring.Close()
 		test(t, ring, ring.GetShardClientForKey)
 	})
+	t.Run("Ring of Sentinel clients, which all have the same Addr", func(t *testing.T) {
+		shards := map[string]*redis.Client{"a": redistest.StartSentinel(t).Client(), "b": redistest.StartSentinel(t).Client()}
+		ring := redis.NewRing(&redis.RingOptions{
+			Addrs:       map[string]string{"a": "a", "b": "b"},
+			NewClient:   func(o *redis.Options) *redis.Client { return shards[o.Addr] },
+			HeartbeatFn: func(context.Context, *redis.Client) bool { return true },
+		})
+		defer ring.Close()
+		test(t, ring, ring.GetShardClientForKey)
+	})
 }
 
 func TestPolicyThatCannotBeRead(t *testing.T) {
