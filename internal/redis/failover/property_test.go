@@ -93,6 +93,7 @@ func TestPropertyOnlyAChangeReplacesThePrimary(t *testing.T) {
 			conn: connState{dialed: randomPast(r), identified: r.Bool(), pool: r.Bool()},
 			past: lockerPast{timing: randomTiming(r), client: randomClient(r), activeFor: r.Duration(0, contract.MaxTTL), sawOutage: r.Bool()},
 		}
+		a.past.firstReplyTook = r.Duration(0, 2*sec)
 		if s.isChange() {
 			a.previous = s.known
 		}
@@ -102,7 +103,8 @@ func TestPropertyOnlyAChangeReplacesThePrimary(t *testing.T) {
 		require.True(t, 0 <= a.suspicion() && a.suspicion() <= demotionTime, "%+v", a)
 		require.False(t, s.active && kind == adoptRecord && s.isSettled(), "a record is owed: %+v", a)
 		if !s.isChange() {
-			mayHaveRestarted := s.found.uptime <= a.past.grace+sec && (a.past.sawOutage || a.past.client.wrapped)
+			mayHaveMetOutage := a.past.sawOutage || a.past.client.wrapped || a.past.firstReplyTook >= sec
+			mayHaveRestarted := s.found.uptime <= max(a.past.grace, 60*sec)+sec && mayHaveMetOutage
 			require.False(t, request.replaced && !mayHaveRestarted, "a healthy server waits: %+v", a)
 			continue
 		}

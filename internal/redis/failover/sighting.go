@@ -3,14 +3,20 @@ package failover
 import (
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/redis/route"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // This file has the decisions of [guard.identify]. It does no I/O and reads no clock.
 
-// hiddenOutage is how long the first command through a wrapper must take to count as an outage: its retries do not show.
-const hiddenOutage = 500 * time.Millisecond
+const (
+	// hiddenOutage is how long the first command through a wrapper must take to count as an outage: its retries do not show.
+	hiddenOutage = 500 * time.Millisecond
+
+	// lateAddress is how long a server may have run before its address leads to it, as behind a readiness probe.
+	lateAddress = time.Minute
+)
 
 // connState is what a [wire.Conn] says of itself at one moment.
 type connState struct {
@@ -31,16 +37,28 @@ type lockerPast struct {
 	client    client
 	activeFor time.Duration // It counts from the first request for a lock, and means nothing before that.
 	sawOutage bool          // The Locker has failed to reach a server.
+
+	// firstReplyTook is the time from the first request for a lock until any server replied. It is 0 before that.
+	firstReplyTook time.Duration
 }
 
-// sawRestartOf reports whether p has just started, after the Locker has tried to reach it.
+// sawRestartOf reports whether p may have restarted while the Locker was trying to reach it.
 func (l lockerPast) sawRestartOf(p *primary) bool {
 	// The uptime is exact only to a second.
-	if p.uptime > l.grace+time.Second {
+	if p.uptime > max(l.grace, lateAddress)+time.Second {
 		return false
 	}
-	retriedInSilence := l.client.wrapped && l.activeFor >= max(hiddenOutage, p.uptime)
-	return l.sawOutage || retriedInSilence
+	return l.sawOutage || l.waitedInSilence(p)
+}
+
+// waitedInSilence reports whether the client may have hidden an outage of p by retrying or waiting.
+func (l lockerPast) waitedInSilence(p *primary) bool {
+	if !l.client.wrapped {
+		return l.firstReplyTook >= route.SilentOutage
+	}
+	// A wrapper with several servers may reach p long after its first reply. Then all that shows is that p has started since.
+	startedSince := l.activeFor >= max(hiddenOutage, p.uptime)
+	return l.firstReplyTook >= hiddenOutage || startedSince
 }
 
 // sighting compares the server behind one connection with the primary that the guard knows.

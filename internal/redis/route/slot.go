@@ -29,6 +29,10 @@ const (
 	// redialEvery is how long one dial keeps a slot from beginning another: the first may hang while new ones would work.
 	redialEvery = 750 * time.Millisecond
 
+	// SilentOutage is how long dials must go unanswered to count as an outage. TCP repeats a dial after a second, and
+	// reports nothing if that one succeeds.
+	SilentOutage = time.Second
+
 	// A connection is asked for its state before each use, which costs a tenth of the command's processor time. So in a
 	// burst, whose commands are less than burstGap apart, it is asked every burstLength commands.
 	burstGap    = time.Millisecond
@@ -321,6 +325,18 @@ func (s *slot) dial(caller context.Context, now clock.Instant) {
 			s.finishDial(err)
 		}
 	})
+}
+
+// reportSilentOutage notifies the Router's owner if the slot has been dialing for [SilentOutage]. That counts from its first
+// dial, because a later one, or the pool, may reach a server at once when it is back. node.mu is not held.
+func (s *slot) reportSilentOutage() {
+	n := s.node
+	n.mu.Lock()
+	silent := s.dialing != nil && clock.Now().Sub(s.begunAt) >= SilentOutage
+	n.mu.Unlock()
+	if silent && n.router.owner.Unreachable != nil {
+		n.router.owner.Unreachable()
+	}
 }
 
 func (s *slot) finishDial(err error) {
