@@ -44,6 +44,9 @@ type Hold struct {
 	// KeptUntil is how long the key may stay after the hold, if it was detached, left to expire, or has a minimum hold.
 	KeptUntil time.Time
 
+	// FailedBreakAt is when the latest Break began that has returned an error. It is zero if none has.
+	FailedBreakAt time.Time
+
 	marginEnd time.Time // It is zero until the lock's context is canceled.
 
 	// interruptedBy is the latest moment at which the work can have been interrupted. It is zero if the work was not.
@@ -67,6 +70,16 @@ func (h *Hold) KeepsKeyAfter(t time.Time) bool {
 func (h *Hold) BeginRelease() {
 	if h.Share == Whole && h.Lock.Err() != nil {
 		h.interruptedBy = time.Now()
+	}
+}
+
+// NoteClose says when the holder's process began to close its Locker, if it has. It follows the release.
+//
+// A job records its success between the end of its function and its release, and work is interrupted if that is canceled
+// "before its own release".
+func (h *Hold) NoteClose(at time.Time) {
+	if !h.Tick.IsZero() && !at.Before(h.To) {
+		h.interruptedBy = at
 	}
 }
 
