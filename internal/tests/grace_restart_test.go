@@ -37,11 +37,11 @@ func TestRestartBehindAReadinessProbe(t *testing.T) {
 	outages := map[string]func(e *endpoint) *Locker{
 		"refused": func(e *endpoint) *Locker {
 			p := e.newcomer()
-			time.AfterFunc(2*time.Second, p.cutOff())
+			time.AfterFunc(time.Second, p.cutOff())
 			return p.Locker
 		},
 		"silent": func(e *endpoint) *Locker {
-			return newTestLocker(e.t, e.adapt(e.silentUntil(e.server(), time.Now().Add(2*time.Second))))
+			return newTestLocker(e.t, e.adapt(e.silentUntil(e.server(), time.Now().Add(time.Second))))
 		},
 	}
 	for name, newcomer := range outages {
@@ -55,7 +55,7 @@ func TestRestartBehindAReadinessProbe(t *testing.T) {
 					time.Sleep(unready)
 
 					got := acquiring(t.Context(), newcomer(e), "k")
-					time.Sleep(3500 * time.Millisecond)
+					time.Sleep(2500 * time.Millisecond)
 					require.Empty(t, got, "a second holder")
 					heal()
 					time.Sleep(afterGrace)
