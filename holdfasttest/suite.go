@@ -78,6 +78,7 @@ var checks = []check{
 	{"leaders", nil, leaders},
 	{"ticks", nil, ticks},
 	{"jobs", nil, jobs},
+	{"repeat", nil, repeating},
 	{"inspect", nil, inspect},
 	{"break", nil, breaking},
 	{"details", nil, details},
