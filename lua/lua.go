@@ -30,12 +30,12 @@ var files embed.FS
 var (
 	// Acquire takes a free lock, or tells who holds it.
 	Acquire = join("read", "token", "others", "acquire")
-	// Release gives a lock up if it is the caller's: it hands it to the first waiter, or deletes it.
-	Release = join("read", "free", "steps", "token", "place", "presence", "queue", "others", "release")
+	// Release gives a lock up if it is the caller's: it hands it to the next waiter, or deletes it.
+	Release = join("read", "free", "steps", "token", "place", "presence", "rush", "queue", "others", "release")
 	// Wait takes the lock, or a place in its queue.
-	Wait = join("place", "join", "read", "steps", "token", "presence", "queue", "others", "enqueue", "wait")
+	Wait = join("place", "join", "read", "steps", "token", "presence", "rush", "queue", "others", "enqueue", "wait")
 	// LastWait is Wait for a waiter that is leaving: it only keeps a lock that has been handed over.
-	LastWait = join("place", "read", "steps", "token", "presence", "queue", "others", "enqueue", "lastwait", "wait")
+	LastWait = join("place", "read", "steps", "token", "presence", "rush", "queue", "others", "enqueue", "lastwait", "wait")
 	// Heartbeat keeps the places of many waiters.
 	Heartbeat = join("read", "place", "presence", "heartbeat")
 	// Renew raises what is left of many leases, each if it is the caller's.
@@ -58,11 +58,11 @@ var (
 	Time = join("time")
 
 	// Enter takes a shared lock or places of a limit, or a place in the queue for them.
-	Enter = join("place", "join", "read", "steps", "token", "presence", "queue", "others", "enqueue", "group", "admit", "enter")
+	Enter = join("place", "join", "read", "steps", "token", "presence", "rush", "queue", "others", "enqueue", "group", "admit", "enter")
 	// LastEnter is to Enter what LastWait is to Wait.
-	LastEnter = join("place", "read", "steps", "token", "presence", "queue", "others", "enqueue", "group", "admit", "lastenter", "enter")
+	LastEnter = join("place", "read", "steps", "token", "presence", "rush", "queue", "others", "enqueue", "group", "admit", "lastenter", "enter")
 	// Leave gives that up.
-	Leave = join("read", "steps", "token", "place", "presence", "queue", "others", "group", "admit", "leave")
+	Leave = join("read", "steps", "token", "place", "presence", "rush", "queue", "others", "group", "admit", "leave")
 	// Prolong renews or extends such leases.
 	Prolong = join("read", "steps", "place", "others", "group", "prolong")
 	// Label tells more of one.

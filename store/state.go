@@ -11,7 +11,8 @@ type LockState struct {
 	Key     string        // as the server sees it
 	Token   fencing.Token // the latest that was drawn for the key; 0: none, or not known
 	Holders []Holder      // the one whose lease ends first comes first; none: the lock is free
-	Waiters []Waiter      // the next one first
+	Waiters []Waiter      // in the order of the queue
+	Rush    bool          // the key is overloaded, and the store passes over waiters that are about to time out
 }
 
 // Holder is one holder in a [LockState].

@@ -277,8 +277,12 @@ func zpop(rank string) func(*Value, time.Duration, []string) any {
 	}
 }
 
-// zrange knows what the scripts ask: from one rank to another, counted from the end if negative.
+// zrange knows what the scripts ask: from one rank to another, counted from the end if negative; or the first member
+// from a score on, with its score.
 func zrange(v *Value, _ time.Duration, args []string) any {
+	if slices.Contains(args, "BYSCORE") {
+		return firstFromScore(v, args)
+	}
 	from, err := strconv.Atoi(args[0])
 	to, err2 := strconv.Atoi(args[1])
 	if err != nil || err2 != nil {
@@ -298,4 +302,17 @@ func zrange(v *Value, _ time.Duration, args []string) any {
 		}
 	}
 	return list
+}
+
+// firstFromScore is the only form of ZRANGE BYSCORE that the scripts use.
+func firstFromScore(v *Value, args []string) any {
+	least, err := strconv.ParseFloat(args[0], 64)
+	if err != nil || strings.Join(args[1:], " ") != "+inf BYSCORE LIMIT 0 1 WITHSCORES" {
+		return errors.New("ERR syntax error")
+	}
+	i := slices.IndexFunc(v.fields, func(f field) bool { return f.score >= least })
+	if i < 0 {
+		return []any{}
+	}
+	return []any{v.fields[i].name, v.fields[i].scoreText()}
 }

@@ -52,7 +52,7 @@ func TestHoldersThatReleaseTogetherShareAScript(t *testing.T) {
 			var largest atomic.Int64
 			l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
 				err := next(ctx, cmd)
-				if others := int64(len(cmd.Args()) - 13); err == nil && runs(cmd, lua.Leave) && others > largest.Load() {
+				if others := int64(len(cmd.Args()) - 14); err == nil && runs(cmd, lua.Leave) && others > largest.Load() {
 					largest.Store(others)
 					if loseReply {
 						return io.ErrUnexpectedEOF

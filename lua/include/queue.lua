@@ -1,5 +1,6 @@
--- The queue of waiters, put after token.lua, place.lua and presence.lua. K lock; Q, W as in place.lua; F fence counter;
--- mine the caller's channel; times in ms. A broken counter or full memory must not stop a release, so errors are caught.
+-- The queue of waiters, put after token.lua, place.lua, presence.lua and rush.lua. K lock; Q, W as in place.lua; F fence
+-- counter; mine the caller's channel, which only a release gives; times in ms. A broken counter or full memory must not stop
+-- a release, so errors are caught.
 -- Returns nothing itself.
 
 local function drop(Q, W, owner)
@@ -27,11 +28,13 @@ local function alive(W, owner, ticket, now)
 end
 
 -- first returns the first live waiter, the rest of its entry, its call, what alive says is left, and its
--- ticket. It drops the dead before it, and returns nil if that leaves the script unfinished.
-local function first(Q, W, now)
+-- ticket. It drops the dead before it, and returns nil if that leaves the script unfinished. For a release in a rush,
+-- the overtaker counts as the first.
+local function first(Q, W, now, mine)
   while true do
     local head = redis.pcall('ZRANGE', Q, 0, 0, 'WITHSCORES')
     if not head[1] then return nil end
+    head = mine and overtaker(Q, W, head) or head
     local n, rest, left = alive(W, head[1], head[2], now or time())
     if n then return head[1], rest, n, left, head[2] end
     if not mayDrop() then return nil end
@@ -58,12 +61,24 @@ local function message(n, ttl, token, owner)
   return n .. (ttl and '=' .. ttl or '') .. ' ' .. token .. ' ' .. owner
 end
 
--- hand gives K to the first live waiter, with a token unless its fencing is 0, and tells it. known is a waiter of
+-- pop removes the first waiter from Q, or for a release in a rush its overtaker, and returns {owner, ticket}.
+local function pop(Q, W, mine)
+  local head = redis.pcall('ZPOPMIN', Q)
+  local chosen = mine and head[1] and overtaker(Q, W, head)
+  if not chosen then return head end
+  -- Popping first has spared an empty queue the search for a rush. A waiter that cannot be put back is served.
+  local putBack = redis.pcall('ZADD', Q, head[2], head[1]) == 1
+  if not putBack then return head end
+  redis.pcall('ZREM', Q, chosen[1])
+  return chosen
+end
+
+-- hand gives K to the next live waiter, with a token unless its fencing is 0, and tells it. known is a waiter of
 -- the caller's own, whose entry need not be read: its call and its rest are given. hand returns
 -- {1, owner, call, token, and the ttl if that is the lease}, or nil (nobody, or unfinished) and perhaps an error.
 local function hand(K, Q, W, F, mine, known, knownCall, knownRest)
   repeat
-    local popped = redis.pcall('ZPOPMIN', Q)
+    local popped = pop(Q, W, mine)
     local owner, n, rest, left = popped[1], knownCall, knownRest
     if not owner then return nil, popped.err end
     if owner ~= known then n, rest, left = alive(W, owner, popped[2], time()) end

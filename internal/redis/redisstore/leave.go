@@ -74,7 +74,8 @@ func (bs *leaveBatches) seal(key string, b *leaveBatch) {
 
 // leave is Release for a holder in a group, or a waiter for one.
 func (s *Store) leave(ctx context.Context, l store.Lease) error {
-	if l.Keep > 0 || !s.Queue.Contended(l.Key) {
+	_, timedOut := timeoutArg(ctx, l) // A batch has no room for that.
+	if timedOut || l.Keep > 0 || !s.Queue.Contended(l.Key) {
 		return s.leaveAlone(ctx, l)
 	}
 	sent := clock.Early()
@@ -118,7 +119,13 @@ func (s *Store) leaveAlone(ctx context.Context, l store.Lease) error {
 }
 
 func (s *Store) runLeave(ctx context.Context, l store.Lease, others ...any) wire.Reply {
-	reply := s.runGroup(ctx, s.ordinary, leaveScript, once, l, append([]any{ownerArg, s.channelOf(l.Key), keepArg(l)}, others...)...)
+	args := append(make([]any, 0, 4), ownerArg, s.channelOf(l.Key), keepArg(l))
+	if waited, timedOut := timeoutArg(ctx, l); timedOut {
+		args = append(args, waited)
+	} else if len(others) > 0 {
+		args = append(append(args, ""), others...)
+	}
+	reply := s.runGroup(ctx, s.ordinary, leaveScript, once, l, args...)
 	for _, message := range script.Field[[]any](reply.Value, 1) {
 		text, _ := message.(string)
 		_, rest, _ := strings.Cut(text, " ")

@@ -221,7 +221,7 @@ func (s *Store) addWaiters(ctx context.Context, send wire.SenderFunc, held []sto
 	}
 	now := time.UnixMicro(replies[len(awaited)].Int())
 	for i, lock := range awaited {
-		lock.Waiters = liveWaiters(queues[lock.Key].Scored(), replies[i].Hash(), now)
+		readQueue(lock, queues[lock.Key].Scored(), replies[i].Hash(), now)
 	}
 	return nil
 }
