@@ -291,6 +291,7 @@ func (a *acquisition) restart() {
 // receives a value when the store has replied to that. It is nil if there is nothing to release.
 func (a *acquisition) abandon() (settled <-chan struct{}) {
 	l, g := a.l, a.k.grant
+	canceledAfter := a.canceledAfter()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.drop(g, gone)
@@ -303,7 +304,7 @@ func (a *acquisition) abandon() (settled <-chan struct{}) {
 	case !a.queued:
 		return nil
 	case a.leftPlace != nil:
-		l.settleAndRecordMiss(g, a.leftPlace)
+		l.settleAndRecordMiss(g, a.leftPlace, canceledAfter)
 	case !g.awaiting: // else setAwaiting does it
 		l.settlePlace(g)
 	}

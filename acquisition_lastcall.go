@@ -17,8 +17,8 @@ import (
 // A last call spends the time that the caller would otherwise wait for its cleanup.
 
 // settleAndRecordMiss is [Locker.settlePlace] for a queue with last calls. If the release succeeds, it has found the
-// lock and not just a place, so the waiter has missed a hand-over.
-func (l *Locker) settleAndRecordMiss(g *grant, place contract.LastCaller) {
+// lock and not just a place, so the waiter has missed a hand-over. The release carries canceledAfter, unless that is 0.
+func (l *Locker) settleAndRecordMiss(g *grant, place contract.LastCaller, canceledAfter time.Duration) {
 	began := clock.Now()
 	answered := func(err error, first, unsure bool) {
 		if err == nil {
@@ -26,7 +26,17 @@ func (l *Locker) settleAndRecordMiss(g *grant, place contract.LastCaller) {
 		}
 		g.cleaned(err, first, unsure)
 	}
-	l.settler.Add(settle.Entry{Lease: g.longestLease(), Once: true, Answered: answered})
+	l.settler.Add(settle.Entry{Lease: g.longestLease(), Once: true, CanceledAfter: canceledAfter, Answered: answered})
+}
+
+// canceledAfter returns how long the call has lasted if the caller's context has ended its wait in a queue, and otherwise 0.
+// By such timeouts Redis recognizes a rush; see rush.lua. A wait that WithWait has ended is no evidence, because its caller
+// still has time for the work. l.mu must not be held.
+func (a *acquisition) canceledAfter() time.Duration {
+	if a.leftPlace == nil || a.ctx.Err() == nil {
+		return 0
+	}
+	return clock.Now().Sub(a.start)
 }
 
 // needsLastCall reports whether a waiter whose WithWait has ended should make a last call.

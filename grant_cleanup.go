@@ -5,7 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/schedule"
 	"github.com/holdfast-go/holdfast/internal/settle"
@@ -172,11 +171,7 @@ func (l *Locker) newSettler() *settle.Settler {
 	}
 	return settle.New(settle.Config{
 		ServerOf: serverOf, MaxCalls: l.roles.MaxReleases, Group: &l.group,
-		Release: func(lease Lease, again bool) error { // when Close is through nothing goes on
-			ctx := context.Background()
-			if again {
-				ctx = contract.AsRepetition(ctx)
-			}
+		Release: func(ctx context.Context, lease Lease) error { // when Close is through nothing goes on
 			_, err := l.run(&call{op: opRelease, request: Request{Lease: lease}, caller: ctx, stop: l.closed, limit: settleLimit})
 			return err
 		},

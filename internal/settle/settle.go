@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-go/holdfast/internal/contract"
 	"github.com/holdfast-go/holdfast/internal/notify"
 	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/internal/schedule"
@@ -58,6 +59,8 @@ type Entry struct {
 	Once bool
 	// Deleted says that the key has just been deleted, so that only the further looks are left.
 	Deleted bool
+	// CanceledAfter, unless 0, says that the owner is a waiter whose context was canceled after so long.
+	CanceledAfter time.Duration
 	// Undo, if not nil, is called in place of [Config.Release], and has the same results.
 	Undo func() error
 	// Answered, if not nil, is told each answer: nil or a *LostError. first says that it is no further
@@ -74,8 +77,8 @@ type Entry struct {
 
 // Config is what a Settler needs.
 type Config struct {
-	// Release makes one try, within a limit. again says that an earlier one was answered.
-	Release func(lease store.Lease, again bool) error
+	// Release makes one try, within a limit. ctx only has values: see [contract.IsRepetition] and [contract.CanceledWait].
+	Release func(ctx context.Context, lease store.Lease) error
 
 	ServerOf func(context.Context, string) any // returns what stands for the server of a key
 	MaxCalls int                               // how many releases a server gets at once while it answers
@@ -298,7 +301,14 @@ func (s *Settler) release(e *Entry) error {
 	}
 	lease := e.Lease // its TTL says for how long a new primary may need the release
 	lease.Keep = max(0, e.KeepUntil.Sub(clock.Now()))
-	return s.config.Release(lease, e.Deleted)
+	ctx := context.Background()
+	if e.Deleted {
+		ctx = contract.AsRepetition(ctx)
+	}
+	if e.CanceledAfter > 0 {
+		ctx = contract.WithCanceledWait(ctx, e.CanceledAfter)
+	}
+	return s.config.Release(ctx, lease)
 }
 
 // goesOn takes in the result of a try, and reports whether there is to be another one; mu is held.

@@ -59,7 +59,7 @@ func newFrozenServer(t *testing.T) *frozenServer {
 	return f
 }
 
-func (f *frozenServer) release(lease store.Lease, _ bool) error {
+func (f *frozenServer) release(_ context.Context, lease store.Lease) error {
 	f.mu.Lock()
 	delay, err := f.delay, f.err
 	if err == nil {
@@ -138,7 +138,7 @@ func twoServers(t *testing.T, serverOf func(key string) string) (*Settler, *atom
 	var goroutines group.Group
 	refused := new(atomic.Int32)
 	s := New(Config{
-		Release: func(lease store.Lease, _ bool) error {
+		Release: func(_ context.Context, lease store.Lease) error {
 			if strings.HasPrefix(lease.Key, "hung") {
 				time.Sleep(2 * time.Second)
 				return context.DeadlineExceeded
@@ -185,7 +185,7 @@ func TestReleasesDoNotStarveAnAbandonedAcquisition(t *testing.T) {
 func TestReleaseKeepsItsTTL(t *testing.T) {
 	lease := store.Lease{Key: "k", Owner: "o", TTL: time.Minute}
 	var released store.Lease
-	s := New(Config{Release: func(l store.Lease, _ bool) error {
+	s := New(Config{Release: func(_ context.Context, l store.Lease) error {
 		released = l
 		return nil
 	}})
