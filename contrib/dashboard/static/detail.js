@@ -50,10 +50,11 @@ function holderFacts({ owner, age, host, pid, token, labels, ...lease }) {
     facts.filter(([, value]) => value).map(([name, value]) => [html("dt", {}, name), html("dd", {}, value)]));
 }
 
-function queueView({ waiters = [], waiterCount }) {
+function queueView({ waiters = [], waiterCount, rush }) {
   const omitted = waiterCount - waiters.length;
   return html("section", { id: "queue" },
     html("h3", {}, waiterCount > 0 ? `${plural(waiterCount, "waiter")}, in queue order` : "Queue"),
+    rush && note("The key is in a rush, so waiters that are about to time out are passed over."),
     waiterCount > 0 ? html("ol", { class: "rows" }, waiters.map(waiterRow)) : note("Nobody is in the queue."),
     omitted > 0 && note(`${plural(omitted, "later waiter")} not shown; run “holdfast inspect” to see all.`));
 }

@@ -31,6 +31,13 @@ const problemKinds = {
     level: "warning",
     describe: (lock) => `has no TTL: it stays held if ${holdersInWords(lock)} dies.`,
   },
+  rush: {
+    label: "rush",
+    several: "rushes",
+    level: "warning",
+    describe: (lock) => `gets more calls than it can serve, and has ${plural(lock.waiterCount, "waiter")}. ` +
+      "Those that are about to time out are passed over. Breaking the lock does not help.",
+  },
   longQueue: {
     label: "long queue",
     level: "warning",
