@@ -29,6 +29,7 @@ type lockJSON struct {
 	Owner  string `json:"owner,omitempty"`
 	TTL    *int64 `json:"ttl_ms,omitempty"` // none: no expiry, or free
 	Kept   bool   `json:"kept,omitempty"`
+	Rush   bool   `json:"rush,omitempty"`
 	exactJSON
 	kindJSON
 	Holders []holderJSON `json:"holders,omitempty"` // of a lock that is not exclusive
@@ -66,7 +67,7 @@ type detailsJSON struct {
 func newLockJSON(server string, info holdfast.LockInfo) lockJSON {
 	lock := lockJSON{
 		Server: server, Key: info.Key, Held: !info.Free(), Holder: info.Holder, Owner: info.Owner, TTL: millis(info.TTL), Kept: isOnlyKept(info),
-		exactJSON: newExactJSON(info.Key, info.Owner), kindJSON: newKindJSON(kindOf(info)),
+		Rush: info.Rush, exactJSON: newExactJSON(info.Key, info.Owner), kindJSON: newKindJSON(kindOf(info)),
 	}
 	for _, h := range info.Holders {
 		if !h.Exclusive() {
