@@ -46,6 +46,9 @@ func (c *lastCalls) involves(f judge.Finding) bool {
 
 // beginRush overloads a key, if the history has rushes. It returns in the middle of the rush, when the fault is to strike.
 func (h *history) beginRush(d world.Dice) {
+	if h.hasTimeouts {
+		h.beginTimeouts(d)
+	}
 	if !h.rushes {
 		return
 	}

@@ -59,6 +59,12 @@ func Hold(key string, share judge.Share, wait, length time.Duration, opts ...hol
 	return Habit{Keys: []string{key}, Share: share, Options: opts, Waits: []time.Duration{wait}, Lengths: []time.Duration{length}}
 }
 
+// Canceling returns the Habit with waits that end by the cancellation of their context, instead of WithWait.
+func (b Habit) Canceling() Habit {
+	b.cancels = true
+	return b
+}
+
 // Offer is what a store lets its callers do.
 type Offer struct {
 	TTLs       []time.Duration
