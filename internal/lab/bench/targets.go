@@ -71,7 +71,7 @@ var rueidisTargets = []target{
 // targetsOf has the targets of each subject.
 var targetsOf = map[string][]target{
 	"holdfast":    slices.Concat(targets, handlerTargets, handOverTargets, busyTargets(1.5), rushTargets(), saleTargets()),
-	onlyShortWait: saleTargets(), onRueidis: rueidisTargets, withTokens: busyTargets(2.5),
+	onlyShortWait: saleTargets(), onlyLongWait: unlimitedRushTargets(), onRueidis: rueidisTargets, withTokens: busyTargets(2.5),
 }
 
 // targeted reports whether a target needs this subject in this workload.
