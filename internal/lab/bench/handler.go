@@ -128,7 +128,7 @@ func handleOrder(ctx context.Context, s subject, key string) error {
 	if !ok {
 		return cycle(ctx, s, key)
 	}
-	lock, err := own.locks.Acquire(ctx, key, holdfast.WithWait(10*time.Second), holdfast.WithMaxWaiters(10), holdfast.WithMaxHold(time.Minute))
+	lock, err := own.locks.Acquire(ctx, key, holdfast.WithWait(10*time.Second), holdfast.WithMaxHold(time.Minute))
 	if err != nil {
 		return err
 	}
