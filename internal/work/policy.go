@@ -3,6 +3,7 @@ package work
 // Rule says what cancels work, besides the loss of its lock or of an outer lock, Close, and its own release.
 type Rule uint8
 
+// The rules go from the one that cancels soonest to the one that cancels least.
 const (
 	ByDefault        Rule = iota // No option has set a rule, so the call decides.
 	AtOnce                       // The work's context is an ordinary child of the caller's.
