@@ -312,6 +312,16 @@ func (a *acquisition) abandon() (settled <-chan struct{}) {
 	return g.extra.settled
 }
 
+// canceledAfter returns how long the call has lasted if the caller's context has ended its wait in a queue, and otherwise 0.
+// By such timeouts Redis recognizes a rush; see rush.lua. A wait that WithWait has ended is no evidence, because its caller
+// still has time for the work. l.mu must not be held.
+func (a *acquisition) canceledAfter() time.Duration {
+	if a.leftPlace == nil || a.ctx.Err() == nil {
+		return 0
+	}
+	return clock.Now().Sub(a.start)
+}
+
 // cleanupWait is how long a call that has failed waits for its clean-up, which then continues in the background.
 // That includes the Release of a lost lock.
 const cleanupWait = 100 * time.Millisecond

@@ -29,16 +29,6 @@ func (l *Locker) settleAndRecordMiss(g *grant, place contract.LastCaller, cancel
 	l.settler.Add(settle.Entry{Lease: g.longestLease(), Once: true, CanceledAfter: canceledAfter, Answered: answered})
 }
 
-// canceledAfter returns how long the call has lasted if the caller's context has ended its wait in a queue, and otherwise 0.
-// By such timeouts Redis recognizes a rush; see rush.lua. A wait that WithWait has ended is no evidence, because its caller
-// still has time for the work. l.mu must not be held.
-func (a *acquisition) canceledAfter() time.Duration {
-	if a.leftPlace == nil || a.ctx.Err() == nil {
-		return 0
-	}
-	return clock.Now().Sub(a.start)
-}
-
 // needsLastCall reports whether a waiter whose WithWait has ended should make a last call.
 func (a *acquisition) needsLastCall() bool {
 	if a.leftPlace == nil {

@@ -179,14 +179,14 @@ func (g *grant) runsFunction() bool {
 			return true
 		}
 	}
-	return g.first.scoped && !g.first.released()
+	return g.first.scoped && !g.first.leftSharedGrant()
 }
 
 // addNested puts a nested Lock on the grant, and reports whether that is still held.
 func (g *grant) addNested(nested *Lock, unhook func() bool) bool {
 	g.l.mu.Lock()
 	defer g.l.mu.Unlock()
-	if !g.held() || (g.first.released() && g.extraForRead().nested == 0) {
+	if !g.held() || (g.first.leftSharedGrant() && g.extraForRead().nested == 0) {
 		return false
 	}
 	extra := g.extraForWrite()

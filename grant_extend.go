@@ -124,9 +124,7 @@ func (l *Locker) extended(g *grant, before, ttl time.Duration, sent clock.Instan
 		return errTooLate
 	}
 	l.setLease(g, ttl)
-	if end := contract.CapAt(g.since, g.config.maxHoldOf(ttl)); end > g.holdEnd && g.hold != holdDraining {
-		g.holdEnd, g.hold = end, holdRunning
-	}
+	g.raiseHoldEnd(contract.CapAt(g.since, g.config.maxHoldOf(ttl)))
 	renewalDue := g.renewAt
 	l.confirm(g, sent, g.ttl)
 	if l.roles.RenewalsRestore {
@@ -160,6 +158,13 @@ func (l *Locker) tryShare(ctx context.Context, g *grant) error {
 		g.member.Store(&membership{kind: r.Kind, claim: readersClaim(reply.Token)})
 	}
 	return err
+}
+
+// raiseHoldEnd moves the cap on the hold to end, if that is later; l.mu is held.
+func (g *grant) raiseHoldEnd(end clock.Instant) {
+	if end > g.holdEnd && g.hold != holdDraining {
+		g.holdEnd, g.hold = end, holdRunning
+	}
 }
 
 // limitDrain caps the hold of a leader whose context has been canceled: a function that never returns

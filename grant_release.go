@@ -121,7 +121,7 @@ func (g *grant) finishBatchRelease(lease Lease, err error, end clock.Instant) er
 
 // leaveToNested is giveUp while nested Locks stand on the grant; l.mu is held, and is unlocked.
 func (g *grant) leaveToNested(op operation) error {
-	wasReleased := g.first.released()
+	wasReleased := g.first.leftSharedGrant()
 	if op == opRelease {
 		g.first.state = handleReleased
 	}

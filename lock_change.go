@@ -141,6 +141,6 @@ func (k *Lock) finishing() bool {
 	g := k.grant
 	g.l.mu.Lock()
 	defer g.l.mu.Unlock()
-	releasedNested := k.isNested() && k.released()
+	releasedNested := k.isNested() && k.leftSharedGrant()
 	return !releasedNested && g.held() && clock.Now() < g.validUntil()
 }

@@ -92,11 +92,11 @@ func (k *Lock) releaseNested() error {
 	g := k.grant
 	lost := g.first.ownLoss() // This must precede the release of the grant.
 	g.l.mu.Lock()
-	wasReleased := k.released()
+	wasReleased := k.leftSharedGrant()
 	if !wasReleased {
 		k.state = handleReleased
 		g.extra.nested--
-		if g.first.released() && g.extra.nested == 0 {
+		if g.first.leftSharedGrant() && g.extra.nested == 0 {
 			k.state = handleReleasedLast
 		}
 	}

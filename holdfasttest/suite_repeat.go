@@ -17,22 +17,24 @@ func repeating(s *suite) {
 		s.t.Log("scheduled jobs are refused")
 		return
 	}
-	const enough = 3
+	const enough = 2
 	stop, cancel := context.WithTimeout(s.t.Context(), s.patience()+10*time.Second)
 	defer cancel()
 	var (
-		mu   sync.Mutex
-		runs []time.Time
-		wg   sync.WaitGroup
+		mu        sync.Mutex
+		hasFailed bool
+		runs      []time.Time // These are the ticks that have succeeded.
+		wg        sync.WaitGroup
 	)
 	run := func(ctx context.Context) error {
 		mu.Lock()
 		defer mu.Unlock()
-		runs = append(runs, holdfast.TickFrom(ctx))
-		switch len(runs) {
-		case 1:
+		if !hasFailed {
+			hasFailed = true
 			return errors.New("the first run fails")
-		case enough:
+		}
+		runs = append(runs, holdfast.TickFrom(ctx))
+		if len(runs) == enough {
 			cancel()
 		}
 		return nil
@@ -41,7 +43,7 @@ func repeating(s *suite) {
 		wg.Go(func() { // ends with stop
 			err := l.Repeat(stop, s.key, holdfast.Every(200*time.Millisecond), run)
 			if !errors.Is(err, context.Canceled) {
-				s.t.Errorf("Repeat has ended before its job ran %d times: %v", enough, err)
+				s.t.Errorf("Repeat has ended before its job succeeded %d times: %v", enough, err)
 			}
 		})
 	}

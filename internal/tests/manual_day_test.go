@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/holdfasttest"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redistest"
 )
@@ -137,29 +138,39 @@ func TestRecipesForADay(t *testing.T) {
 	}
 }
 
-// A key gets 2 or 10 times the requests that it can serve, and callers give up after 2 s.
+// A key gets 2 or 10 times the requests that it can serve, and callers give up after 2 s. The README's handler relies on
+// Redis to recognize the rush, so its count begins after that.
 func TestManualHandlersInARush(t *testing.T) {
 	const rush = 20 * time.Second
 	for name, c := range map[string]struct {
-		holders int
-		hold    time.Duration
-		call    func(context.Context, recipeWork)
+		holders    int
+		hold       time.Duration
+		countsFrom time.Duration
+		call       func(context.Context, recipeWork)
 	}{
-		"README": {1, 100 * time.Millisecond, func(ctx context.Context, _ recipeWork) {
+		"README": {1, 100 * time.Millisecond, 8 * time.Second, func(ctx context.Context, _ recipeWork) {
 			shipOrder(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil))
 		}},
-		"several keys": {1, 100 * time.Millisecond, func(ctx context.Context, _ recipeWork) { _ = pay(ctx, "a", "b") }},
-		"limit":        {20, 500 * time.Millisecond, func(ctx context.Context, work recipeWork) { _ = callAPI(ctx, work) }},
+		"several keys": {1, 100 * time.Millisecond, 0, func(ctx context.Context, _ recipeWork) { _ = pay(ctx, "a", "b") }},
+		"limit":        {20, 500 * time.Millisecond, 0, func(ctx context.Context, work recipeWork) { _ = callAPI(ctx, work) }},
 	} {
 		for _, load := range []int{2, 10} {
 			t.Run(fmt.Sprint(name, "/", load), func(t *testing.T) {
 				aDay(t, func(t *testing.T, _ *holdfasttest.Server) {
+					if c.countsFrom > 0 {
+						network := faultproxy.NewMemory()
+						memredis.Miniredis(t, network, "127.0.0.1:1")
+						var err error
+						locker, err = holdfast.New(memredis.Client(t, network, "127.0.0.1:1"), discardLogs)
+						require.NoError(t, err)
+						defer locker.Close()
+					}
 					var served atomic.Int32
 					type callerKey struct{}
 					work := func(ctx context.Context) error {
 						err := sleepUnder(ctx, c.hold)
 						caller, _ := ctx.Value(callerKey{}).(context.Context)
-						inTime := caller.Err() == nil && sinceMidnight() <= rush
+						inTime := caller.Err() == nil && sinceMidnight() >= c.countsFrom && sinceMidnight() <= rush
 						if err == nil && inTime {
 							served.Add(1)
 						}
@@ -179,7 +190,7 @@ func TestManualHandlersInARush(t *testing.T) {
 						time.Sleep(rush / time.Duration(load*possible))
 					}
 					callers.Wait()
-					require.GreaterOrEqual(t, int(served.Load()), possible*9/10)
+					require.GreaterOrEqual(t, int(served.Load()), c.holders*int((rush-c.countsFrom)/c.hold)*9/10)
 				})
 			})
 		}

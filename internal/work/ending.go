@@ -20,7 +20,7 @@ type Ending struct {
 	overrun atomic.Bool // See [Ending.TakeOverrun].
 }
 
-// TakeOverrun reports whether the caller left while the work was young, and the work has then used up its [Delay]. Inner work
+// TakeOverrun reports whether the caller has canceled work that was younger than both times of its [Delay] together. Inner work
 // shares the ending, so it returns true only once.
 func (e *Ending) TakeOverrun() bool { return e.overrun.Swap(false) }
 

@@ -123,7 +123,7 @@ func (c *callerWatch) follow() {
 	}
 	c.reading.Do(func() { e = EndingOf(c.work.caller) })
 
-	// Work that was old when its caller left is a stream or a long job, and this is how those end.
+	// Work that has outlasted both times of its delay is a stream or a long job, and this is how those end.
 	age := e.At.Sub(c.due) + c.delay.unwatched()
 	e.overrun.Store(age-c.delay.After < c.delay.AtLeast)
 	c.work.End(e)

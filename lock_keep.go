@@ -1,0 +1,93 @@
+package holdfast
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/work"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file decides, just before a release, whether the key of a Lock stays taken because its work was interrupted.
+
+// finishWork precedes the holder's release, and decides whether the work was interrupted. result is the error of the lock's
+// function, or nil.
+func (k *Lock) finishWork(result error) {
+	if k.releaseEndsWork() {
+		k.work().ForgetCaller()
+	}
+	k.keepAfterWork(k.work().Interruption(result, k.grant.since), result)
+}
+
+// keepAfterWork is finishWork after package work has found out what it can. Only the first release of a Lock counts.
+func (k *Lock) keepAfterWork(found work.Interruption, result error) {
+	found = found.Merge(k.pendingInterruption())
+	if found.Latest == 0 {
+		return
+	}
+	g := k.grant
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	if k.leftSharedGrant() || g.release.progress != releaseNotBegun {
+		return
+	}
+	k.work().InterruptOuter(found)
+	if g.loss.Load() != nil {
+		// The work may have gone on after an earlier cancellation, until it has learned of the loss.
+		found = found.Merge(work.InterruptedAt(g.extra.lostAt))
+	}
+	if k.keepAfterInterruption(found) && result != nil {
+		k.warnOfOverrun()
+	}
+}
+
+// pendingInterruption returns an interruption that has happened, but has not ended the work yet.
+func (k *Lock) pendingInterruption() work.Interruption {
+	g := k.grant
+	if e := k.work().Ending(); e != nil && e != work.OwnRelease {
+		return work.Interruption{}
+	}
+
+	// The goroutine that dropped the grant may not have ended the work yet.
+	dropped := g.loss.Load() != nil || g.l.open.Err() != nil
+
+	// A driver that copies the deadline to its socket can give up just before the context is canceled.
+	deadline, hasDeadline := k.ctx.Deadline()
+	switch {
+	case dropped, hasDeadline && time.Until(deadline) <= 0:
+		return work.InterruptedAt(clock.Now())
+	case g.config.noRenewal && clock.Early() >= g.validUntil():
+		return work.InterruptedAt(g.validUntil())
+	}
+	return work.Interruption{}
+}
+
+// keepAfterInterruption notes the hold for interrupted work, and reports whether the lock has one. The grant keeps the latest
+// end of the holds of all its Locks. l.mu is held.
+func (k *Lock) keepAfterInterruption(i work.Interruption) bool {
+	g := k.grant
+	hold := g.config.holdAfterCancelOf(g.kind())
+	if hold == 0 || k.beforeWork || g.closeReleases() {
+		return false
+	}
+	end := i.DefaultEnd
+	if g.config.holdAfterCancel > 0 {
+		end = i.Latest.Add(hold)
+	}
+	g.keepAfterCancel.Store(int64(max(g.interruptedUntil(), end)))
+	return true
+}
+
+// warnOfOverrun logs that a function has failed because its caller has canceled it while it was young. A loss or Close
+// since then has a message of its own. l.mu is held.
+func (k *Lock) warnOfOverrun() {
+	g, e := k.grant, k.work().Ending()
+	if e == nil || !g.held() || !e.TakeOverrun() {
+		return
+	}
+	ran, hold := e.At.Sub(g.since).Round(time.Millisecond), g.interruptedUntil().Sub(e.At).Round(time.Millisecond)
+	g.l.notify.Add(func() {
+		g.l.warnings.warn(g, "work interrupted", fmt.Errorf("its caller had left (%w), so it was canceled %v after the grant; "+
+			"a write that lands over %v after that is not protected: find out what was slow, or raise WithCancelDelay", e.Cause, ran, hold))
+	})
+}
