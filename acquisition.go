@@ -367,15 +367,15 @@ func (a *acquisition) report(err error) error {
 		held.Holder = ""
 	}
 	held.Key, held.Self = a.k.Key(), held.Holder == a.l.config.holder
+	if a.config.kind.Limit > 1 || held.Taken > 1 { // Holder is one of several, and the others may be at work.
+		held.Kept = false
+	}
 	if a.config.kind.Limit == 0 { // they may come from another waiter of this Locker
 		held.Taken, held.Limit = 0, 0
 	}
 	if age := clock.Early().Sub(a.lastSeen.Since); held.TTL > 0 && age >= time.Millisecond {
 		held.TTL = max(0, held.TTL-age)
 		held.Kept = held.Kept && held.TTL > 0 // Otherwise the next holder has it by now.
-	}
-	if a.config.kind.Limit > 1 { // Holder is one of several, and the others may be at work.
-		held.Kept = false
 	}
 	err = &held
 	if a.from != nil && !contract.SawValue(&held) {

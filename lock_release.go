@@ -142,7 +142,7 @@ func (k *Lock) beginBatchRelease() (Lease, bool) {
 	g, l := k.grant, k.grant.l
 	l.mu.Lock()
 	isAlone := !k.isNested() && len(g.extraForRead().nestedLocks) == 0
-	isUntouched := g.loss.Load() == nil && g.release == releaseState{}
+	isUntouched := g.knownLost() == nil && g.release == releaseState{}
 	if !isAlone || !isUntouched || !g.kind().Exclusive() {
 		l.mu.Unlock()
 		return Lease{}, false

@@ -391,10 +391,10 @@ func (l *Locker) releaseBatch(batch []releasing, limit time.Duration) {
 			released = append(released, r)
 			continue
 		}
-		wg.Go(func() { *r.result = r.grant.finishBatchRelease(r.lease, err, end) }) // ends by end
+		wg.Go(func() { *r.result = cmp.Or(r.grant.finishBatchRelease(r.lease, err, end), r.grant.lossInDoubt()) }) // ends by end
 	}
 	for _, r := range released { // last, because the observer takes its own time
-		*r.result = r.grant.finishRelease(opRelease, nil)
+		*r.result = cmp.Or(r.grant.finishRelease(opRelease, nil), r.grant.lossInDoubt())
 	}
 	wg.Wait()
 }

@@ -285,6 +285,15 @@ var faults = map[string]fault{
 			return f.client.Release(ctx, lease)
 		}
 	}, nil},
+	"attempts are forgotten": {"repeat", "Repeat has run", func(f *faulty) {
+		f.release = func(ctx context.Context, lease holdfast.Lease) error {
+			job, _, _ := strings.Cut(lease.Key, ":tick:")
+			for _, record := range []string{job, job + ":tick:begun:tick:planned"} {
+				_ = f.client.RecordTick(ctx, record, time.Now().AddDate(100, 0, 0), 0) // replaces the record, and expires at once
+			}
+			return f.client.Release(ctx, lease)
+		}
+	}, nil},
 	"ticks are forgotten": {"ticks", "step 2", func(f *faulty) {
 		f.release = func(ctx context.Context, lease holdfast.Lease) error {
 			job, _, _ := strings.Cut(lease.Key, ":tick:")

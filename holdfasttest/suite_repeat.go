@@ -17,7 +17,7 @@ func repeating(s *suite) {
 		s.t.Log("scheduled jobs are refused")
 		return
 	}
-	const enough = 2
+	const enough = 3
 	stop, cancel := context.WithTimeout(s.t.Context(), s.patience()+10*time.Second)
 	defer cancel()
 	var (

@@ -30,9 +30,15 @@ func With(ctx context.Context) (context.Context, *Signal) {
 	return context.WithValue(ctx, key{}, s), s
 }
 
+// Inherited returns the Signal that ctx has among its values, or nil. It costs less than [Around].
+func Inherited(ctx context.Context) *Signal {
+	s, _ := ctx.Value(key{}).(*Signal)
+	return s
+}
+
 // Around returns the Signal of the innermost Gate around ctx, or nil. A background task has none, even if it has begun in a Gate.
 func Around(ctx context.Context) *Signal {
-	s, _ := ctx.Value(key{}).(*Signal)
+	s := Inherited(ctx)
 	if s == nil || flow.CutOff(ctx, key{}, func(c context.Context) bool { return c.Done() == s.done }) {
 		return nil
 	}

@@ -97,6 +97,38 @@ func TestInnerWorkHearsThatAClosedLockerHasLetItsLockExpire(t *testing.T) {
 	})
 }
 
+func TestInnerWorkHearsThatCloseHasReleasedItsOuterLock(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, server *holdfasttest.Server) {
+		closed := server.Locker(quiet(), WithMargin(0))
+		outer, err := closed.Acquire(t.Context(), "outer")
+		require.NoError(t, err)
+		inner := holdIn(t, outer.Context(), l, "inner", WithoutCancel())
+		require.NoError(t, closed.Close())
+		require.ErrorIs(t, inner.Err(), ErrLost)
+	})
+}
+
+func TestChainOfLocksInAGateAllocatesLinearly(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		gate, err := fencing.NewGate()
+		require.NoError(t, err)
+		allocations := func(n int) float64 {
+			return testing.AllocsPerRun(1, func() {
+				require.NoError(t, gate.Do(t.Context(), "resource", 1, func(ctx context.Context) error {
+					k := holdIn(t, ctx, l, "first")
+					for _, key := range numberedKeys(n) {
+						next := holdIn(t, k.Context(), l, key)
+						require.NoError(t, k.Release())
+						k = next
+					}
+					return k.Release()
+				}))
+			})
+		}
+		require.Less(t, allocations(200), 20*allocations(20))
+	})
+}
+
 // The watchdog of a Locker without locks does not run.
 func TestReentrantCallOnAnotherLockerFollowsItsCaller(t *testing.T) {
 	inMemory(t, func(t *testing.T, l *Locker, server *holdfasttest.Server) {

@@ -157,7 +157,8 @@ func TestHoldCountsFromTheLatestInterruption(t *testing.T) {
 
 func TestInterruptedDoAllIsReleasedInBatches(t *testing.T) {
 	for name, fn := range map[string]func(*Locker) work{
-		"it gives up": func(*Locker) work { return timingOut },
+		"it gives up":      func(*Locker) work { return timingOut },
+		"its maximum hold": func(*Locker) work { return canceledWork },
 		"Close": func(l *Locker) work {
 			return func(ctx context.Context) error {
 				go func() { _ = l.Close() }() // It ends with the release.
@@ -177,7 +178,7 @@ func TestInterruptedDoAllIsReleasedInBatches(t *testing.T) {
 				warm(t, l)
 				single.Store(0)
 				keys := numberedKeys(100)
-				require.Error(t, l.DoAll(t.Context(), keys, fn(l)))
+				require.Error(t, l.DoAll(t.Context(), keys, fn(l), WithMaxHold(time.Minute)))
 				require.Zero(t, single.Load())
 				other := memLocker(t, m)
 				for _, key := range keys {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/fault"
+	"github.com/holdfast-go/holdfast/internal/gated"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -15,7 +16,20 @@ import (
 // Outer is the lock under which a caller works. The zero value says that there is none.
 type Outer struct {
 	Work    *Work
-	Context context.Context // It is only asked for its deadline.
+	Context context.Context // It is asked only for its deadline and its Gate.
+}
+
+// gateAround returns the innermost Gate around a caller that works under outer, or nil. If that Gate is also around the outer
+// work, that has found it already, so that a chain of locks is not walked again for each of them.
+func gateAround(caller context.Context, outer Outer) *gated.Signal {
+	inherited := gated.Inherited(caller)
+	if inherited == nil {
+		return nil
+	}
+	if outer.Work == nil || gated.Inherited(outer.Context) != inherited {
+		return gated.Around(caller)
+	}
+	return outer.Work.linksForWrite().gate
 }
 
 // notifyInner passes an ending on to the inner work, unless all of that has heard of one that weighs as much. Afterwards it has
