@@ -33,7 +33,7 @@ func stand(ctx context.Context, locker *holdfast.Locker, name string) error {
 }
 
 // schedule is the leader's work. The single words are cues for the parent process.
-// It writes nothing; examples/service has a leader that does.
+// It writes nothing.
 func schedule(ctx context.Context) error {
 	term, _ := fencing.FromContext(ctx) // for resources that refuse former leaders
 	fmt.Printf("works as the leader of term %d\n", term)

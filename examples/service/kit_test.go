@@ -33,11 +33,6 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// every is a schedule of the multiples of a period.
-type every time.Duration
-
-func (e every) Next(t time.Time) time.Time { return t.Truncate(time.Duration(e)).Add(time.Duration(e)) }
-
 // witnessed is main with work that reports to a witness.
 func witnessed() {
 	w := witness(os.Getenv("WITNESS"))
@@ -47,7 +42,7 @@ func witnessed() {
 	}
 	log.SetOutput(io.MultiWriter(os.Stderr, w.openForAppend("log")))
 	s := &service{
-		schedule: every(period),
+		schedule: holdfast.Every(period),
 		ship: func(ctx context.Context, order string) error {
 			return w.alone("order-"+order, "", func() error { return w.pass(ctx, "order-"+order) })
 		},
@@ -279,7 +274,7 @@ func (f *fleet) checkWork(statuses map[int]int) {
 	f.Helper()
 	f.Log("replies by status:", statuses)
 	require.Empty(f, f.events("overlap", ""))
-	require.ElementsMatch(f, f.events("failed", "outbox"), f.events("failed", ""), "SIGTERM interrupts only the leader")
+	require.Empty(f, f.events("failed", ""))
 	require.Zero(f, statuses[http.StatusInternalServerError])
 	require.NotZero(f, statuses[http.StatusNoContent])
 	require.GreaterOrEqual(f, len(f.events("done", "order")), statuses[http.StatusNoContent])

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -43,18 +42,14 @@ func TestExitsIfAPartFails(t *testing.T) {
 	require.Equal(t, 1, redistest.Child(t, "main", env...).Wait())
 }
 
-// The job or the leader panics on each replica in turn. All keep serving, and the work resumes when the cause is gone.
+// A job panics more often than there are replicas. All keep serving, and the work resumes when the cause is gone.
 func TestReplicasSurvivePanics(t *testing.T) {
 	for _, work := range []string{"report", "outbox"} {
 		t.Run(work, func(t *testing.T) {
 			f := newFleet(t, "REDIS_ADDRS="+redistest.Start(t).Addr(), "PERIOD=1s")
 			replicas := []*replica{f.start("witnessed"), f.start("witnessed"), f.start("witnessed")}
 			repair := f.poison(work)
-			for _, r := range replicas {
-				f.await("the work panics on each replica", func() bool {
-					return slices.ContainsFunc(f.events("panic", work), func(e event) bool { return e.pid == r.PID() })
-				})
-			}
+			f.await("the job panics", func() bool { return len(f.events("panic", work)) > len(replicas) })
 			for _, r := range replicas {
 				require.Equal(t, http.StatusNoContent, f.status(http.MethodPost, r.url+"/orders/7/ship"))
 			}
@@ -75,12 +70,11 @@ func TestReplicasSurvivePanics(t *testing.T) {
 	}
 }
 
-// SIGTERM finds the only replica leading, running the job, and with requests that hold and await locks.
+// SIGTERM finds the only replica running both jobs, and with requests that hold and await locks.
 func TestSIGTERMUnderLoad(t *testing.T) {
 	server := redistest.Start(t)
 	f := newFleet(t, "REDIS_ADDRS="+server.Addr(), "PERIOD=1s")
-	finishReport, finishOrder := f.block("report"), f.block("order-slow")
-	f.block("outbox")
+	finishReport, finishBatch, finishOrder := f.block("report"), f.block("outbox"), f.block("order-slow")
 	r := f.start("witnessed")
 	stopLoad := f.load()
 	f.next("done", "order")
@@ -88,18 +82,17 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	for range cap(slow) {
 		go func() { slow <- f.status(http.MethodPost, r.url+"/orders/slow/ship") }()
 	}
-	waiters := func(key string) int64 { return server.Admin().ZCard(t.Context(), "{lock:"+key+"}:queue").Val() }
-	f.await("a request and the next run wait", func() bool { return waiters("order:slow") == 1 && waiters("billing-report") > 0 })
+	f.await("a request waits", func() bool { return server.Admin().ZCard(t.Context(), "{lock:order:slow}:queue").Val() == 1 })
 	f.running("order-slow")
 	f.running("outbox")
 	report := f.running("report")
 
 	f.terminate(r)
-	f.await("the leader hands over first", func() bool { return server.Admin().Exists(t.Context(), "lock:billing-outbox").Val() == 0 })
 	finishOrder()
 	require.Equal(t, http.StatusNoContent, <-slow)
 	require.Equal(t, http.StatusNoContent, <-slow, "the request that was waiting")
-	f.await("the Locker is shutting down", func() bool { return waiters("billing-report") == 0 })
+	finishBatch()
+	f.await("the batch has finished", func() bool { return len(f.events("done", "outbox")) == 1 })
 	finishReport()
 	require.Zero(t, r.Wait())
 
@@ -135,7 +128,7 @@ func TestFailoverAndRollingUpdate(t *testing.T) {
 		return strings.Contains(set.Primary.Admin().Info(t.Context(), "replication").Val(), "role:slave")
 	})
 	f.next("done", "order")
-	require.Len(t, f.events("begin", "outbox"), 1, "the leader has kept its lock")
+	require.Len(t, f.events("begin", "outbox"), 1, "the batch has kept its lock")
 	finishBatch()
 
 	// The replica that runs the job goes first, while the others wait for that run.

@@ -5,17 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/robfig/cron/v3"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast"
@@ -24,10 +26,40 @@ import (
 
 // These tests run the parts of the service on virtual time.
 
+var hourly = holdfast.Every(time.Hour)
+
+// inMemory returns a replica whose work does nothing.
 func inMemory(t *testing.T, server *holdfasttest.Server) *service {
 	locker := server.Locker(holdfast.WithLogger(slog.New(slog.DiscardHandler)))
 	t.Cleanup(func() { _ = locker.Close() })
-	return &service{locker: locker, ship: func(context.Context, string) error { return nil }}
+	nothing := func(context.Context) error { return nil }
+	return &service{
+		locker: locker, schedule: hourly, writeReport: nothing, relayBatch: nothing,
+		ship: func(context.Context, string) error { return nil },
+	}
+}
+
+// start starts the jobs of a replica. terminate stops them as serve does after SIGTERM, if a handler delays it for some time.
+func start(t *testing.T, s *service) (terminate func(handlerTakes time.Duration) error) {
+	running, cancel := context.WithCancel(t.Context())
+	s.startJobs(running, func(err error) { assert.ErrorIs(t, err, context.Canceled) })
+	return func(handlerTakes time.Duration) error {
+		cancel()
+		deadline, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		time.Sleep(handlerTakes)
+		return s.locker.Shutdown(deadline)
+	}
+}
+
+// sleepUnder is work that takes d, and stops when ctx is canceled.
+func sleepUnder(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // call returns the status with which a handler replies to a request for order 7.
@@ -153,134 +185,153 @@ func TestSlowAndLeavingClients(t *testing.T) {
 	}
 }
 
-// SIGTERM interrupts a batch whose write is in flight. The next leader begins only after the hold.
-func TestNextLeaderWaitsForAWriteInFlight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var server holdfasttest.Server
-		old, next := inMemory(t, &server), inMemory(t, &server)
-		running, terminate := context.WithCancel(t.Context())
-		old.relayBatch = func(ctx context.Context) error { terminate(); return ctx.Err() }
-		require.ErrorIs(t, old.locker.Lead(running, serviceName+"-outbox", old.relayOutbox), context.Canceled)
-		require.NoError(t, old.locker.Shutdown(t.Context()))
-
-		exited := time.Now()
-		require.NoError(t, next.locker.Lead(t.Context(), serviceName+"-outbox", func(context.Context) error { return nil }))
-		require.Equal(t, 3*time.Second, time.Since(exited).Truncate(time.Second))
-	})
-}
-
-// As docs/usage.md says, a step under a second key can outlast SIGTERM, and still stops when the lead is lost.
-func TestStepStopsWithoutTheLead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var server holdfasttest.Server
-		s := inMemory(t, &server)
-		running, terminate := context.WithCancel(t.Context())
-		defer terminate()
-		step := func(ctx context.Context) error {
-			terminate()
-			time.Sleep(time.Minute)
-			require.NoError(t, ctx.Err())
-			server.Lose(serviceName + "-outbox")
-			time.Sleep(time.Minute)
-			require.ErrorIs(t, context.Cause(ctx), holdfast.ErrLost)
-			return ctx.Err()
-		}
-		s.relayBatch = func(ctx context.Context) error {
-			return s.locker.Do(ctx, serviceName+"-outbox:step", step, holdfast.WithoutCancel())
-		}
-		require.ErrorIs(t, s.locker.Lead(running, serviceName+"-outbox", s.relayOutbox), holdfast.ErrLost)
-	})
-}
-
-// A run that panics does not count as a success, so the next replica repeats it.
-func TestJobIsRepeatedAfterAPanic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var server holdfasttest.Server
-		hourly, err := cron.ParseStandard("CRON_TZ=UTC 0 * * * *")
-		require.NoError(t, err)
-		runs := 0
-		for range 3 {
-			s := inMemory(t, &server)
-			s.schedule = hourly
-			s.writeReport = func(context.Context) error {
-				runs++
-				if runs == 1 {
-					panic("a bad row")
+// SIGTERM comes when the report has run for a minute. Only the deadline interrupts it, and then another replica takes over.
+func TestRunningJobHasUntilTheDeadline(t *testing.T) {
+	for name, c := range map[string]struct {
+		needs time.Duration
+		runs  int32
+	}{"finishes": {19 * time.Second, 1}, "is interrupted": {21 * time.Second, 2}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var server holdfasttest.Server
+				var runs, reports atomic.Int32
+				replica := func() *service {
+					s := inMemory(t, &server)
+					s.schedule = holdfast.Every(5 * time.Minute)
+					s.writeReport = func(ctx context.Context) error {
+						runs.Add(1)
+						err := sleepUnder(ctx, time.Minute+c.needs)
+						if err == nil {
+							reports.Add(1)
+						}
+						return err
+					}
+					return s
 				}
-				return nil
-			}
-			require.NotPanics(t, s.report)
-		}
-		require.Equal(t, 2, runs)
-	})
+				time.Sleep(4 * time.Minute)
+				terminate := start(t, replica())
+				time.Sleep(2 * time.Minute)
+				start(t, replica())
+				require.Equal(t, c.runs > 1, terminate(0) != nil)
+				time.Sleep(2 * time.Minute)
+				require.Equal(t, c.runs, runs.Load())
+				require.EqualValues(t, 1, reports.Load())
+			})
+		})
+	}
 }
 
-// Each hour has one report, although a run fails and the server is down at a planned time.
-func TestJobForADay(t *testing.T) {
+// Each SIGTERM comes in the middle of a batch. No batch is interrupted, repeated or left out, and none begins on a replica that
+// only waits for its handlers.
+func TestOutboxInDeployments(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server
-		hourly, err := cron.ParseStandard("CRON_TZ=UTC 0 * * * *")
-		require.NoError(t, err)
 		var mu sync.Mutex
-		var hours []int
-		failed := false
-		for range 3 {
+		var seconds []int
+		var newest atomic.Int32
+		terminate := func(time.Duration) error { return nil }
+		time.Sleep(time.Second / 4)
+		for i := range int32(5) {
 			s := inMemory(t, &server)
-			s.schedule = hourly
-			s.writeReport = func(ctx context.Context) error {
-				time.Sleep(time.Minute)
+			s.relayBatch = func(ctx context.Context) error {
+				assert.Equal(t, newest.Load(), i)
+				assert.NoError(t, sleepUnder(ctx, time.Second/2))
 				mu.Lock()
 				defer mu.Unlock()
-				hour := holdfast.TickFrom(ctx).UTC().Hour()
-				if hour == 5 && !failed {
-					failed = true
-					return errors.New("out of paper")
-				}
-				hours = append(hours, hour)
+				seconds = append(seconds, holdfast.TickFrom(ctx).Second())
 				return nil
 			}
-			timer := cron.New()
-			timer.Schedule(s.schedule, cron.FuncJob(s.report))
-			timer.Start()
-			defer timer.Stop()
+			terminateOld := terminate
+			newest.Store(i)
+			terminate = start(t, s)
+			require.NoError(t, terminateOld(2*time.Second))
+			time.Sleep(time.Second)
 		}
-		time.Sleep(12*time.Hour - time.Minute) // a bubble starts at midnight
-		server.Hang()
-		time.Sleep(4 * time.Minute)
-		server.Answer()
-		time.Sleep(12*time.Hour + 30*time.Minute)
+		require.NoError(t, terminate(0))
 
-		var want []int
-		for hour := range 24 {
-			want = append(want, (hour+1)%24)
-		}
 		mu.Lock()
 		defer mu.Unlock()
-		require.True(t, failed)
-		require.Equal(t, want, hours)
+		require.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13}, seconds)
 	})
 }
 
-// Another service on the same Redis has a job and a leader too, and has not put its name into their keys.
-func TestKeysHaveTheNameOfTheService(t *testing.T) {
+// Each planned time has one report, although a run fails, a run panics, and the server is down at a planned time.
+func TestReportThroughFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var server holdfasttest.Server
-		s, other := inMemory(t, &server), inMemory(t, &server)
-		for _, key := range []string{"report", "outbox"} {
-			lock, err := other.locker.Acquire(t.Context(), key)
-			require.NoError(t, err)
-			defer lock.Release()
+		var mu sync.Mutex
+		var minutes []int
+		attempts := map[int]int{}
+		time.Sleep(time.Second)
+		for range 3 {
+			s := inMemory(t, &server)
+			s.schedule = holdfast.Every(time.Minute)
+			s.writeReport = func(ctx context.Context) error {
+				mu.Lock()
+				defer mu.Unlock()
+				minute := holdfast.TickFrom(ctx).Minute()
+				attempts[minute]++
+				switch isFirst := attempts[minute] == 1; {
+				case isFirst && minute == 2:
+					return errors.New("out of paper")
+				case isFirst && minute == 3:
+					panic("a bad row")
+				}
+				minutes = append(minutes, minute)
+				return nil
+			}
+			start(t, s)
 		}
-		var keys []string
-		note := func(ctx context.Context) error {
-			keys = append(keys, holdfast.LockFrom(ctx).Key())
+		time.Sleep(4*time.Minute - 10*time.Second)
+		server.Hang()
+		time.Sleep(30 * time.Second)
+		server.Answer()
+		time.Sleep(time.Minute)
+
+		mu.Lock()
+		defer mu.Unlock()
+		require.Equal(t, []int{1, 2, 3, 4, 5}, minutes)
+	})
+}
+
+// The keys differ from those of another service on the same Redis that has a report and an outbox too.
+func TestKeysHaveTheNameOfTheService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := inMemory(t, new(holdfasttest.Server))
+		s.schedule = holdfast.Every(time.Second)
+		start(t, s)
+		time.Sleep(1500 * time.Millisecond)
+		jobs, err := s.locker.Jobs(t.Context())
+		require.NoError(t, err)
+		require.Len(t, jobs, 2)
+		require.Equal(t, []string{"billing-outbox", "billing-report"}, []string{jobs[0].Key, jobs[1].Key})
+	})
+}
+
+// recoverPanics is that of docs/usage.md#panics.
+func recoverPanics(fn func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) (err error) {
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+				log.Printf("%v\n%s", err, debug.Stack())
+			}
+		}()
+		return fn(ctx)
+	}
+}
+
+func TestManualLeaderSurvivesAPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		terms := 0
+		err := inMemory(t, new(holdfasttest.Server)).locker.Lead(t.Context(), "feed", recoverPanics(func(context.Context) error {
+			terms++
+			if terms == 1 {
+				panic("a bad row")
+			}
 			return nil
-		}
-		s.schedule, s.writeReport, s.relayBatch = everyHour{}, note, note
-		s.report()
-		briefly, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-		defer cancel()
-		require.ErrorIs(t, s.locker.Lead(briefly, serviceName+"-outbox", s.relayOutbox), context.DeadlineExceeded)
-		require.Equal(t, []string{"billing-report", "billing-outbox"}, keys)
+		}))
+		require.NoError(t, err)
+		require.Equal(t, 2, terms)
 	})
 }
