@@ -76,6 +76,13 @@ func (k *Lock) releaseWork(result error) error {
 	return k.releaseFinished()
 }
 
+// releaseIdle is Release for a holder that has had no write in flight, so that its own cancellation keeps no key.
+func (k *Lock) releaseIdle() error {
+	k.work().ForgetCaller()
+	k.keepAfterWork(k.work().InnerInterruption(), nil)
+	return k.releaseFinished()
+}
+
 // releaseFinished is Release after [Lock.finishWork].
 func (k *Lock) releaseFinished() error {
 	if k.isNested() {

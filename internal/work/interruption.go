@@ -57,12 +57,18 @@ func (w *Work) Interruption(result error, since clock.Instant) (found Interrupti
 	if result != nil && gaveUp(result, e) {
 		found = found.Merge(gaveUpAt(clock.Now(), since))
 	}
-	if ln := w.links.Load(); ln != nil {
-		ln.mu.Lock()
-		defer ln.mu.Unlock()
-		found = found.Merge(ln.innerInterruption)
+	return found.Merge(w.InnerInterruption())
+}
+
+// InnerInterruption returns how the work inside w has been interrupted.
+func (w *Work) InnerInterruption() Interruption {
+	ln := w.links.Load()
+	if ln == nil {
+		return Interruption{}
 	}
-	return found
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	return ln.innerInterruption
 }
 
 // InterruptOuter passes an interruption on to all work around w, because their locks protect the write in flight too.
