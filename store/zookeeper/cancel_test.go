@@ -31,6 +31,39 @@ func TestHoldAboveSessionTimeout(t *testing.T) {
 	storetest.RequireFreeAfter(t, locker(t, servers), key, canceledAt, hold)
 }
 
+// A kept key has no leader and shows as kept, but still excludes others, also one that has waited since before the release.
+func TestKeptKeyHasNoLeader(t *testing.T) {
+	t.Parallel()
+	servers, key := server(t), rand.Text()
+	l, other := locker(t, servers), locker(t, servers)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	waiter := make(chan error, 1)
+	err := l.Lead(ctx, key, func(term context.Context) error {
+		go func() { waiter <- other.Do(t.Context(), key, func(context.Context) error { return nil }) }() // ends with the Break
+		redistest.Eventually(t, time.Minute, "the other waits", func() bool {
+			info, err := other.Inspect(t.Context(), key)
+			return err == nil && len(info.Waiters) == 1
+		})
+		leader, err := other.Leader(t.Context(), key)
+		require.NoError(t, err)
+		require.Equal(t, "a&kept", leader.Announcement)
+		cancel()
+		return term.Err()
+	}, holdfast.WithHoldAfterCancel(time.Hour), holdfast.WithAnnounce("a&kept"))
+	require.ErrorIs(t, err, context.Canceled)
+
+	_, err = other.Leader(t.Context(), key)
+	require.ErrorIs(t, err, holdfast.ErrNotHeld)
+	storetest.RequireHeld(t, locker(t, servers), key)
+	info, err := other.Inspect(t.Context(), key)
+	require.NoError(t, err)
+	require.True(t, info.Holders[0].Kept)
+	require.Len(t, info.Waiters, 1)
+	require.NoError(t, other.Break(t.Context(), key, info.Owner))
+	require.NoError(t, <-waiter)
+}
+
 func TestCloseWaitsForHold(t *testing.T) {
 	t.Parallel()
 	const hold = 500 * time.Millisecond

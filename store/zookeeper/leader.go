@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-go/holdfast"
 )
 
-// Leader tells of the first node of a lock, if that is exclusive.
+// Leader tells of the first node of a lock, if that is exclusive and has not been released.
 func (s *zkStore) Leader(ctx context.Context, key string) (none holdfast.Leader, err error) {
 	p := &place{s: s, key: placeKey{key: key}}
 	c, err := s.link.connected(ctx)
@@ -26,7 +26,7 @@ func (s *zkStore) Leader(ctx context.Context, key string) (none holdfast.Leader,
 		}
 		switch e, err := c.entry(p.parent() + "/" + tickets[0].name); {
 		case errors.Is(err, zk.ErrNoNode):
-		case err != nil || !e.Exclusive():
+		case err != nil || !e.Exclusive() || e.Kept:
 			return none, err
 		default:
 			return holdfast.Leader{Owner: e.Owner, Term: e.Token, Announcement: e.Announcement}, nil

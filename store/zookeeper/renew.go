@@ -126,8 +126,13 @@ func (s *zkStore) Extend(ctx context.Context, l holdfast.Lease) error {
 	if err := s.Renew(ctx, []holdfast.Lease{shown})[0]; err != nil {
 		return err
 	}
-	if p, path := s.holds(l, start); path != "" {
-		p.expireAt(start.Add(l.TTL), false)
+	p, path := s.holds(l, start)
+	if path == "" {
+		return nil
+	}
+	p.expireAt(start.Add(l.TTL), false)
+	if c := s.link.ready(); c != nil && l.Keep > 0 {
+		c.markKept(path)
 	}
 	return nil
 }
