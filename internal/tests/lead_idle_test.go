@@ -57,3 +57,25 @@ func TestIdleLeaderHandsOverAtOnce(t *testing.T) {
 		}
 	}
 }
+
+// A leader under another lock is canceled with ErrReleased when that lock is released. Returning that cause does not say
+// that the leader is idle.
+func TestLeaderThatReturnsItsCauseIsNotIdle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locker, _ := holdfasttest.New()
+		defer locker.Close()
+		outer, err := locker.Acquire(t.Context(), "outer")
+		require.NoError(t, err)
+		_ = locker.Lead(outer.Context(), "k", func(term context.Context) error {
+			time.Sleep(time.Second)
+			require.NoError(t, outer.Release())
+			<-term.Done()
+			require.ErrorIs(t, context.Cause(term), holdfast.ErrReleased)
+			return errors.Join(holdfast.ErrStepDown, context.Cause(term))
+		})
+
+		stoppedAt := time.Now()
+		require.NoError(t, locker.Lead(t.Context(), "k", func(context.Context) error { return nil }))
+		require.Equal(t, 3*time.Second, time.Since(stoppedAt).Truncate(time.Second/2))
+	})
+}
