@@ -96,10 +96,10 @@ func TestLeaderStartsAgain(t *testing.T) {
 		defer locker.Close()
 		terms := make(chan context.Context)
 		go func() {
-			_ = locker.Lead(t.Context(), "outbox", func(ctx context.Context) error { terms <- ctx; <-ctx.Done(); return ctx.Err() })
+			_ = locker.Lead(t.Context(), "scheduler", func(ctx context.Context) error { terms <- ctx; <-ctx.Done(); return ctx.Err() })
 		}()
 		first := <-terms
-		server.Lose("outbox")
+		server.Lose("scheduler")
 		<-terms
 		if first.Err() == nil {
 			t.Error("the first term goes on")
