@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -75,6 +77,27 @@ func sellTwice(t *testing.T, d *lossyDriver, before, after int) {
 	require.Equal(t, 1, d.updates, name)
 	require.NoError(t, rows.Update(t.Context(), q, 1, 5, "stock = stock - 1"), name)
 	require.NoError(t, q.Close())
+}
+
+// stalledDriver is like pgx on a database that stalls: its ping hides why it has failed.
+type stalledDriver struct{ lossyDriver }
+
+func (d *stalledDriver) Connect(context.Context) (driver.Conn, error) { return d, nil }
+
+func (*stalledDriver) Ping(ctx context.Context) error {
+	<-ctx.Done()
+	return driver.ErrBadConn
+}
+
+func TestUpdateReportsATimeoutOfItsPing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := sql.OpenDB(new(stalledDriver))
+		defer db.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		rows := sqlfence.Rows{Dialect: sqlfence.PostgreSQL, Table: "items", ID: "id", Token: "token"}
+		require.ErrorIs(t, rows.Update(ctx, db, 1, 5, "stock = stock - 1"), context.DeadlineExceeded)
+	})
 }
 
 func TestWrapperDoesNotResendAfterLostProbes(t *testing.T) {
