@@ -120,6 +120,14 @@ func (c *capabilities) checkSettings(settings CallSettings) error {
 	return settings.Allow("this store", supported...)
 }
 
+// supportedTTL returns wanted, or a longer lease if the store has none that is so short. known is a lease that it supports.
+func (c *capabilities) supportedTTL(wanted, known time.Duration) time.Duration {
+	for wanted < known && c.checkSettings(CallSettings{TTL: wanted}) != nil {
+		wanted = min(2*wanted, known)
+	}
+	return wanted
+}
+
 // connectStore gives the store the Locker's settings and callbacks, and then asks what it can do.
 func (l *Locker) connectStore() error {
 	cfg := l.config

@@ -43,9 +43,8 @@ func (l *Locker) askRelease(ctx context.Context, lease Lease, release func(conte
 	}
 	hold, sessionBound := max(lease.Keep, minTTL), l.can.sessionBound
 	last := Lease{Key: lease.Key, Owner: lease.Owner, TTL: hold, Keep: hold, Kind: lease.Kind}
-	for !sessionBound && last.TTL < lease.TTL && l.can.checkSettings(CallSettings{TTL: last.TTL}) != nil {
-		// The store has no lease that is so short.
-		last.TTL = min(2*last.TTL, lease.TTL)
+	if !sessionBound {
+		last.TTL = l.can.supportedTTL(hold, lease.TTL)
 	}
 	err := l.store.Extend(ctx, last)
 	if err == nil && (sessionBound || last.TTL > hold) {

@@ -32,7 +32,7 @@ type Interruption struct {
 // InterruptedAt returns the interruption of work that was canceled at some moment.
 func InterruptedAt(at clock.Instant) Interruption { return Interruption{at, at.Add(DefaultHold)} }
 
-// gaveUpAt returns the interruption of work whose holder has given up by itself. The work has run since then.
+// gaveUpAt returns the interruption of work whose holder has given up by itself. since is when the work began.
 func gaveUpAt(at, since clock.Instant) Interruption {
 	return Interruption{at, at.Add(min(DefaultHold, max(holdsPerRun*at.Sub(since), minHoldAfterGivingUp)))}
 }
@@ -43,7 +43,7 @@ func (i Interruption) Merge(other Interruption) Interruption {
 }
 
 // Interruption returns how the work, and the work inside it, has been interrupted. Its holder calls it just before the
-// release, with the error of its function, or nil. The work has run since then.
+// release, with the error of its function, or nil. since is when the work began.
 func (w *Work) Interruption(result error, since clock.Instant) (found Interruption) {
 	e := w.FirstEnding()
 	switch {

@@ -32,8 +32,9 @@ func gateAround(caller context.Context, outer Outer) *gated.Signal {
 	return outer.Work.linksForWrite().gate
 }
 
-// notifyInner passes an ending on to the inner work, unless all of that has heard of one that weighs as much. Afterwards it has
-// heard of one that weighs lasting. The release of a part leaves nothing lasting, because the next may reach other work.
+// notifyInner passes an ending on to the inner work, unless all of that has heard of one that weighs as much. It then records
+// lasting in notified, so that later endings of at most that weight are skipped. The release of a part records none, because the
+// release of the next part may reach other work.
 func (w *Work) notifyInner(e *Ending, lasting weight) {
 	ln := w.links.Load()
 	if ln == nil {
@@ -173,7 +174,7 @@ func (w *Work) leaveOuter() {
 	}
 }
 
-// leave removes w, whose links these are, from its outer work unless w has inner work. It reports whether it has.
+// leave removes w, whose links these are, from its outer work unless w has inner work. It reports whether it has removed w.
 func (ln *links) leave(w *Work) bool {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
