@@ -8,11 +8,11 @@ import (
 // This file rounds the time of a call with EachTick. Wherever the border between two ticks lies, some timer fires right there, and
 // its calls would be rounded now down and now up. Each time that it jumped over a tick, its next call would find its own tick done.
 
-// borderReach returns how far from the border a call counts as near it.
+// borderReach returns for how long after the border a call can still get the earlier tick.
 func (j *job) borderReach() time.Duration { return min(j.Every/20, time.Second) }
 
 // borderAfter returns the time from which on a call belongs to the tick after the given one. That is so far before their middle
-// that the replicas of a job such as "30 * * * *" are not near it.
+// that all replicas of a job such as "30 * * * *" are out of its reach.
 func (j *job) borderAfter(tick time.Time) time.Time { return tick.Add(j.Every/2 - 2*j.borderReach()) }
 
 // roundAtBorder returns the tick of a call, regardless of the job's records.
@@ -20,20 +20,31 @@ func (j *job) roundAtBorder(called time.Time) time.Time {
 	return called.Add(2 * j.borderReach()).Round(j.Every).Truncate(time.Millisecond)
 }
 
-// isNearBorder reports whether the call has EachTick, and was made near the border between two ticks.
-func (j *job) isNearBorder(called time.Time) bool {
-	return j.Every > 0 && called.Sub(j.borderAfter(called.Truncate(j.Every))).Abs() < j.borderReach()
+// pastBorder returns how long after the border of its period a call was made. That is negative for a call before it.
+func (j *job) pastBorder(called time.Time) time.Duration {
+	return called.Sub(j.borderAfter(called.Truncate(j.Every)))
 }
 
-// chooseNearBorder sets j.tick for a call near the border, which gets the earlier tick if that is next in line.
+// isNearBorder reports whether the call has EachTick, and was made near the border between two ticks. That goes further after the
+// border, for the replicas that follow a call which has got the earlier tick.
+func (j *job) isNearBorder(called time.Time) bool {
+	if j.Every == 0 {
+		return false
+	}
+	past := j.pastBorder(called)
+	return past > -j.borderReach() && past < 2*j.borderReach()
+}
+
+// chooseNearBorder sets j.tick for a call near the border. Even just after that, it gets the earlier tick if that is next in line.
 //
-// Such a call records when it began. Otherwise another replica's call, a moment later, would take the success of the earlier
-// tick for that of a period ago, and run the job again.
+// A call that is to run the earlier tick records when it began. Otherwise another replica's call, a moment later, would take
+// that success for one of a period ago, and run the job again.
 func (j *job) chooseNearBorder(ctx context.Context, r tickRecord, called time.Time) error {
-	earlier := called.Truncate(j.Every)
-	isNextInLine := r.last.Equal(earlier.Add(-j.Every).Truncate(time.Millisecond))
+	earlier, past := called.Truncate(j.Every), j.pastBorder(called)
 	j.tick = earlier.Truncate(time.Millisecond)
-	if isNextInLine {
+	isDue := past < 0 && r.last.Before(j.tick)
+	isNextInLine := past < j.borderReach() && r.last.Equal(earlier.Add(-j.Every).Truncate(time.Millisecond))
+	if isDue || isNextInLine {
 		return j.retry(ctx, "record an attempt of", func() error {
 			return j.records.recordOnce(ctx, j.FullKey+begunSuffix, called, j.memory(r.now))
 		})
