@@ -157,6 +157,11 @@ func (r *round) work() {
 			inner.wait = longestWait
 		}
 		inner.run(last.Context())
+		for _, h := range r.holds {
+			for _, innerHold := range inner.holds {
+				h.NoteInner(innerHold)
+			}
+		}
 	}
 	end := time.Now().Add(r.length)
 	for work(r.stop, last, min(time.Until(end), cmp.Or(r.extendEvery, r.length))) && time.Now().Before(end) {

@@ -83,6 +83,14 @@ func (h *Hold) NoteClose(at time.Time) {
 	}
 }
 
+// NoteInner says that the work has used another lock, whose hold has ended. If that work was interrupted, "the keys of the
+// locks around it stay too", unless it has only read.
+func (h *Hold) NoteInner(inner *Hold) {
+	if h.Share == Whole && inner.Share != Reader && inner.Err != nil {
+		h.interruptedBy = inner.To
+	}
+}
+
 // IsLeft reports whether the key is meant to stay in the store after the hold.
 func (h *Hold) IsLeft() bool {
 	return h.Abandoned || h.Detached || h.MinHold > 0 || !h.interruptedBy.IsZero()
