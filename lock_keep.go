@@ -16,19 +16,19 @@ func (k *Lock) finishWork(result error) {
 	if k.releaseEndsWork() {
 		k.work().ForgetCaller()
 	}
-	k.keepAfterWork(k.work().Interruption(result, k.grant.since), result)
+	pending := k.pendingInterruption()
+	k.keepAfterWork(pending.Merge(k.work().Interruption(result, k.grant.since)), result)
 }
 
-// keepAfterWork is finishWork after package work has found out what it can. Only the first release of a Lock counts.
+// keepAfterWork is finishWork once the interruption of the work is known. Only the first release of a Lock counts.
 func (k *Lock) keepAfterWork(found work.Interruption, result error) {
-	found = found.Merge(k.pendingInterruption())
 	if found.Latest == 0 {
 		return
 	}
 	g := k.grant
 	g.l.mu.Lock()
 	defer g.l.mu.Unlock()
-	if k.leftSharedGrant() || g.release.progress != releaseNotBegun {
+	if k.releaseHasBegun() {
 		return
 	}
 	k.work().InterruptOuter(found)
@@ -41,7 +41,13 @@ func (k *Lock) keepAfterWork(found work.Interruption, result error) {
 	}
 }
 
-// pendingInterruption returns an interruption that has happened, but has not ended the work yet.
+// releaseHasBegun reports whether the Lock has been released before, successfully or not. l.mu is held.
+func (k *Lock) releaseHasBegun() bool {
+	return k.leftSharedGrant() || k.grant.release.progress != releaseNotBegun
+}
+
+// pendingInterruption returns an interruption that has happened, but has not ended the work yet. Call it before
+// [work.Work.Interruption]: in the other order, neither would see an ending that is recorded in between.
 func (k *Lock) pendingInterruption() work.Interruption {
 	g := k.grant
 	if e := k.work().Ending(); e != nil && e != work.OwnRelease {
@@ -53,13 +59,23 @@ func (k *Lock) pendingInterruption() work.Interruption {
 
 	// A driver that copies the deadline to its socket can give up just before the context is canceled.
 	deadline, hasDeadline := k.ctx.Deadline()
+	var at clock.Instant
 	switch {
 	case dropped, hasDeadline && time.Until(deadline) <= 0:
-		return work.InterruptedAt(clock.Now())
+		at = clock.Now()
 	case g.config.noRenewal && clock.Early() >= g.validUntil():
-		return work.InterruptedAt(g.validUntil())
+		at = g.validUntil()
+	default:
+		return work.Interruption{}
 	}
-	return work.Interruption{}
+
+	// A lock of an AcquireAll that was released on its own no longer concerns the work under the others.
+	g.l.mu.Lock()
+	defer g.l.mu.Unlock()
+	if k.releaseHasBegun() {
+		return work.Interruption{}
+	}
+	return work.InterruptedAt(at)
 }
 
 // keepAfterInterruption notes the hold for interrupted work, and reports whether the lock has one. The grant keeps the latest

@@ -305,7 +305,13 @@ func (s *Locks) Release() error {
 // releaseWork is Release after a function that has returned result.
 func (s *Locks) releaseWork(result error) error {
 	s.shared.ForgetCaller()
-	found := s.shared.Interruption(result, s.locks[len(s.locks)-1].grant.since)
+
+	// The work has one context, so what interrupts it under one key does so under all.
+	var found work.Interruption
+	for _, k := range s.locks {
+		found = found.Merge(k.pendingInterruption())
+	}
+	found = found.Merge(s.shared.Interruption(result, s.locks[len(s.locks)-1].grant.since))
 	for _, k := range s.locks {
 		k.keepAfterWork(found, result)
 	}

@@ -136,17 +136,52 @@ func TestLossOfOneKeyKeepsTheOthers(t *testing.T) {
 	})
 }
 
-// A driver copies the deadline to its socket, and can give up before the context is canceled.
+// A driver copies the deadline to its socket, and can give up before the context is canceled, or while it is. The scheduler
+// decides that, so each scene is played many times.
 func TestPassedDeadlineIsAnInterruption(t *testing.T) {
+	const rounds = 200
+	untilDeadline := func(ctx context.Context) error {
+		deadline, _ := ctx.Deadline()
+		return failingAfter(time.Until(deadline), errCause)(ctx)
+	}
+	for name, scene := range map[string]func(t *testing.T, l *Locker, key string){
+		"Do": func(t *testing.T, l *Locker, key string) {
+			require.Error(t, l.Do(request(t), key, untilDeadline))
+		},
+		"DoAll": func(t *testing.T, l *Locker, key string) {
+			require.Error(t, l.DoAll(request(t), []string{"first", key}, untilDeadline))
+			require.Equal(t, defaultHold, keptFor(t, l, "first"))
+		},
+		"the fixed lease of another key": func(t *testing.T, l *Locker, key string) {
+			all, err := l.AcquireAll(t.Context(), []string{"first", key}, WithoutRenewal())
+			require.NoError(t, err)
+			require.NoError(t, all.Lock(key).Extend(t.Context(), time.Hour))
+			require.Error(t, untilDeadline(all.Context()))
+			require.NoError(t, all.Release())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for range rounds {
+				inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+					scene(t, l, "k")
+					require.Equal(t, defaultHold, keptFor(t, l, "k"))
+				})
+			}
+		})
+	}
+}
+
+// The end of a fixed lease that was released in time interrupts nothing.
+func TestReleasedKeyKeepsNoOthers(t *testing.T) {
 	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
-		for i := range 20 {
-			key := fmt.Sprint(i)
-			require.Error(t, l.Do(request(t), key, func(ctx context.Context) error {
-				deadline, _ := ctx.Deadline()
-				return failingAfter(time.Until(deadline), errCause)(ctx)
-			}))
-			require.Equal(t, defaultHold, keptFor(t, l, key))
-		}
+		all, err := l.AcquireAll(t.Context(), []string{"a", "b"}, WithoutRenewal())
+		require.NoError(t, err)
+		require.NoError(t, all.Lock("a").Extend(t.Context(), time.Hour))
+		require.NoError(t, all.Lock("b").Release())
+		time.Sleep(time.Until(all.Lock("b").ValidUntil()))
+		require.NoError(t, all.Lock("a").Err())
+		_ = all.Release() // It reports that b is not held.
+		require.Zero(t, keptFor(t, l, "a"))
 	})
 }
 
