@@ -7,12 +7,14 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"io"
 	"net"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	_ "github.com/lib/pq"
@@ -181,6 +183,21 @@ func TestUpdateLeavesReadOnlyConnections(t *testing.T) {
 	})
 }
 
+// closeSessions makes PostgreSQL close the connections of an application. A session is no longer listed some time before
+// its process exits, and only that closes its socket.
+func (e *env) closeSessions(application string) {
+	for {
+		pid := e.int("SELECT COALESCE(max(pid), 0) FROM pg_stat_activity WHERE application_name = ?", application)
+		if pid == 0 {
+			return
+		}
+		e.exec("SELECT pg_terminate_backend(?)", pid)
+		redistest.Eventually(e, limit, "the session's process has exited", func() bool {
+			return errors.Is(syscall.Kill(int(pid), 0), syscall.ESRCH)
+		})
+	}
+}
+
 // The server closes the idle connections, as at a restart.
 func TestUpdateSkipsClosedConnections(t *testing.T) {
 	t.Parallel()
@@ -190,9 +207,7 @@ func TestUpdateSkipsClosedConnections(t *testing.T) {
 			db := open(e.T, e.with(" application_name="+stock.Table+name))
 			e.fill(db, "SELECT 1")
 			e.fill(db, "SELECT 1") // pgx pings a connection at its first reuse, which would hide the fault.
-			redistest.Eventually(e, limit, "the sessions have ended", func() bool {
-				return e.int("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = ?", stock.Table+name) == 0
-			})
+			e.closeSessions(stock.Table + name)
 			require.NoError(e, stock.Update(ctx, wrap(db), 1, 2, "pairs = pairs - 1"), name)
 
 			db.SetMaxOpenConns(1)
