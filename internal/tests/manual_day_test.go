@@ -180,6 +180,10 @@ func TestManualHandlersInARush(t *testing.T) {
 					move = func(ctx context.Context, _, _ string) error { return work(ctx) }
 
 					possible := c.holders * int(rush/c.hold)
+
+					// With round intervals, each timeout would come in the same nanosecond as a release, and the scheduler would
+					// decide whether any waiter times out at all.
+					interval := rush/time.Duration(load*possible) - time.Nanosecond
 					var callers sync.WaitGroup
 					for range load * possible {
 						callers.Go(func() {
@@ -187,7 +191,7 @@ func TestManualHandlersInARush(t *testing.T) {
 							defer cancel()
 							c.call(context.WithValue(ctx, callerKey{}, ctx), work)
 						})
-						time.Sleep(rush / time.Duration(load*possible))
+						time.Sleep(interval)
 					}
 					callers.Wait()
 					require.GreaterOrEqual(t, int(served.Load()), c.holders*int((rush-c.countsFrom)/c.hold)*9/10)

@@ -140,9 +140,13 @@ func TestMaxWaiters(t *testing.T) {
 		cancel()
 		allCancelled(t, waiting)
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"k"}, m.Keys(), "a waiter that gives up leaves the queue")
+		require.False(t, m.Exists("{k}:queue"), "a waiter that gives up leaves the queue")
 		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
 		require.GreaterOrEqual(t, time.Since(start), 2*time.Second, "there is room again")
+
+		// If the first waiter has left before the second, their hash has a record of that timeout until it expires.
+		time.Sleep(patience)
+		require.Equal(t, []string{"k"}, m.Keys())
 		require.NoError(t, held.Release())
 	})
 }
