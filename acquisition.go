@@ -151,7 +151,11 @@ func (a *acquisition) newOwner() (owner string) {
 }
 
 // cancelPolicy returns what cancels the work under the new lock.
-func (a *acquisition) cancelPolicy() work.Policy { return a.config.cancelPolicyOf(a.scoped) }
+func (a *acquisition) cancelPolicy() work.Policy {
+	policy := a.config.cancelPolicyOf(a.scoped)
+	policy.WritesLater = a.requestsFollow
+	return policy
+}
 
 // waitStart returns when the wait for this key began. In AcquireAll that is not when the call did.
 func (a *acquisition) waitStart() clock.Instant {

@@ -123,6 +123,25 @@ func TestWhoGetsNoHold(t *testing.T) {
 	})
 }
 
+// A job whose caller leaves between the grant and the function has written nothing. Once the function has begun, it may have.
+func TestJobKeepsTheOuterKeyOnlyAfterItHasBegun(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		outer := hold(t, l, "outer")
+		caller, cancel := context.WithCancel(outer.Context())
+		leave := WithObserver(Observer{HoldStarted: func(ctx context.Context, _ LockEvent) context.Context { cancel(); return ctx }})
+		require.ErrorIs(t, l.Do(caller, "job", canceledWork, OnSchedule(daily), WithCancelDelay(0), leave), context.Canceled)
+		require.NoError(t, outer.Release())
+		require.Zero(t, keptFor(t, l, "outer"))
+
+		outer = hold(t, l, "outer")
+		caller, cancel = context.WithTimeout(outer.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, l.Do(caller, "job", canceledWork, OnSchedule(daily), WithCancelDelay(0)), context.DeadlineExceeded)
+		require.NoError(t, outer.Release())
+		require.Equal(t, defaultHold, keptFor(t, l, "outer"))
+	})
+}
+
 // The work under several keys has one context, so the loss of any of them interrupts the writes under all.
 func TestLossOfOneKeyKeepsTheOthers(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {

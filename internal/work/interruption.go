@@ -71,10 +71,18 @@ func (w *Work) InnerInterruption() Interruption {
 	return ln.innerInterruption
 }
 
+// reportEnding tells the work around w if the first ending of w is an interruption. That must not wait for the release of our
+// lock, which may come after that of the outer one.
+func (w *Work) reportEnding(e *Ending) {
+	if e.weight() != byRelease {
+		w.InterruptOuter(InterruptedAt(e.At))
+	}
+}
+
 // InterruptOuter passes an interruption on to all work around w, because their locks protect the write in flight too.
 func (w *Work) InterruptOuter(i Interruption) {
 	ln := w.links.Load()
-	if ln == nil || ln.readsOnly {
+	if ln == nil || ln.readsOnly || ln.notWritingYet.Load() {
 		return
 	}
 	for ln.outer.Work != nil {
