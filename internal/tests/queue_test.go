@@ -141,12 +141,14 @@ func TestMaxWaiters(t *testing.T) {
 		allCancelled(t, waiting)
 		time.Sleep(time.Second)
 		require.False(t, m.Exists("{k}:queue"), "a waiter that gives up leaves the queue")
+
+		// If the first waiter has left before the second, the field with the empty name has a record of that timeout.
+		fields, _ := m.HKeys("{k}:waiters") // Otherwise the key is gone.
+		require.Subset(t, []string{""}, fields)
 		acquire(t.Context(), l, "k", WithWait(time.Second)).fails(t, ErrNotAcquired)
 		require.GreaterOrEqual(t, time.Since(start), 2*time.Second, "there is room again")
-
-		// If the first waiter has left before the second, their hash has a record of that timeout until it expires.
 		time.Sleep(patience)
-		require.Equal(t, []string{"k"}, m.Keys())
+		require.Equal(t, []string{"k"}, m.Keys(), "the record expires")
 		require.NoError(t, held.Release())
 	})
 }
