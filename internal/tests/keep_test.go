@@ -142,6 +142,33 @@ func TestJobKeepsTheOuterKeyOnlyAfterItHasBegun(t *testing.T) {
 	})
 }
 
+// The caller leaves after the job's last request, when nothing keeps the function from beginning any more.
+func TestJobThatBeginsCanceledKeepsTheOuterKey(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		require.NoError(t, l.Do(t.Context(), "job", noWork, OnSchedule(daily)))
+		time.Sleep(72 * time.Hour) // The warning of the missed ticks comes just before the function.
+		outer := hold(t, l, "outer")
+		caller, cancel := context.WithCancel(outer.Context())
+		leave := WithObserver(Observer{JobWarned: func(JobWarning) { cancel(); synctest.Wait() }})
+		require.ErrorIs(t, l.Do(caller, "job", func(ctx context.Context) error {
+			require.NoError(t, outer.Release())
+			return ctx.Err()
+		}, OnSchedule(daily), WithCancelDelay(0), leave), context.Canceled)
+		require.Equal(t, defaultHold, keptFor(t, l, "outer"))
+	})
+}
+
+func TestReentrantJobThatNeverBeginsKeepsNoKey(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		root := hold(t, l, "job")
+		caller, cancel := context.WithCancel(root.Context())
+		leave := WithObserver(Observer{WaitEnded: func(context.Context, WaitEnd) { cancel(); synctest.Wait() }})
+		require.ErrorIs(t, l.Do(caller, "job", noWork, OnSchedule(daily), Reentrant(), WithCancelDelay(0), leave), context.Canceled)
+		require.NoError(t, root.Release())
+		require.Zero(t, keptFor(t, l, "job"))
+	})
+}
+
 // The work under several keys has one context, so the loss of any of them interrupts the writes under all.
 func TestLossOfOneKeyKeepsTheOthers(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
