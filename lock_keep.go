@@ -16,8 +16,8 @@ func (k *Lock) finishWork(result error) {
 	if k.releaseEndsWork() {
 		k.work().ForgetCaller()
 	}
-	pending := k.pendingInterruption()
-	k.keepAfterWork(pending.Merge(k.work().Interruption(result, k.grant.since)), result)
+	k.reportPendingInterruption()
+	k.keepAfterWork(k.work().Interruption(result, k.grant.since), result)
 }
 
 // keepAfterWork is finishWork once the interruption of the work is known. Only the first release of a Lock counts.
@@ -46,12 +46,12 @@ func (k *Lock) releaseHasBegun() bool {
 	return k.leftSharedGrant() || k.grant.release.progress != releaseNotBegun
 }
 
-// pendingInterruption returns an interruption that has happened, but has not ended the work yet. Call it before
-// [work.Work.Interruption]: in the other order, neither would see an ending that is recorded in between.
-func (k *Lock) pendingInterruption() work.Interruption {
+// reportPendingInterruption tells the work of an interruption that has happened, but has not ended it yet. Call it before
+// [work.Work.Interruption]: in the other order, neither would see an ending that is recorded in between. l.mu must not be held.
+func (k *Lock) reportPendingInterruption() {
 	g := k.grant
 	if e := k.work().Ending(); e != nil && e != work.OwnRelease {
-		return work.Interruption{}
+		return
 	}
 
 	// The goroutine that dropped the grant may not have ended the work yet.
@@ -66,16 +66,15 @@ func (k *Lock) pendingInterruption() work.Interruption {
 	case g.config.noRenewal && clock.Early() >= g.validUntil():
 		at = g.validUntil()
 	default:
-		return work.Interruption{}
+		return
 	}
 
 	// A lock of an AcquireAll that was released on its own no longer concerns the work under the others.
 	g.l.mu.Lock()
 	defer g.l.mu.Unlock()
-	if k.releaseHasBegun() {
-		return work.Interruption{}
+	if !k.releaseHasBegun() {
+		k.work().Interrupt(work.InterruptedAt(at))
 	}
-	return work.InterruptedAt(at)
 }
 
 // keepAfterInterruption notes the hold for interrupted work, and reports whether the lock has one. The grant keeps the latest

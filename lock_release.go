@@ -79,7 +79,8 @@ func (k *Lock) releaseWork(result error) error {
 // releaseIdle is Release for a holder that has had no write in flight, so that its own cancellation keeps no key.
 func (k *Lock) releaseIdle() error {
 	k.work().ForgetCaller()
-	k.keepAfterWork(k.pendingInterruption().Merge(k.work().InnerInterruption()), nil)
+	k.reportPendingInterruption()
+	k.keepAfterWork(k.work().ReportedInterruption(), nil)
 	return k.releaseFinished()
 }
 

@@ -307,11 +307,10 @@ func (s *Locks) releaseWork(result error) error {
 	s.shared.ForgetCaller()
 
 	// The work has one context, so what interrupts it under one key does so under all.
-	var found work.Interruption
 	for _, k := range s.locks {
-		found = found.Merge(k.pendingInterruption())
+		k.reportPendingInterruption()
 	}
-	found = found.Merge(s.shared.Interruption(result, s.locks[len(s.locks)-1].grant.since))
+	found := s.shared.Interruption(result, s.locks[len(s.locks)-1].grant.since)
 	for _, k := range s.locks {
 		k.keepAfterWork(found, result)
 	}

@@ -205,6 +205,14 @@ func TestPassedDeadlineIsAnInterruption(t *testing.T) {
 			require.Error(t, untilDeadline(all.Context()))
 			require.NoError(t, all.Release())
 		},
+		"the fixed lease of a key that is released first": func(t *testing.T, l *Locker, key string) {
+			all, err := l.AcquireAll(t.Context(), []string{key, "last"}, WithoutRenewal())
+			require.NoError(t, err)
+			require.NoError(t, all.Lock(key).Extend(t.Context(), time.Hour))
+			require.Error(t, untilDeadline(all.Context()))
+			require.NoError(t, all.Lock("last").Release())
+			require.NoError(t, all.Lock(key).Release())
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for range rounds {
@@ -217,7 +225,7 @@ func TestPassedDeadlineIsAnInterruption(t *testing.T) {
 	}
 }
 
-// The end of a fixed lease that was released in time interrupts nothing.
+// The fixed lease of a later key was released in time, so its end does not interrupt the work under the earlier one.
 func TestReleasedKeyKeepsNoOthers(t *testing.T) {
 	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
 		all, err := l.AcquireAll(t.Context(), []string{"a", "b"}, WithoutRenewal())

@@ -57,18 +57,26 @@ func (w *Work) Interruption(result error, since clock.Instant) (found Interrupti
 	if result != nil && gaveUp(result, e) {
 		found = found.Merge(gaveUpAt(clock.Now(), since))
 	}
-	return found.Merge(w.InnerInterruption())
+	return found.Merge(w.ReportedInterruption())
 }
 
-// InnerInterruption returns how the work inside w has been interrupted.
-func (w *Work) InnerInterruption() Interruption {
+// Interrupt records an interruption that has not ended the work yet. It cancels nothing.
+func (w *Work) Interrupt(i Interruption) {
+	ln := w.linksForWrite()
+	ln.mu.Lock()
+	defer ln.mu.Unlock()
+	ln.ownInterruption = ln.ownInterruption.Merge(i)
+}
+
+// ReportedInterruption returns what [Work.Interrupt] has recorded, and how the work inside w has been interrupted.
+func (w *Work) ReportedInterruption() Interruption {
 	ln := w.links.Load()
 	if ln == nil {
 		return Interruption{}
 	}
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	return ln.innerInterruption
+	return ln.ownInterruption.Merge(ln.innerInterruption)
 }
 
 // reportEnding tells the work around w if the first ending of w is an interruption. That must not wait for the release of our
