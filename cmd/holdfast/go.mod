@@ -3,7 +3,7 @@ module github.com/holdfast-go/holdfast/cmd/holdfast
 go 1.26.0
 
 require (
-	github.com/holdfast-go/holdfast v0.0.0-20270105153419-876019f145c7
+	github.com/holdfast-go/holdfast v0.0.0-20270105175345-983aefe70647
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/rogpeppe/go-internal v1.16.0
 	github.com/stretchr/testify v1.12.1
