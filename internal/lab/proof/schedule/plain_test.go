@@ -20,6 +20,9 @@ const (
 
 	// slack is how late the library may be in virtual time, by the pauses of its own that do not depend on the TTL.
 	slack = 150 * time.Millisecond
+
+	// holdAfterCancel is how long a key is kept after the work under its lock was interrupted.
+	holdAfterCancel = 3 * time.Second
 )
 
 // plainWorld is one schedule under way: three processes, one lock, and what was promised to them.
@@ -224,6 +227,7 @@ func (w *plainWorld) giveUp(i int) {
 func (w *plainWorld) release(h *hold) {
 	before, left := w.look()
 	restorable := w.maybeGrace && h.Err() == nil
+	outlastedLease := h.fixed && h.Err() != nil
 	err := h.Release()
 	ours := before == h.Owner()
 
@@ -256,7 +260,11 @@ func (w *plainWorld) release(h *hold) {
 		if !w.settle(func() bool { return len(x.got) > 0 }) {
 			w.fail("the first waiter does not get it after a release")
 		}
-		if w.still() && !w.forgot && time.Since(start) > 0 { // after a flush it can take a heartbeat
+		switch late := time.Since(h.ValidUntil().Add(holdAfterCancel)); {
+		case !w.still() || w.forgot: // After a flush it can take a heartbeat.
+		case outlastedLease && (late < 0 || late > slack):
+			w.fail("the first waiter has it %v after the end of the hold", late)
+		case !outlastedLease && time.Since(start) > 0:
 			w.fail("the first waiter has it only %v after a release", time.Since(start))
 		}
 	}

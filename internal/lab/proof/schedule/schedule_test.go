@@ -3,6 +3,7 @@ package schedule
 import (
 	"strconv"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
@@ -39,7 +40,18 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// The same on real servers, 100 on each of them at the same time.
+// A fixed lease is released after its validity, but before its key expires. Random schedules seldom get here.
+func TestScheduleWithALateRelease(t *testing.T) {
+	t.Parallel()
+	for _, ms := range []int{2667, 2668, 2999} {
+		synctest.Test(t, func(t *testing.T) {
+			x := plan{steps: []step{{what: "try", fixed: true}, {what: "wait"}, {what: "pass", ms: ms}, {what: "release"}}}
+			require.NoError(t, run(inMemory(t, mutant{}, nil), x), x)
+		})
+	}
+}
+
+// Random schedules on real servers, 100 on each of them at the same time.
 func TestSchedulesOnRedis(t *testing.T) {
 	redistest.Long(t)
 	t.Parallel()
