@@ -27,7 +27,7 @@ jobs:
           - lint install 32bit
           - long
           - race
-          - simulation fleet newest-go
+          - simulation fleet
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:

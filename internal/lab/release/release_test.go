@@ -18,9 +18,9 @@ const (
 
 // files make up a root module and the command, without dependencies.
 var files = map[string]string{
-	"go.mod":              "module " + module + "\n\ngo 1.26.0\n",
+	"go.mod":              "module " + module + "\n\ngo 1.27.0\n",
 	"lock.go":             "package locks\n",
-	"cmd/holdfast/go.mod": "module " + module + "/cmd/holdfast\n\ngo 1.26.0\n",
+	"cmd/holdfast/go.mod": "module " + module + "/cmd/holdfast\n\ngo 1.27.0\n",
 	"cmd/holdfast/go.sum": "",
 	"cmd/holdfast/main.go": `package main; import ("fmt"; "runtime/debug"; _ "` + module + `")
 		func main() { info, _ := debug.ReadBuildInfo(); fmt.Println("holdfast", info.Main.Version, info.GoVersion) }`,
