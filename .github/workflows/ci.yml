@@ -37,7 +37,7 @@ jobs:
         with:
           go-version-file: go.work
           cache-dependency-path: "**/go.sum"
-      # micromamba installs the linters and other versions of Redis.
+      # micromamba installs actionlint and other versions of Redis.
       - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           init-shell: none
