@@ -15,7 +15,7 @@ func TestHoldersID(t *testing.T) {
 	id := func(shared bool, owners ...string) string {
 		var info holdfast.LockInfo
 		for _, owner := range owners {
-			info.Holders = append(info.Holders, holdfast.HolderInfo{Owner: owner, Kind: holdfast.Kind{Shared: shared}})
+			info.Holders = append(info.Holders, holdfast.HolderInfo{Owner: owner, Shared: shared})
 		}
 		return holdersID(info)
 	}

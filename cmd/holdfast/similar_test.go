@@ -243,7 +243,7 @@ func TestWatchDropsTheBarFirst(t *testing.T) {
 	const key, holder = "invoice:2031-05:customer:4711", "billing-7d9f8c6b5-x2x9z"
 	for name, want := range map[string]string{"b": "]", holder[:12]: key + "  " + holder[:12], holder + holder: "x9z +11"} {
 		info := holdfast.LockInfo{Holder: name, Owner: "o", TTL: time.Second}
-		info.Holders = slices.Repeat([]holdfast.HolderInfo{{Kind: holdfast.Kind{Limit: 20, Places: 1}}}, 12)
+		info.Holders = slices.Repeat([]holdfast.HolderInfo{{Limit: 20, Places: 1}}, 12)
 		w := &watcher{seen: map[lockID]holdfast.LockInfo{{key: key[:min(len(key), 3*len(name))]}: info}}
 		row := w.rows(80)[1]
 		if terminal.Columns(row) > 80 || !strings.Contains(row, " +11 (12 of 20 permits)  1s") || !strings.Contains(row, want) {
