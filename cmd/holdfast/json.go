@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"time"
 	"unicode/utf8"
@@ -12,7 +11,7 @@ import (
 
 // printJSON writes a value as a line.
 func (i *invocation) printJSON(v any) error {
-	text, err := json.Marshal(v)
+	text, err := display.JSON(v)
 	if err != nil {
 		return err
 	}

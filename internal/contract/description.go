@@ -1,6 +1,10 @@
 package contract
 
-import "encoding/json"
+import (
+	"encoding/json"
+
+	"github.com/holdfast-go/holdfast/internal/plain"
+)
 
 // Description is the content of [store.Request.Description], which is JSON.
 type Description struct {
@@ -21,6 +25,6 @@ func ParseDescription(text string) (d Description) {
 
 // String returns the description as it is stored.
 func (d Description) String() string {
-	text, _ := json.Marshal(d) // strings and numbers
+	text, _ := plain.JSON(d) // strings and numbers
 	return string(text)
 }

@@ -50,13 +50,18 @@ func escape(text string) string {
 // escaped returns the first character of a text, r.
 func escaped(text string, r rune) string {
 	switch {
-	case r == utf8.RuneError && !strings.HasPrefix(text, string(utf8.RuneError)):
+	case isInvalidByte(text, r):
 		return `\x` + strconv.FormatUint(uint64(text[0]), 16)
 	case Visible(r):
 		return string(r)
 	}
 	quoted := strconv.QuoteRuneToASCII(r)
 	return quoted[1 : len(quoted)-1]
+}
+
+// isInvalidByte reports whether r, the first rune of text, stands for a byte that is not UTF-8.
+func isInvalidByte(text string, r rune) bool {
+	return r == utf8.RuneError && !strings.HasPrefix(text, string(utf8.RuneError))
 }
 
 func shorten(text string) string {

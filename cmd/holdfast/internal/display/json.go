@@ -1,0 +1,31 @@
+package display
+
+import (
+	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
+	"unicode/utf8"
+)
+
+var jsonOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalFunc(quoteJSON)))
+
+// JSON is like [json.Marshal], but in a value it writes a byte that is not UTF-8 as the escape \ufffd. Keys may contain such
+// bytes, and how json.Marshal spells their replacement depends on how Go was built. Output for scripts must not depend on that.
+func JSON[T any](v T) ([]byte, error) { return jsonv2.Marshal(v, jsonOptions) }
+
+// quoteJSON returns text as a JSON string.
+func quoteJSON(text string) ([]byte, error) {
+	if utf8.ValidString(text) {
+		return jsontext.AppendQuote(nil, text)
+	}
+	quoted := []byte{'"'}
+	for i, r := range text {
+		if isInvalidByte(text[i:], r) {
+			quoted = append(quoted, `\ufffd`...)
+			continue
+		}
+		char, _ := jsontext.AppendQuote(nil, string(r)) // Only invalid UTF-8 is an error.
+		quoted = append(quoted, char[1:len(char)-1]...)
+	}
+	return append(quoted, '"'), nil
+}
