@@ -29,12 +29,12 @@ type tick struct {
 
 // parseTick splits the key of a tick's lock. The job's key may itself contain tickInfix.
 func parseTick(key string) (job string, planned time.Time, ok bool) {
-	at := strings.LastIndex(key, tickInfix)
-	if at <= 0 {
+	job, tick, found := strings.CutLast(key, tickInfix)
+	if !found || job == "" {
 		return "", time.Time{}, false
 	}
-	planned, err := time.Parse(time.RFC3339, key[at+len(tickInfix):])
-	return key[:at], planned, err == nil
+	planned, err := time.Parse(time.RFC3339, tick)
+	return job, planned, err == nil
 }
 
 // jobHolder identifies a process that holds the lock of one of a job's ticks.

@@ -40,12 +40,6 @@ func start(t *testing.T, distributed gocron.SchedulerOption, task gocron.Task, l
 	t.Cleanup(func() { assert.NoError(t, s.Shutdown()) })
 }
 
-// sleep returns after d, when all that is due has happened.
-func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 func eachMinute(t *testing.T) holdfast.Option {
 	schedule, err := cron.ParseStandard("* * * * *")
 	require.NoError(t, err)
@@ -78,9 +72,9 @@ func TestThreeSchedulersRunFourTicks(t *testing.T) {
 			var runs atomic.Int32
 			for range 3 {
 				start(t, gocron.WithDistributedLocker(c.locker(replica(t, &server))), gocron.NewTask(func() { runs.Add(1) }))
-				sleep(100 * time.Millisecond)
+				synctest.Sleep(100 * time.Millisecond)
 			}
-			sleep(4 * time.Minute)
+			synctest.Sleep(4 * time.Minute)
 			require.Equal(t, c.runs, runs.Load(), name)
 		})
 	}
@@ -103,9 +97,9 @@ func TestTickStaysDueAfterAFailureOrAPanic(t *testing.T) {
 				}
 				return nil
 			}), gocron.AfterJobRunsWithPanic(func(uuid.UUID, string, any) {}))
-			sleep(100 * time.Millisecond)
+			synctest.Sleep(100 * time.Millisecond)
 		}
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.EqualValues(t, 3, runs.Load())
 	})
 }
@@ -122,10 +116,10 @@ func TestLockIsRenewedUntilItIsLost(t *testing.T) {
 				return ctx.Err()
 			}))
 		}
-		sleep(20*time.Minute + time.Second)
+		synctest.Sleep(20*time.Minute + time.Second)
 		require.Empty(t, causes)
 		require.True(t, server.Lose("report"))
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		require.Len(t, causes, 1)
 		require.ErrorIs(t, <-causes, holdfast.ErrLost)
 	})
@@ -197,7 +191,7 @@ func TestTaskWithoutItsLockFailsTheRun(t *testing.T) {
 				_, err = s.NewJob(gocron.DurationJob(time.Minute), task, c.opts...)
 				require.NoError(t, err)
 				s.Start()
-				sleep(time.Minute)
+				synctest.Sleep(time.Minute)
 				require.NoError(t, s.Shutdown())
 
 				require.Len(t, log, 1)
@@ -226,7 +220,7 @@ func TestTaskBesideAnElectorNamesTheCause(t *testing.T) {
 		_, err = s.NewJob(gocron.DurationJob(time.Minute), task, gocron.WithName("report"), gocron.WithDistributedJobLocker(l))
 		require.NoError(t, err)
 		s.Start()
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.NoError(t, s.Shutdown())
 
 		require.Len(t, log, 1)
@@ -247,7 +241,7 @@ func TestTaskRunsBehindAWrapper(t *testing.T) {
 		var runs atomic.Int32
 		l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
 		start(t, gocron.WithDistributedLocker(uncancelingLocker{l}), l.Task("report", func(context.Context) error { runs.Add(1); return nil }))
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.EqualValues(t, 1, runs.Load())
 	})
 }
@@ -269,11 +263,11 @@ func TestOnlyTheLeaderRunsJobs(t *testing.T) {
 			var e *gocronlock.Elector
 			e, resign[i] = elect(t, &server)
 			start(t, gocron.WithDistributedElector(e), gocron.NewTask(func() { runs[i].Add(1) }))
-			sleep(100 * time.Millisecond)
+			synctest.Sleep(100 * time.Millisecond)
 		}
-		sleep(4 * time.Minute)
+		synctest.Sleep(4 * time.Minute)
 		resign[0]()
-		sleep(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		require.EqualValues(t, 4, runs[0].Load())
 		require.EqualValues(t, 2, runs[1].Load()+runs[2].Load())
 	})
@@ -291,11 +285,11 @@ func TestLeadIsKeptUntilItsTasksHaveReturned(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			return nil
 		}))
-		sleep(time.Minute + time.Second)
+		synctest.Sleep(time.Minute + time.Second)
 		resign()
-		sleep(9 * time.Second)
+		synctest.Sleep(9 * time.Second)
 		require.ErrorIs(t, second.IsLeader(t.Context()), gocronlock.ErrNotLeader)
-		sleep(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		require.NoError(t, second.IsLeader(t.Context()))
 	})
 }
@@ -315,7 +309,7 @@ func TestSlowHandoverIsLogged(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 			defer cancel()
 			require.ErrorIs(t, e.Run(ctx), context.DeadlineExceeded)
-			sleep(time.Second)
+			synctest.Sleep(time.Second)
 			require.Equal(t, lines, strings.Count(log.String(), "no process runs the jobs"))
 		})
 	}
@@ -360,7 +354,7 @@ func TestSkippedJobsAreLogged(t *testing.T) {
 		require.Equal(t, 1, warnings(t.Context(), holdfast.ErrNotHeld), "nobody leads")
 		require.Zero(t, warnings(stopped, context.DeadlineExceeded), "a job is removed")
 		require.Zero(t, warnings(t.Context(), holdfast.ErrNotHeld), "the next job")
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.Equal(t, 1, warnings(t.Context(), holdfast.ErrNotHeld), "a minute later")
 
 		_, resign := elect(t, server)
@@ -371,7 +365,7 @@ func TestSkippedJobsAreLogged(t *testing.T) {
 		resign()
 
 		go func() { _ = gocronlock.NewElector(locker, "scheduler").Run(t.Context()) }() // ends with the test
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.Zero(t, warnings(t.Context(), holdfast.ErrNotHeld), "another Elector on this Locker leads")
 	})
 }
@@ -384,9 +378,9 @@ func TestTickStaysDueIfGocronSkipsTheTask(t *testing.T) {
 			l := gocronlock.NewLocker(replica(t, &server), eachMinute(t))
 			start(t, gocron.WithDistributedLocker(l), l.Task("report", func(context.Context) error { runs.Add(1); return nil }),
 				gocron.BeforeJobRunsSkipIfBeforeFuncErrors(func(uuid.UUID, string) error { return before }))
-			sleep(100 * time.Millisecond)
+			synctest.Sleep(100 * time.Millisecond)
 		}
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.EqualValues(t, 1, runs.Load())
 	})
 }

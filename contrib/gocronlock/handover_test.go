@@ -57,7 +57,7 @@ func TestHandover(t *testing.T) {
 					require.NoError(t, first.IsLeader(ctx))
 					second, _ := elect(t, &server)
 					scheduler := runOnce(t, first.Task(c.task), gocron.WithDistributedElector(first))
-					sleep(c.before)
+					synctest.Sleep(c.before)
 
 					stoppedAt := time.Now()
 					if c.schedulerFirst {
@@ -100,7 +100,7 @@ func TestJobInAHandoverIsLogged(t *testing.T) {
 
 		// The lead has ended between gocron's question and the start of its task.
 		runOnce(t, first.Task(func(context.Context) error { t.Error("the task has run"); return nil }))
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		require.Equal(t, 1, log.count("may be skipped"))
 	})
 }

@@ -94,7 +94,7 @@ func TestSharedNameIsLoggedOnce(t *testing.T) {
 					locker = p.newLocker(c.tick, c.opts...)
 				}
 				p.add(everyMinute, c.takes, locker)
-				sleep(3*time.Minute + 30*time.Second)
+				synctest.Sleep(3*time.Minute + 30*time.Second)
 				require.EqualValues(t, 3, p.runs.Load())
 				require.Equal(t, 1, p.log.count("gocron.WithName"))
 			})
@@ -148,7 +148,7 @@ func TestHealthyJobsGetNoWarningAboutNames(t *testing.T) {
 				first, second := newProcess(t, &server), newProcess(t, &server)
 				addJobs(first)
 				addJobs(second)
-				sleep(10*time.Minute + 30*time.Second)
+				synctest.Sleep(10*time.Minute + 30*time.Second)
 				require.NotZero(t, first.runs.Load()+second.runs.Load())
 				require.Zero(t, first.log.count("WithName")+second.log.count("WithName"))
 			})

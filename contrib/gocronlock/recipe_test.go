@@ -41,9 +41,9 @@ func TestRecipeMeetsADeploy(t *testing.T) {
 			defer s.Shutdown() //nolint:errcheck // one of them is shut down twice
 		}
 		first := <-running
-		sleep(5 * time.Minute)
+		synctest.Sleep(5 * time.Minute)
 		require.NoError(t, first.Shutdown())
-		sleep(time.Hour)
+		synctest.Sleep(time.Hour)
 		require.EqualValues(t, 1, successes.Load())
 	})
 }
@@ -52,7 +52,7 @@ func TestRecipeMeetsADeploy(t *testing.T) {
 // unless an outage outlasts the wait.
 func TestRecipeForDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sleepUntil := func(day, hour, minute int) { sleep(time.Until(time.Date(2031, 3, day, hour, minute, 0, 0, time.UTC))) }
+		sleepUntil := func(day, hour, minute int) { synctest.Sleep(time.Until(time.Date(2031, 3, day, hour, minute, 0, 0, time.UTC))) }
 		sleepUntil(7, 0, 0)
 		var server holdfasttest.Server
 		var runs, unavailable atomic.Int32
@@ -88,7 +88,7 @@ func TestRecipeForDays(t *testing.T) {
 		}
 		outage := func(d time.Duration) {
 			server.Hang()
-			sleep(d)
+			synctest.Sleep(d)
 			server.Answer()
 		}
 

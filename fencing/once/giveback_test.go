@@ -33,8 +33,7 @@ func TestNotDoneMayRunAfterAnOutage(t *testing.T) {
 				require.Equal(t, "running", s.HGet("once:x", "state"))
 				s.SetError("")
 				if !atOnce {
-					time.Sleep(time.Second)
-					synctest.Wait()
+					synctest.Sleep(time.Second)
 					require.Empty(t, s.HGet("once:x", "state"), "any process may run it")
 				}
 				r.returns("x", gives("done", nil), "done")

@@ -257,8 +257,7 @@ func TestExtendWarnsOfTheCap(t *testing.T) {
 				}
 				sleepUntil(c.releasedAt)
 				_ = k.Release() // The lease may have ended.
-				time.Sleep(time.Hour)
-				synctest.Wait()
+				synctest.Sleep(time.Hour)
 				require.Equal(t, c.warnedAt, log.minutes)
 			})
 		})

@@ -3,7 +3,6 @@ package tests
 
 import (
 	"flag"
-	"os"
 	"testing"
 
 	"github.com/holdfast-go/holdfast/internal/leaktest"
@@ -22,7 +21,6 @@ func TestMain(m *testing.M) {
 		"waiter":  childWaiter,
 		"waiters": childWaiters,
 	})
-	_ = os.Setenv("GODEBUG", os.Getenv("GODEBUG")+",tracebacklabels=1") // for lockerGoroutines
-	_ = flag.Set("test.parallel", "16")                                 // the flag exists; these tests wait more than they work
+	_ = flag.Set("test.parallel", "16") // the flag exists; these tests wait more than they work
 	leaktest.Main(m)
 }

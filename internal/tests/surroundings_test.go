@@ -160,8 +160,7 @@ func TestLeaseThatHasGrownIsShortened(t *testing.T) {
 		for _, ttl := range []time.Duration{30 * time.Second, 2 * time.Minute} {
 			require.NoError(t, k.Extend(t.Context(), ttl))
 			m.SetTTL("k", ttl+time.Hour)
-			time.Sleep(ttl / 3)
-			synctest.Wait()
+			synctest.Sleep(ttl / 3)
 			require.LessOrEqual(t, m.TTL("k"), ttl)
 			require.Greater(t, m.TTL("k"), time.Until(k.ValidUntil()))
 			require.NoError(t, k.Err())

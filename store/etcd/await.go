@@ -135,7 +135,7 @@ func (x *attempt) join(ctx context.Context, c ownerState) (place, error) {
 	if needsHolders {
 		ops = append(ops, x.head(x.headSize))
 	}
-	resp, err := retry(ctx, x.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := x.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return x.put(x.Lease, x.client.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(x.own), "=", 0)).
 			Then(ops...).Else(clientv3.OpGet(x.own)))
 	})

@@ -109,7 +109,7 @@ func (b backend) timeToLive(ctx context.Context, id clientv3.LeaseID) (time.Dura
 	if id == clientv3.NoLease {
 		return -1, nil
 	}
-	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+	resp, err := b.retry(ctx, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
 		return b.client.TimeToLive(ctx, id)
 	})
 	if err != nil {
@@ -121,7 +121,7 @@ func (b backend) timeToLive(ctx context.Context, id clientv3.LeaseID) (time.Dura
 // Rewrite implements [queue.Backend].
 func (b backend) Rewrite(ctx context.Context, e queue.Entry) (bool, error) {
 	put := clientv3.OpPut(e.Name, e.Text(), clientv3.WithIgnoreLease())
-	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := b.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return b.client.Txn(ctx).If(unchanged(e)).Then(put).Commit()
 	})
 	return err == nil && resp.Succeeded, b.classify(err)

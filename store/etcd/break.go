@@ -40,7 +40,7 @@ func (b backend) Delete(ctx context.Context, e queue.Entry) (bool, error) {
 func (b backend) deleteUnchanged(ctx context.Context, e queue.Entry, more ...clientv3.Op) (bool, error) {
 	ops := append([]clientv3.Op{clientv3.OpDelete(e.Name)}, more...)
 	var tries atomic.Int32
-	resp, err := retry(ctx, b.etcdStore, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := b.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		tries.Add(1)
 		return b.client.Txn(ctx).If(unchanged(e)).Then(ops...).Else(clientv3.OpGet(e.Name)).Commit()
 	})

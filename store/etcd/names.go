@@ -65,10 +65,8 @@ func escape(name string) string { return strings.ReplaceAll(name, "~", "~0") }
 // holderOf returns the holder's name in key, which is one of this lock's.
 func (n names) holderOf(key []byte) string {
 	owner := strings.TrimPrefix(string(key), n.lock)
-	if i := strings.LastIndexByte(owner, '/'); i >= 0 {
-		return owner[:i]
-	}
-	return owner
+	holder, _, _ := strings.CutLast(owner, "/")
+	return holder
 }
 
 // left begins the value of a key that was released with WithMinHold: nobody has it, and nobody gets it. The value

@@ -64,7 +64,7 @@ func (s *etcdStore) putNotes(ctx context.Context, notes []store.WaitNote, ttl ti
 		ops[i] = clientv3.OpPut(noteKey(note), note.Text, clientv3.WithLease(l.id))
 	}
 	err = sendInParts(ops, func(part []clientv3.Op) error {
-		_, err := retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		_, err := s.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return s.client.Txn(ctx).Then(part...).Commit()
 		})
 		return err

@@ -109,7 +109,7 @@ func unchanged(e queue.Entry) clientv3.Cmp {
 // commit does ops, which create no key, if the conditions are true. It returns the view that reads find after that.
 func (s *etcdStore) commit(ctx context.Context, reads []clientv3.Op, conditions []clientv3.Cmp, ops ...clientv3.Op) (view, error) {
 	ops = append(ops, reads...)
-	return viewOf(retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	return viewOf(s.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return s.client.Txn(ctx).If(conditions...).Then(ops...).Else(reads...).Commit()
 	}))
 }

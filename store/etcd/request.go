@@ -31,7 +31,7 @@ type reply[T any] struct {
 
 // retry sends a request that may be repeated, and repeats it when no answer comes for a while, or
 // an error that may pass. Earlier tries go on: the first answer counts.
-func retry[T any](ctx context.Context, s *etcdStore, send func(context.Context) (T, error)) (T, error) {
+func (s *etcdStore) retry[T any](ctx context.Context, send func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := s.withTimeout(ctx, requestTimeout(ctx))
 	defer cancel()
 	s.inFlight.Add(1)

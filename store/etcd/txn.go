@@ -25,7 +25,7 @@ func (s *etcdStore) read(ctx context.Context, seen int64, ops ...clientv3.Op) (*
 			return resp, err
 		}
 	}
-	resp, err := retry(ctx, s, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := s.retry(ctx, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return s.client.Txn(ctx).Then(ops...).Commit()
 	})
 	if err == nil {

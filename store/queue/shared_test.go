@@ -42,8 +42,7 @@ func TestSharedReads(t *testing.T) {
 		}
 		wg.Wait()
 		require.Less(t, int(reads.Load()), 10*seconds)
-		time.Sleep(crowdWindow)
-		synctest.Wait()
+		synctest.Sleep(crowdWindow)
 		require.Empty(t, s.byKey)
 	})
 }

@@ -18,7 +18,7 @@ import (
 type backend struct{ *zkStore }
 
 // retry calls fn, and again on the next connection if this one fails. Unlike the client, it returns when ctx is canceled.
-func retry[T any](ctx context.Context, s *zkStore, fn func(*connection) (T, error)) (T, error) {
+func (s *zkStore) retry[T any](ctx context.Context, fn func(*connection) (T, error)) (T, error) {
 	var none T
 	for ctx.Err() == nil {
 		c, err := s.link.connected(ctx)
@@ -80,7 +80,7 @@ func (c *connection) text(path string) (string, error) {
 
 // Keys implements [queue.Backend]. ZooKeeper sends all children of a node at once, so there is one page.
 func (b backend) Keys(ctx context.Context, prefix, _ string) (keys []string, next string, err error) {
-	keys, err = retry(ctx, b.zkStore, func(c *connection) ([]string, error) {
+	keys, err = b.retry(ctx, func(c *connection) ([]string, error) {
 		err := c.catchUp(b.root)
 		if err != nil {
 			return nil, err
@@ -113,7 +113,7 @@ func (b backend) keysOf(ctx context.Context, c *connection, names []string, pref
 
 // Read implements [queue.Backend]. The TTL of an entry is the timeout of its session; for one that does not name it, of ours.
 func (b backend) Read(ctx context.Context, keys []string, detail queue.Detail) ([]queue.Queue, error) {
-	return retry(ctx, b.zkStore, func(c *connection) ([]queue.Queue, error) {
+	return b.retry(ctx, func(c *connection) ([]queue.Queue, error) {
 		err := c.catchUp(b.pathOf(keys[0]))
 		if err != nil {
 			return nil, err
@@ -147,7 +147,7 @@ func (p *place) entriesWith(c *connection, tickets []ticket, detail queue.Detail
 
 // Rewrite implements [queue.Backend].
 func (b backend) Rewrite(ctx context.Context, e queue.Entry) (bool, error) {
-	return retry(ctx, b.zkStore, func(c *connection) (bool, error) {
+	return b.retry(ctx, func(c *connection) (bool, error) {
 		err := c.send(true, func(client *zk.Conn) error {
 			_, err := client.Set(e.Name, dataOf(e.Owner, e), int32(e.Version))
 			return err

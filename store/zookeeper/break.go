@@ -24,7 +24,7 @@ const (
 // Delete implements [queue.Backend].
 func (b backend) Delete(ctx context.Context, e queue.Entry) (bool, error) {
 	maybeDeleted := false
-	return retry(ctx, b.zkStore, func(c *connection) (bool, error) {
+	return b.retry(ctx, func(c *connection) (bool, error) {
 		err := c.deleteAndMark(e)
 		maybeDeleted = maybeDeleted || mayHaveRun(err)
 		if isConflict(err) {

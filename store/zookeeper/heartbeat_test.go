@@ -80,8 +80,7 @@ func idleFor(t *testing.T, server emptyServer, d time.Duration) *connection {
 	t.Cleanup(func() { l.close(false, time.Minute) })
 	c, err := l.connected(t.Context())
 	require.NoError(t, err)
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	return c
 }
 

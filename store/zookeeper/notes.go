@@ -57,7 +57,7 @@ func (s *zkStore) createNote(c *connection, note store.WaitNote) error {
 func (s *zkStore) ForgetWaits(_ context.Context, notes []store.WaitNote) error {
 	s.group.Start(func() { // ends with the link, at the latest
 		for _, note := range notes {
-			_, _ = retry(s.link.ctx, s, func(c *connection) (struct{}, error) { // if it is refused, the note ends with the session
+			_, _ = s.retry(s.link.ctx, func(c *connection) (struct{}, error) { // if it is refused, the note ends with the session
 				s.reportBroken(c, note)
 				return struct{}{}, c.send(true, func(client *zk.Conn) error { return client.Delete(s.notePath(note), -1) })
 			})
@@ -88,7 +88,7 @@ func (*zkStore) ReadsNotesFirst() {}
 // Notes implements [queue.Backend].
 func (b backend) Notes(ctx context.Context, key string) ([]string, error) {
 	parent := b.pathOf(key)
-	return retry(ctx, b.zkStore, func(c *connection) ([]string, error) {
+	return b.retry(ctx, func(c *connection) ([]string, error) {
 		names, _, err := c.children(parent)
 		if err != nil {
 			return nil, ignoreMissing(err)

@@ -296,8 +296,7 @@ func (s *story) expect(query string, samples ...string) {
 
 func (s *story) pass(minutes int) {
 	for range minutes {
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		s.minutes++
 		for _, p := range s.processes {
 			if !p.unreachable {
