@@ -324,7 +324,7 @@ func (s *story) scrape(p *process) {
 		series := strings.Replace(line[:space], "{", "{"+p.labels, 1)
 		value, err := strconv.ParseFloat(strings.TrimSpace(line[space:]), 64)
 		require.NoError(s.t, err)
-		if strings.HasPrefix(series, "holdfast_job_last_success") { // the time of promtool begins at 0
+		if strings.HasPrefix(series, "holdfast_job_") { // the time of promtool begins at 0
 			value -= float64(s.began.Unix())
 		}
 		if s.values[series] == nil {
