@@ -200,7 +200,8 @@ func forget(ctx context.Context, i *invocation) error {
 		if i.json {
 			return i.printJSON(forgetJSON{s.Name, key, newExactJSON(key, "")})
 		}
-		_, err := fmt.Fprintf(i.stdout, "%s has no success on record now, so its next call runs the job\n", display.QuoteWord(key))
+		_, err := fmt.Fprintf(i.stdout, "%s has no success on record now: Do and \"holdfast run\" run it at their next call, Repeat at its next planned time\n",
+			display.QuoteWord(key))
 		return err
 	})
 }
