@@ -3,6 +3,7 @@ package holdfasttest_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -71,24 +72,20 @@ func TestOnMiniredis(t *testing.T) {
 
 func TestJobRunsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		locker, _ := holdfasttest.New()
-		defer locker.Close()
-		runs := 0
-		for range 6 { // two calls in each of three hours
-			_ = locker.Do(t.Context(), "report", func(context.Context) error { runs++; return nil }, holdfast.OnSchedule(hourly))
-			time.Sleep(30 * time.Minute)
+		var server holdfasttest.Server
+		var runs atomic.Int32
+		report := func(context.Context) error { runs.Add(1); return nil }
+		for range 2 { // replicas
+			locker := server.Locker()
+			defer locker.Close()
+			go func() { _ = locker.Repeat(t.Context(), "report", holdfast.Every(time.Hour), report) }()
 		}
-		if runs != 3 {
-			t.Errorf("%d runs", runs)
+		synctest.Sleep(3*time.Hour + time.Minute)
+		if runs.Load() != 3 {
+			t.Errorf("%d runs", runs.Load())
 		}
 	})
 }
-
-var hourly everyHour
-
-type everyHour struct{}
-
-func (everyHour) Next(t time.Time) time.Time { return t.Truncate(time.Hour).Add(time.Hour) }
 
 func TestLeaderStartsAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

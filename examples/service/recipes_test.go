@@ -295,6 +295,19 @@ func TestReportThroughFailures(t *testing.T) {
 }
 
 // The keys differ from those of another service on the same Redis that has a report and an outbox too.
+func TestScheduleThatEndsDoesNotStopTheService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := inMemory(t, new(holdfasttest.Server))
+		s.schedule = hourlyUntil{time.Now().Add(time.Hour)}
+		running, fail := context.WithCancelCause(t.Context())
+		defer fail(nil)
+		time.Sleep(time.Hour - time.Second)
+		s.startJobs(running, fail)
+		synctest.Sleep(time.Minute)
+		require.NoError(t, running.Err())
+	})
+}
+
 func TestKeysHaveTheNameOfTheService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := inMemory(t, new(holdfasttest.Server))
