@@ -17,10 +17,16 @@ import (
 )
 
 // This file plays histories, on virtual time, in which every process also takes part in a job under Repeat. The judge finds
-// runs that overlap, and a tick that runs again after its success. This file adds the tick that is missed without a cause.
+// runs that overlap, and a tick that runs again after its success. This file adds the tick that is missed without a cause,
+// and the broken replica that keeps the job from the others.
 
 const (
 	tickMissed judge.Kind = "a healthy tick is missed"
+	jobStarved judge.Kind = "a broken replica takes every run"
+
+	// starvedTicks is how many ticks in a row must not be left to a broken replica. It wins the first as a new process, and may
+	// win another if it wakes only just after a standby that is farther from the store.
+	starvedTicks = 4
 
 	// tickDelay is how late a healthy run may begin. It allows for a server's clock that is behind, and for distant servers.
 	tickDelay = 2 * sec
@@ -70,8 +76,9 @@ func simulateRepeat(t *testing.T, setUp jobStore, seed int64, m mutation) (r res
 		period := world.Pick(w.Dice, 2*sec, 2*sec, 5*sec, 15*sec)
 		m.minCalm = 2 * period
 		h, ps, commands := setUp(w, seed, m)
-		ps.fleet.Duties = append(ps.fleet.Duties, fleet.Repeat(period))
-		ps.watchTicks(w, h, period)
+		job := &fleet.Job{Period: period, BreaksReplica: seed%3 == 0}
+		ps.fleet.Duties = append(ps.fleet.Duties, job.Repeat)
+		ps.watchTicks(w, h, job)
 		r.length = h.play()
 		r.setting, r.commands, r.grants, r.fingerprint = fmt.Sprint(h, " period=", period), *commands, ps.judge.Grants, w.Fingerprint
 		for _, f := range ps.judge.Findings() {
@@ -89,37 +96,69 @@ func simulateRepeat(t *testing.T, setUp jobStore, seed int64, m mutation) (r res
 }
 
 // watchTicks judges each planned time when its run must have begun.
-func (ps *promises) watchTicks(w *world.World, h jobHistory, period time.Duration) {
-	next := time.Now().Truncate(period).Add(period)
+func (ps *promises) watchTicks(w *world.World, h jobHistory, job *fleet.Job) {
+	tick, starved := time.Now().Truncate(job.Period).Add(job.Period), 0
 	w.Every(checkInterval, func() {
-		if time.Since(next) >= tickDelay {
-			ps.checkTick(h, next)
-			next = next.Add(period)
+		if time.Since(tick) < tickDelay {
+			return
 		}
+		isHealthy, name := !ps.mayBeBlocked(h, tick), tick.UTC().Format(time.TimeOnly)
+		if isHealthy && ps.isMissed(tick) {
+			ps.judge.Report(tickMissed, fleet.RepeatKey, name)
+		}
+		starved++
+		if !isHealthy || !ps.isLeftTo(job.Broken, tick) {
+			starved = 0
+		}
+		if starved == starvedTicks {
+			ps.judge.Report(jobStarved, fleet.RepeatKey, name)
+		}
+		tick = tick.Add(job.Period)
 	})
 }
 
-// checkTick reports a planned time without a run, if a process has waited for it and nothing can have been in its way.
-func (ps *promises) checkTick(history jobHistory, tick time.Time) {
-	lately := world.Span{From: tick.Add(-settling), To: time.Now()}
-	isAwaited := slices.ContainsFunc(ps.judge.Calls(fleet.RepeatKey), func(c *judge.Call) bool {
-		return c.From.Before(lately.From) && c.To.IsZero()
-	})
+// awaits reports whether a call of Repeat has been there for tick, and still is.
+func awaits(c *judge.Call, tick time.Time) bool {
+	return c.From.Before(tick.Add(-settling)) && c.To.IsZero()
+}
+
+// isMissed reports whether a process has waited for tick, which has had no run although the job's key was free.
+func (ps *promises) isMissed(tick time.Time) bool {
+	isAwaited := slices.ContainsFunc(ps.judge.Calls(fleet.RepeatKey), func(c *judge.Call) bool { return awaits(c, tick) })
 	hasRunOrWasHeld := slices.ContainsFunc(ps.judge.Holds(fleet.RepeatKey), func(h *judge.Hold) bool {
 		return h.KeepsKeyAfter(tick.Add(tickDelay/4)) || !h.Tick.Before(tick)
 	})
+	return isAwaited && !hasRunOrWasHeld
+}
+
+// isLeftTo reports whether only the broken call, which may be nil, has run tick, although a healthy one has waited for it. A
+// call whose own latest run has failed has no claim to go first.
+func (ps *promises) isLeftTo(broken *judge.Call, tick time.Time) bool {
+	if broken == nil || broken.Hold.Tick.Before(tick) {
+		return false
+	}
+	healthyHasRun := slices.ContainsFunc(ps.judge.Holds(fleet.RepeatKey), func(h *judge.Hold) bool {
+		return h.Host != broken.Host && !h.Tick.Before(tick)
+	})
+	healthyHasWaited := slices.ContainsFunc(ps.judge.Calls(fleet.RepeatKey), func(c *judge.Call) bool {
+		hasFailed := c.Hold != nil && c.Hold.Err != nil
+		return c != broken && awaits(c, tick) && !hasFailed
+	})
+	return healthyHasWaited && !healthyHasRun
+}
+
+// mayBeBlocked reports whether the store, or a process that has failed, can have been in the way of the run of tick.
+func (ps *promises) mayBeBlocked(history jobHistory, tick time.Time) bool {
+	lately := world.Span{From: tick.Add(-settling), To: time.Now()}
 
 	// A process that has failed or stopped may have left one of the job's locks for a TTL, and for the hold after that.
 	leases := world.Span{From: lately.From.Add(-ps.fleet.TTL - cleaning), To: lately.To}
-	mayBeBlocked := slices.ContainsFunc(ps.fleet.Processes, func(p *fleet.Process) bool {
+	return slices.ContainsFunc(ps.fleet.Processes, func(p *fleet.Process) bool {
 		endedCleanly := !p.DownAt.IsZero() && !p.Killed && p.CloseErr == nil && p.DownAt.Before(lately.From.Add(-cleaning))
 		isGone := endedCleanly || (!p.DownAt.IsZero() && p.DownAt.Before(leases.From))
 		isServed := ps.store.serves(p.Host, fleet.RepeatKey, leases) && !history.delaysJobs(p.Host, lately)
 		return !isServed || (!p.IsServing() && !isGone)
 	})
-	if isAwaited && !hasRunOrWasHeld && !mayBeBlocked {
-		ps.judge.Report(tickMissed, fleet.RepeatKey, tick.UTC().Format(time.TimeOnly))
-	}
 }
 
 func playRepeat(t *testing.T, setUp jobStore) {
