@@ -22,7 +22,4 @@ type Policy struct {
 
 	// ReadsOnly says that no write of the work needs protection, so its interruption keeps no key of an outer lock.
 	ReadsOnly bool
-
-	// WritesLater says that the work writes nothing before [Work.BeginWrites], so that until then it keeps no such key either.
-	WritesLater bool
 }
