@@ -172,6 +172,42 @@ func TestEndOfAnAcquireAllWithInnerLocksIsLinear(t *testing.T) {
 	}
 }
 
+func TestInnerDeadlineJustBeforeTheOuterAppliesOnTime(t *testing.T) {
+	for name, opts := range map[string][]Option{"renewed": nil, "a fixed lease that ends later": {WithTTL(5 * time.Minute), WithoutRenewal()}} {
+		t.Run(name, func(t *testing.T) {
+			inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+				require.NoError(t, l.Do(timeoutAfter(t, time.Minute), "outer", func(ctx context.Context) error {
+					deadline, _ := ctx.Deadline()
+					step, cancel := context.WithDeadline(ctx, deadline.Add(-100*time.Millisecond))
+					defer cancel()
+					require.ErrorIs(t, l.Do(step, "inner", canceledWork), context.DeadlineExceeded)
+					require.Equal(t, 100*time.Millisecond, time.Until(deadline))
+					return ctx.Err()
+				}, opts...))
+			})
+		})
+	}
+}
+
+func TestCloseIsNoLossForAReentrantCall(t *testing.T) {
+	for range 100 {
+		synctest.Test(t, func(t *testing.T) {
+			l, _ := holdfasttest.New(quiet(), WithMargin(0), WithoutCancel())
+			time.AfterFunc(time.Second, func() { _ = l.Close() })
+			_ = l.Do(t.Context(), "k", func(ctx context.Context) error {
+				err := l.Do(ctx, "k", func(ctx context.Context) error {
+					<-ctx.Done()
+					return context.Cause(ctx)
+				}, Reentrant())
+				require.ErrorIs(t, err, ErrClosed)
+				require.NotErrorIs(t, err, ErrLost)
+				return nil
+			})
+			_ = l.Close()
+		})
+	}
+}
+
 func TestLongWorkSeesItsTrueDeadline(t *testing.T) {
 	eachUse(t, func(t *testing.T, run use, l *Locker, _ *holdfasttest.Server) {
 		end := time.Now().Add(time.Minute)

@@ -17,6 +17,26 @@ import (
 type Outer struct {
 	Work    *Work
 	Context context.Context // It is asked only for its deadline and its Gate.
+
+	// EarliestLeaseEnd returns the earliest end of the fixed leases that Context stands under, if there is one.
+	EarliestLeaseEnd func(context.Context) (time.Time, bool)
+}
+
+// leaseEndJitter is how much two readings of the end of a fixed lease may differ. That time is converted from another clock
+// for each reading, and the goroutine can be paused in between.
+const leaseEndJitter = time.Second
+
+// isSameDeadline reports whether other is a second reading of deadline, which is that of o.
+func (o Outer) isSameDeadline(deadline, other time.Time) bool {
+	isClose := func(t time.Time) bool { return t.Sub(deadline).Abs() < leaseEndJitter }
+	switch {
+	case other.Equal(deadline):
+		return true
+	case !isClose(other):
+		return false
+	}
+	leaseEnd, isFixed := o.EarliestLeaseEnd(o.Context)
+	return isFixed && isClose(leaseEnd)
 }
 
 // gateAround returns the innermost Gate around a caller that works under outer, or nil. If that Gate is also around the outer

@@ -14,10 +14,6 @@ import (
 // This file watches the callers of work with a [Delay]. Most work has returned before its watch is due, and so costs neither
 // a timer, nor a goroutine, nor an entry in its caller's context.
 
-// deadlineJitter is how much two readings of one deadline may differ. That of a fixed lease is converted from another clock
-// each time, and the goroutine can be paused in between.
-const deadlineJitter = time.Second
-
 // Watches are the watches of one Locker that are not due yet. They are safe for concurrent use.
 type Watches struct {
 	group *group.Group
@@ -74,8 +70,9 @@ func (c *callerWatch) init(all *Watches, w *Work, delay Delay, outer Outer) {
 	// The caller's deadline may be just that of the outer lock, which Extend can move. So that one must not be copied.
 	if outer.Work != nil {
 		outers, ok := outer.Context.Deadline()
-		c.hasOuterDeadline = ok && callers.Sub(outers) < deadlineJitter
-		if c.hasOuterDeadline && outers.Sub(own) < deadlineJitter {
+		isOuters := func(deadline time.Time) bool { return outer.isSameDeadline(outers, deadline) }
+		c.hasOuterDeadline = ok && (callers.Before(outers) || isOuters(callers))
+		if c.hasOuterDeadline && (outers.Before(own) || isOuters(own)) {
 			return
 		}
 	}
