@@ -108,6 +108,8 @@ func TestErrorsThatOnlySayThatTheyGaveUp(t *testing.T) {
 		"gRPC":                {errors.New("rpc error: code = DeadlineExceeded desc = stream terminated"), defaultHold},
 		"wrapped as text":     {fmt.Errorf("save: %s", context.Canceled.Error()), defaultHold},
 		"only Timeout":        {fmt.Errorf("save: %w", timeoutOnlyError{}), defaultHold},
+		"a driver's timeout":  {errors.New("invalid connection"), defaultHold},
+		"the server's own":    {errors.New("canceling statement due to lock timeout"), 0},
 		"another error":       {errCause, 0},
 		"its methods panic":   {(*wrappingError)(nil), 0},
 		"it wraps such a one": {&wrappingError{(*wrappingError)(nil)}, 0},
@@ -120,6 +122,21 @@ func TestErrorsThatOnlySayThatTheyGaveUp(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTextOfATimeoutKeepsTheKeysForAsLongAsTheWorkSuggests(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		proxy := errors.New("504 Gateway Time-out")
+		require.ErrorIs(t, l.Do(t.Context(), "at once", failingAfter(0, proxy)), proxy)
+		require.Zero(t, keptFor(t, l, "at once"))
+
+		require.NoError(t, l.Do(t.Context(), "outer", func(ctx context.Context) error {
+			require.ErrorIs(t, l.Do(ctx, "inner", failingAfter(12*time.Millisecond, proxy), WithHoldAfterCancel(time.Minute)), proxy)
+			return nil
+		}))
+		require.Equal(t, 36*time.Millisecond, keptFor(t, l, "inner"))
+		require.Equal(t, 36*time.Millisecond, keptFor(t, l, "outer"))
+	})
 }
 
 func TestHoldCountsFromTheLatestInterruption(t *testing.T) {
