@@ -11,8 +11,8 @@ import (
 // borderReach returns for how long after the border a call can still get the earlier tick.
 func (j *job) borderReach() time.Duration { return min(j.Every/20, time.Second) }
 
-// borderAfter returns the time from which on a call belongs to the tick after the given one. That is so far before their middle
-// that all replicas of a job such as "30 * * * *" are out of its reach.
+// borderAfter returns the border between tick and the next one: a later call is rounded up. The border lies a little before the
+// middle of the period, so that all replicas of a job such as "30 * * * *" are clearly past it.
 func (j *job) borderAfter(tick time.Time) time.Time { return tick.Add(j.Every/2 - 2*j.borderReach()) }
 
 // roundAtBorder returns the tick of a call, regardless of the job's records.
@@ -25,8 +25,8 @@ func (j *job) pastBorder(called time.Time) time.Duration {
 	return called.Sub(j.borderAfter(called.Truncate(j.Every)))
 }
 
-// isNearBorder reports whether the call has EachTick, and was made near the border between two ticks. That goes further after the
-// border, for the replicas that follow a call which has got the earlier tick.
+// isNearBorder reports whether the call has EachTick, and was made near the border between two ticks. The range is twice as long
+// after the border as before it, to include replicas that call just after one which has got the earlier tick.
 func (j *job) isNearBorder(called time.Time) bool {
 	if j.Every == 0 {
 		return false
@@ -35,7 +35,8 @@ func (j *job) isNearBorder(called time.Time) bool {
 	return past > -j.borderReach() && past < 2*j.borderReach()
 }
 
-// chooseNearBorder sets j.tick for a call near the border. Even just after that, it gets the earlier tick if that is next in line.
+// chooseNearBorder sets j.tick for a call near the border. A call just after the border still gets the earlier tick if that is
+// the one after the latest success.
 //
 // A call that is to run the earlier tick records when it began. Otherwise another replica's call, a moment later, would take
 // that success for one of a period ago, and run the job again.

@@ -15,7 +15,7 @@ func (c *flowContext) Err() error { return nil }
 
 func (c *flowContext) Value(key any) any { return c.caller.Value(key) }
 
-// Deadline is the one that the [Delay] makes of the caller's, or that of the outer lock before it.
+// Deadline returns the caller's deadline, postponed by the [Delay], or the outer lock's if that is earlier.
 func (c *flowContext) Deadline() (deadline time.Time, ok bool) {
 	ln := c.links.Load()
 	if ln == nil || ln.rule != AfterDelay {

@@ -20,12 +20,12 @@ type Ending struct {
 	overrun atomic.Bool // See [Ending.TakeOverrun].
 }
 
-// TakeOverrun reports whether the caller has canceled work that was younger than both times of its [Delay] together. Inner work
-// shares the ending, so it returns true only once.
+// TakeOverrun reports whether the caller has canceled work that had run for less than the sum of the two times of its [Delay].
+// That deserves a warning. Inner work shares the ending, so only the first call can return true.
 func (e *Ending) TakeOverrun() bool { return e.overrun.Swap(false) }
 
-// weight orders endings by how much inner work they cancel: whatever follows a release also follows a cancellation, and
-// everything follows a loss.
+// weight orders endings by how much inner work they cancel. A cancellation cancels all work that a release does, and a loss
+// cancels all inner work.
 type weight uint8
 
 const (
@@ -45,13 +45,13 @@ func (e *Ending) weight() weight {
 	return byCancellation
 }
 
-// OwnRelease is the ending of work whose holder has released the lock. It interrupts nothing, and so needs no time.
+// OwnRelease is the ending of work whose holder has released the lock. It interrupts nothing, so its field At is not set.
 var OwnRelease = &Ending{Cause: fault.ErrReleased}
 
 // NewEnding returns an ending that happens now.
 func NewEnding(cause error) *Ending { return &Ending{Cause: cause, At: clock.Now()} }
 
-// EndingOf returns the ending for a context that has been canceled.
+// EndingOf returns an ending that happens now, with the cause of ctx. ctx must have been canceled.
 func EndingOf(ctx context.Context) *Ending {
 	// The cause is nil if a web framework has given the context to another request.
 	e := NewEnding(cmp.Or(context.Cause(ctx), context.Canceled))

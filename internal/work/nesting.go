@@ -16,7 +16,7 @@ import (
 // Outer is the lock under which a caller works. The zero value says that there is none.
 type Outer struct {
 	Work    *Work
-	Context context.Context // It is asked only for its deadline and its Gate.
+	Context context.Context // This is the outer lock's context. Only its deadline and its Gate are read.
 
 	// EarliestLeaseEnd returns the earliest end of the fixed leases that Context stands under, if there is one.
 	EarliestLeaseEnd func(context.Context) (time.Time, bool)
@@ -39,8 +39,8 @@ func (o Outer) isSameDeadline(deadline, other time.Time) bool {
 	return isFixed && isClose(leaseEnd)
 }
 
-// gateAround returns the innermost Gate around a caller that works under outer, or nil. If that Gate is also around the outer
-// work, that has found it already, so that a chain of locks is not walked again for each of them.
+// gateAround returns the innermost Gate around a caller that works under outer, or nil. If the outer work is inside the same
+// Gate, gateAround reuses what was found for it. Otherwise each lock of a chain would walk the whole chain again.
 func gateAround(caller context.Context, outer Outer) *gated.Signal {
 	inherited := gated.Inherited(caller)
 	if inherited == nil {
@@ -52,9 +52,8 @@ func gateAround(caller context.Context, outer Outer) *gated.Signal {
 	return outer.Work.linksForWrite().gate
 }
 
-// notifyInner passes an ending on to the inner work, unless all of that has heard of one that weighs as much. It then records
-// lasting in notified, so that later endings of at most that weight are skipped. The release of a part records none, because the
-// release of the next part may reach other work.
+// notifyInner passes e on to the inner work. Afterwards, further calls skip endings that weigh no more than lasting, until new
+// inner work joins. For the release of a part, lasting is noEnding, because the release of the next part may reach other work.
 func (w *Work) notifyInner(e *Ending, lasting weight) {
 	ln := w.links.Load()
 	if ln == nil {
@@ -81,7 +80,7 @@ func (w *Work) notifyInner(e *Ending, lasting weight) {
 	}
 }
 
-// outerEnded ends the work if its rule says that an ending of outer work counts.
+// outerEnded handles the ending e of the outer work. It ends w too, unless the [Rule] of w ignores such an ending.
 func (w *Work) outerEnded(e *Ending) {
 	ln := w.links.Load()
 	switch {
@@ -103,8 +102,8 @@ func (w *Work) outerEnded(e *Ending) {
 // context uses a goroutine to pass it through a context of an unknown type.
 const propagationLimit = 250 * time.Millisecond
 
-// endWithCaller ends the work, whose links are ln, if the cancellation of an outer lock or a Gate reaches its caller. It does
-// not reach a background task, whose context has only the values of theirs.
+// endWithCaller ends w if e, the cancellation of an outer lock or a Gate, also cancels the caller's context. That spares a
+// background task, whose context inherits values but no cancellation. ln holds the links of w.
 func (w *Work) endWithCaller(ln *links, e *Ending) {
 	if ln.callerEnded() {
 		w.End(e)
@@ -130,8 +129,8 @@ func (w *Work) endWithCaller(ln *links, e *Ending) {
 	}()
 }
 
-// endedLongAgo reports whether the cancellation of the work, which may be nil, has had the time to reach each context that it
-// ever will. A release has no time, but precedes the end of the work around it.
+// endedLongAgo reports whether w was canceled more than propagationLimit ago, so that all derived contexts are canceled by now.
+// w may be nil. [OwnRelease] does not say when it happened, so for released work the ending of the work around it decides.
 func (w *Work) endedLongAgo() bool {
 	for w != nil && w.ending.Load() == OwnRelease {
 		ln := w.links.Load()
@@ -147,7 +146,7 @@ func (w *Work) endedLongAgo() bool {
 	return e != nil && e != OwnRelease && clock.Now().Sub(e.At) > propagationLimit
 }
 
-// HasInner reports whether any work under other locks would still hear of an ending.
+// HasInner reports whether work under an inner lock is still linked to w.
 func (w *Work) HasInner() bool {
 	ln := w.links.Load()
 	return ln != nil && ln.hasInner()
@@ -182,8 +181,7 @@ func (w *Work) joinOuter() {
 	}
 }
 
-// leaveOuter removes the work from that of its outer lock if it has ended and has no inner work. The same may then
-// be true of the outer work.
+// leaveOuter unlinks w from its outer work if w has ended and has no inner work. It then does the same for the outer work.
 func (w *Work) leaveOuter() {
 	for w.ending.Load() != nil {
 		ln := w.links.Load()
@@ -194,7 +192,7 @@ func (w *Work) leaveOuter() {
 	}
 }
 
-// leave removes w, whose links these are, from its outer work unless w has inner work. It reports whether it has removed w.
+// leave unlinks w from its outer work unless w has inner work, and reports whether it has done so. ln holds the links of w.
 func (ln *links) leave(w *Work) bool {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()

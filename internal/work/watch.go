@@ -14,7 +14,7 @@ import (
 // This file watches the callers of work with a [Delay]. Most work has returned before its watch is due, and so costs neither
 // a timer, nor a goroutine, nor an entry in its caller's context.
 
-// Watches are the watches of one Locker that are not due yet. They are safe for concurrent use.
+// Watches holds the caller watches of one Locker until they need a goroutine. It is safe for concurrent use.
 type Watches struct {
 	group *group.Group
 	dueIn func(time.Duration)
@@ -23,13 +23,15 @@ type Watches struct {
 	byDue schedule.Heap[*callerWatch]
 }
 
-// NewWatches returns Watches that count their goroutines in g. dueIn is told how soon a new watch needs [Watches.StartDue].
+// NewWatches returns Watches that count their goroutines in g. Each new watch calls dueIn with the time until
+// [Watches.StartDue] must run.
 func NewWatches(g *group.Group, dueIn func(time.Duration)) *Watches {
 	due := func(c *callerWatch) (clock.Instant, *schedule.Index) { return c.due, &c.index }
 	return &Watches{group: g, dueIn: dueIn, byDue: schedule.New(due)}
 }
 
-// StartDue starts the watches that are due. It returns when the next one is, but no later than latest. It runs no code of the user.
+// StartDue starts a goroutine for each watch that is due. It returns the time at which the next watch is due, or latest if that
+// is earlier. It runs no code of the user.
 func (all *Watches) StartDue(now, latest clock.Instant) clock.Instant {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -40,18 +42,18 @@ func (all *Watches) StartDue(now, latest clock.Instant) clock.Instant {
 	return all.byDue.Next(latest)
 }
 
-// callerWatch lets a caller cancel its work from some time on. The zero value watches nothing.
+// callerWatch passes the cancellation of a caller on to its work, after a [Delay]. The zero value watches nothing.
 type callerWatch struct {
 	all      *Watches
 	work     *Work
 	delay    Delay
-	due      clock.Instant // From then on a goroutine follows the caller.
+	due      clock.Instant // At this time a goroutine begins to wait for the caller's cancellation.
 	deadline time.Time     // This is the work's deadline. It is zero if there is none, or an outer lock's comes first.
 
 	// hasOuterDeadline says that the deadline of the outer lock applies to the caller. It does not apply to a background task.
 	hasOuterDeadline bool
 
-	// reading runs the only code that uses the caller's context on another goroutine; see [Work.ForgetCaller].
+	// reading guards the one read of the caller's context on the watch's goroutine. [Work.ForgetCaller] uses it up to prevent that read.
 	reading sync.Once
 
 	index schedule.Index // It is guarded by Watches.mu.
@@ -98,15 +100,15 @@ func (c *callerWatch) stop() {
 	c.all.byDue.Remove(c)
 }
 
-// ForgetCaller makes sure that the watch does not use the caller's context after it has returned. Web frameworks give that
-// context to the next request.
+// ForgetCaller stops the watch from using the caller's context. Call it before the call returns, because web frameworks reuse
+// that context for the next request.
 func (w *Work) ForgetCaller() {
 	if ln := w.links.Load(); ln != nil {
 		ln.watch.reading.Do(func() {})
 	}
 }
 
-// follow cancels the work when its caller has ended and the delay is over.
+// follow waits until the caller has been canceled and the delay is over, and then cancels the work.
 func (c *callerWatch) follow() {
 	ln := c.work.links.Load()
 	if !c.delay.await(ln.ctx, ln.callerDone, c.deadline) {
@@ -120,7 +122,8 @@ func (c *callerWatch) follow() {
 	}
 	c.reading.Do(func() { e = EndingOf(c.work.caller) })
 
-	// Work that has outlasted both times of its delay is a stream or a long job, and this is how those end.
+	// Work that has run for longer than AtLeast plus After is a stream or a long job. Those normally end by a cancellation, so
+	// only younger work deserves a warning.
 	age := e.At.Sub(c.due) + c.delay.unwatched()
 	e.overrun.Store(age-c.delay.After < c.delay.AtLeast)
 	c.work.End(e)
