@@ -43,14 +43,14 @@ func TestRefusedClients(t *testing.T) {
 	sentinel := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "m", SentinelAddrs: []string{"127.0.0.1:1"}, Dialer: a.Options().Dialer})
 	t.Cleanup(func() { _ = errors.Join(cluster.Close(), ring.Close(), sentinel.Close()) })
 	for text, clients := range map[string][]redis.UniversalClient{
-		"no clients":                                           nil,
-		"client 1: nil":                                        {a, nil, b},
-		"client 2: nil":                                        {a, b, (*redis.Client)(nil)},
-		"client 2: ":                                           {a, b, wrapper{}},
-		"client 0: nil":                                        {(*redis.ClusterClient)(nil), a, b},
-		"client 1: nil:":                                       {a, (*wrapper)(nil), b},
-		"clients 0 and 2 are the same":                         {a, b, a},
-		"clients 1 and 2 are the same":                         {a, wrapper{Client: b}, wrapper{Client: b}},
+		"no clients":                   nil,
+		"client 1: nil":                {a, nil, b},
+		"client 2: nil":                {a, b, (*redis.Client)(nil)},
+		"client 2: ":                   {a, b, wrapper{}},
+		"client 0: nil":                {(*redis.ClusterClient)(nil), a, b},
+		"client 1: nil:":               {a, (*wrapper)(nil), b},
+		"clients 0 and 2 are the same": {a, b, a},
+		"clients 1 and 2 are the same": {a, wrapper{Client: b}, wrapper{Client: b}},
 		"client 1: a Cluster cannot be one server":             {a, cluster, b},
 		"client 0: a Ring cannot be one server":                {ring, a, b},
 		"client 2: a Sentinel set cannot be one server":        {a, b, sentinel},

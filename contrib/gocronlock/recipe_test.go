@@ -52,7 +52,9 @@ func TestRecipeMeetsADeploy(t *testing.T) {
 // unless an outage outlasts the wait.
 func TestRecipeForDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sleepUntil := func(day, hour, minute int) { synctest.Sleep(time.Until(time.Date(2031, 3, day, hour, minute, 0, 0, time.UTC))) }
+		sleepUntil := func(day, hour, minute int) {
+			synctest.Sleep(time.Until(time.Date(2031, 3, day, hour, minute, 0, 0, time.UTC)))
+		}
 		sleepUntil(7, 0, 0)
 		var server holdfasttest.Server
 		var runs, unavailable atomic.Int32
