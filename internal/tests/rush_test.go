@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -250,4 +251,30 @@ func TestOperatorsSeeTheEndOfARush(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Long jobs of ten processes have all permits, and their renewals change the value of the key. As behind one slow holder,
+// the callers that time out meanwhile are no rush: when a job ends at last, the first waiter gets its permit.
+func TestSlowHoldersOfPermitsAreNoRush(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		const permits, callers = 10, 100
+		l, limit := memLocker(t, m), WithLimit(permits)
+		var jobs []*Lock
+		for _, process := range memLockers(t, m, permits) {
+			jobs = append(jobs, hold(t, process, "k", limit))
+			time.Sleep(time.Second)
+		}
+		served := make(chan time.Duration, callers)
+		var calls sync.WaitGroup
+		for range callers {
+			calls.Go(func() { // ends with its timeout
+				called := time.Now()
+				_ = l.Do(timeoutAfter(t, saleTimeout), "k", func(context.Context) error { served <- time.Since(called); return nil }, limit)
+			})
+			time.Sleep(130 * time.Millisecond)
+		}
+		require.NoError(t, jobs[0].Release())
+		require.Greater(t, <-served, saleTimeout*9/10)
+		calls.Wait()
+	})
 }
