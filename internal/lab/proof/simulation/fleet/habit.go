@@ -27,6 +27,7 @@ type Habit struct {
 	unqueued bool // It has WithoutQueue.
 	cancels  bool // It ends a wait by canceling the context.
 	several  bool // It takes secondKey in the same call.
+	mostKeys int  // If it is not zero, each call takes from one to so many of Keys.
 	nests    bool // It takes a lock under a lock, which may be the same one, or close a cycle.
 	ending   ending
 }
@@ -39,6 +40,7 @@ const (
 	abandons          // It leaves a fixed lease to expire.
 	interrupts        // Its caller cancels the work just before the release.
 	detaches          // It mostly passes the lock on by Detach, and tries Attach before Acquire.
+	dies              // Its process is killed as soon as it has the lock.
 )
 
 // secondKey sorts after all keys of habits.
@@ -62,6 +64,18 @@ func Hold(key string, share judge.Share, wait, length time.Duration, opts ...hol
 // Canceling returns the Habit with waits that end by the cancellation of their context, instead of WithWait.
 func (b Habit) Canceling() Habit {
 	b.cancels = true
+	return b
+}
+
+// UpToKeys returns the Habit with calls that each take from one to most of its keys.
+func (b Habit) UpToKeys(most int) Habit {
+	b.mostKeys = most
+	return b
+}
+
+// Dying returns the Habit for a process that is killed as soon as it has the lock.
+func (b Habit) Dying() Habit {
+	b.ending = dies
 	return b
 }
 

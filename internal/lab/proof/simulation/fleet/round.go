@@ -40,6 +40,9 @@ func (r *round) run(parent context.Context) {
 	if len(r.locks) == 0 {
 		return
 	}
+	if r.ending == dies && r.stop.Err() == nil {
+		r.p.kill()
+	}
 	r.work()
 	if r.ending == interrupts {
 		cancel()
@@ -66,8 +69,8 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 	case r.wait != judge.Forever:
 		opts = append(opts, holdfast.WithWait(r.wait))
 	}
-	if r.several {
-		r.acquireAll(ctx, key, opts)
+	if keys := r.drawKeys(key); len(keys) > 1 {
+		r.acquireAll(ctx, keys, opts)
 		return
 	}
 	call := r.ask(key)
@@ -80,21 +83,43 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 	r.returned(call, k, err)
 }
 
-func (r *round) acquireAll(ctx context.Context, key string, opts []holdfast.Option) {
-	first, second := r.ask(key), r.ask(secondKey)
-	first.Partial, second.Partial = true, true
-	if second.Limit > 0 {
+// drawKeys returns the sorted keys of a call, of which key is one.
+func (r *round) drawKeys(key string) []string {
+	keys := []string{key}
+	if r.several {
+		keys = append(keys, secondKey)
+	}
+	for range r.mostKeys - 1 {
+		keys = append(keys, world.Pick(r.d, r.Keys...))
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+func (r *round) acquireAll(ctx context.Context, keys []string, opts []holdfast.Option) {
+	calls := make([]*judge.Call, len(keys))
+	for i, key := range keys {
+		calls[i] = r.ask(key)
+		calls[i].Partial = true
+	}
+
+	// Only the last of the calls is judged by its length.
+	last := calls[len(calls)-1]
+	for _, earlier := range calls[:len(calls)-1] {
+		earlier.Limit = 0
+	}
+	if last.Limit > 0 {
 		// The first attempt for a key gets half a second, and so do the releases after a failure.
-		second.Limit += sec
+		last.Limit += sec
 	}
 	if r.wait == 0 {
 		// Each key gets an attempt of its own.
-		second.Limit += callLimit
+		last.Limit += time.Duration(len(keys)-1) * callLimit
 	}
-	first.Limit = 0
-	all, err := r.p.locker.AcquireAll(ctx, []string{key, secondKey}, opts...)
-	r.returned(first, all.Lock(key), err)
-	r.returned(second, all.Lock(secondKey), err)
+	all, err := r.p.locker.AcquireAll(ctx, keys, opts...)
+	for _, call := range calls {
+		r.returned(call, all.Lock(call.Key), err)
+	}
 }
 
 // attach tries the owner that was detached last, even if it has been attached since. It reports whether that has worked.
