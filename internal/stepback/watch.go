@@ -28,7 +28,7 @@ const (
 // Watch decides when a waiting call looks at the busy key, and whether it steps back.
 type Watch struct {
 	end        clock.Instant // The wait ends then. It is 0 if the wait has no limit.
-	ifSameSeen Verdict
+	ifSameSeen Verdict       // This follows if two looks in a row find the same holder.
 	paused     time.Duration // This is the sum of the pauses so far.
 	holder     string        // The latest look has found this one.
 }

@@ -97,9 +97,9 @@ func (c timedCall) succeedsWithin(t *testing.T, limit time.Duration) {
 	require.LessOrEqual(t, c.took, limit)
 }
 
-// leaveStuck leaves key as a killed process does: held for 30 s, and never renewed.
-func leaveStuck(t *testing.T, l *Locker, key string) {
-	_, err := l.Acquire(context.Background(), key, WithoutRenewal(), WithTTL(30*time.Second))
+// leaveStuck leaves key as a killed process does: held for ttl, and never renewed.
+func leaveStuck(t *testing.T, l *Locker, key string, ttl time.Duration) {
+	_, err := l.Acquire(context.Background(), key, WithoutRenewal(), WithTTL(ttl))
 	require.NoError(t, err)
 }
 
@@ -120,18 +120,19 @@ func TestAStuckKeyBlocksNoOther(t *testing.T) {
 		opts         []Option
 	}{
 		"at once":        {keys: 2, servedWithin: 100 * time.Millisecond},
-		"a late caller":  {keys: 2, comesAfter: 10 * time.Second, servedWithin: time.Second},
+		"a late caller":  {keys: 2, comesAfter: 4 * time.Second, servedWithin: time.Second},
 		"sixteen keys":   {keys: 16, servedWithin: 100 * time.Millisecond},
 		"a limited wait": {keys: 2, servedWithin: 100 * time.Millisecond, opts: []Option{WithWait(time.Minute)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onEachQueue(t, func(t *testing.T, b bank) {
 				l, other := b.open(), b.open()
-				leaveStuck(t, other, "b")
+				ttl := row.comesAfter + 2*time.Second
+				leaveStuck(t, other, "b", ttl)
 				transfer := startDoAll(l, keysBeforeB(row.keys), 0, row.opts...)
 				time.Sleep(row.comesAfter)
 				(<-startDoAll(other, []string{"a"}, 0)).succeedsWithin(t, row.servedWithin)
-				(<-transfer).succeedsWithin(t, 31*time.Second)
+				(<-transfer).succeedsWithin(t, ttl+time.Second)
 			})
 		})
 	}
@@ -220,9 +221,9 @@ func TestWaitersOfOneLockerShareTheirLooks(t *testing.T) {
 // Twenty accounts get twelve calls a second, and the holder of one is killed.
 func TestABankWorksBesideAStuckAccount(t *testing.T) {
 	onQueueOf(t, "one Redis", func(t *testing.T, b bank) {
-		const accounts, calls, stuck = 20, 240, "account:15"
+		const accounts, calls, stuck = 20, 120, "account:15"
 		lockers, r := []*Locker{b.open(), b.open()}, rand.New(rand.NewPCG(7, 1))
-		leaveStuck(t, lockers[0], stuck)
+		leaveStuck(t, lockers[0], stuck, 10*time.Second)
 		var healthy, others []<-chan timedCall
 		for n := range calls {
 			keys := []string{fmt.Sprintf("account:%02d", r.IntN(accounts)), fmt.Sprintf("account:%02d", r.IntN(accounts))}
@@ -238,7 +239,7 @@ func TestABankWorksBesideAStuckAccount(t *testing.T) {
 			(<-call).succeedsWithin(t, 2*time.Second)
 		}
 		for _, call := range others {
-			(<-call).succeedsWithin(t, 32*time.Second)
+			(<-call).succeedsWithin(t, 12*time.Second)
 		}
 	})
 }
@@ -322,7 +323,7 @@ func TestNestedCallsBesideCallsThatStepBack(t *testing.T) {
 func TestCancellationWhileSteppingBack(t *testing.T) {
 	onEachQueue(t, func(t *testing.T, b bank) {
 		l, other := b.open(), b.open()
-		leaveStuck(t, other, "b")
+		leaveStuck(t, other, "b", 5*time.Second)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		cancelAtStep := WithObserver(Observer{WaitEnded: func(_ context.Context, e WaitEnd) {

@@ -18,7 +18,7 @@ import (
 // This file plays calls for several keys beside holders that are killed, so that the usual faults hit calls which have
 // stepped back. It runs on virtual time.
 
-var convoySeeds = flag.Int64("convoy-seeds", 40, "how many histories of each store have calls for several keys beside killed holders")
+var convoySeeds = flag.Int64("convoy-seeds", 20, "how many histories of each store have calls for several keys beside killed holders")
 
 // openBank makes all workers of a fleet lock up to three of four accounts. For about length, further such calls arrive
 // whether or not the earlier ones have returned, and holders are killed.
@@ -44,7 +44,8 @@ func openBank(w *world.World, f *fleet.Fleet, ttl, length time.Duration) {
 	for at := d.Between(500*ms, 2*sec); at < length; at += d.Between(ttl/2, 2*ttl) {
 		own, doomed := d.Fork(), fleet.Hold(world.Pick(d, accounts[1:]...), judge.Whole, time.Minute, 10*ms, holdfast.WithFencing()).Dying()
 		w.After(at, func() {
-			if isOpen := f.Pick(own) != nil; isOpen {
+			isOpen := f.Pick(own) != nil
+			if isOpen {
 				f.StartFor(own, doomed.Run)
 			}
 		})

@@ -69,7 +69,8 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 	case r.wait != judge.Forever:
 		opts = append(opts, holdfast.WithWait(r.wait))
 	}
-	if keys := r.drawKeys(key); len(keys) > 1 {
+	keys := r.drawKeys(key)
+	if len(keys) > 1 {
 		r.acquireAll(ctx, keys, opts)
 		return
 	}
