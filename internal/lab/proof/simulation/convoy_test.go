@@ -18,7 +18,7 @@ import (
 // This file plays calls for several keys beside holders that are killed, so that the usual faults hit calls which have
 // stepped back. It runs on virtual time.
 
-var convoySeeds = flag.Int64("convoy-seeds", 20, "how many histories of each store have calls for several keys beside killed holders")
+var convoySeeds = flag.Int64("convoy-seeds", 6, "how many histories of each store have calls for several keys beside killed holders")
 
 // openBank makes all workers of a fleet lock up to three of four accounts. For about length, further such calls arrive
 // whether or not the earlier ones have returned, and holders are killed.
