@@ -44,13 +44,13 @@ func (a *acquisition) watchBusyKey(wait context.Context, interrupt context.Cance
 // holderOf returns the value of a lock's key. It returns "" if the lock is free, or if the store does not tell.
 func (l *Locker) holderOf(key string) string {
 	return l.looks.Holder(key, func() string {
-		return look(l, func(ctx context.Context) string { return l.roles.Queue.OwnerOf(ctx, key) })
+		return look(l, func(ctx context.Context) string { return l.store.Queue.OwnerOf(ctx, key) })
 	})
 }
 
 // anyWaiter reports whether the store tells of a waiter for one of these held locks.
 func (l *Locker) anyWaiter(held []Lease) bool {
-	return look(l, func(ctx context.Context) bool { return l.roles.Queue.AnyWaiter(ctx, held) })
+	return look(l, func(ctx context.Context) bool { return l.store.Queue.AnyWaiter(ctx, held) })
 }
 
 // look returns the result of read, or the zero value if there is none within the limit of an attempt. It belongs to no
