@@ -41,6 +41,6 @@ func TestWhichCallsStepBack(t *testing.T) {
 
 func TestOnlyAWaitAfterAStepBackReturns(t *testing.T) {
 	for approach, want := range map[Approach]bool{KeepEarlierKeys: false, MayStepBack: false, WaitAlone: true, TryAtTurn: false, WaitInOrder: true} {
-		require.Equal(t, want, approach.Returns(), approach)
+		require.Equal(t, want, approach.IsRejoining(), approach)
 	}
 }
