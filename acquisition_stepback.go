@@ -131,3 +131,12 @@ func (a *acquisition) prepareToStartAgain(err error) bool {
 	a.among.refusal = new(a.lastSeen)
 	return a.ctx.Err() == nil
 }
+
+// failureBeforeStartingAgain returns the error that the observers get although AcquireAll goes on. A step back and a busy key are
+// no failures, but the metrics must count a try that has met an outage.
+func (a *acquisition) failureBeforeStartingAgain(err error) error {
+	if a.atKey != stepback.TryAtTurn || errors.Is(err, ErrNotAcquired) {
+		return nil
+	}
+	return a.report(err)
+}

@@ -177,3 +177,30 @@ func TestSourceFailsAtTheTurn(t *testing.T) {
 		require.NoError(t, u.locks.Release())
 	})
 }
+
+// failingAtTheTry is a source of tokens that fails the second request for "a".
+type failingAtTheTry struct{ latest, requestsForA atomic.Int64 }
+
+func (s *failingAtTheTry) Next(_ context.Context, key string) (fencing.Token, error) {
+	if key == "a" && s.requestsForA.Add(1) == 2 {
+		return 0, errors.New("the database is down")
+	}
+	return fencing.Token(s.latest.Add(1)), nil
+}
+
+func TestObserversSeeATryThatHasFailedAtTheTurn(t *testing.T) {
+	onQueueOf(t, "one Redis", func(t *testing.T, b bank) {
+		var failures []error
+		observer := AddObserver(Observer{WaitEnded: func(_ context.Context, e WaitEnd) {
+			if e.Err != nil {
+				failures = append(failures, e.Err)
+			}
+		}})
+		u := haltAtTurn(t, t.Context(), b.open(), b.open(), transferKeys, WithFencing(new(failingAtTheTry)), observer)
+		u.resume()
+		require.NoError(t, (<-u.result).err)
+		require.NoError(t, u.locks.Release())
+		require.Len(t, failures, 1, "the step back is none")
+		require.ErrorIs(t, failures[0], ErrUnavailable)
+	})
+}
