@@ -7,6 +7,8 @@ import (
 	"unicode/utf8"
 )
 
+// This file is a twin of json.go in the library's package internal/plain, which a module of its own must not import.
+
 var jsonOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalFunc(quoteJSON)))
 
 // JSON is like [json.Marshal], but in a value it writes a byte that is not UTF-8 as the escape \ufffd. Keys may contain such
