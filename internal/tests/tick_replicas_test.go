@@ -145,6 +145,17 @@ func TestStandbysOfAFrequentJobOnlyRead(t *testing.T) {
 	})
 }
 
+func TestNewReplicaLeavesAFrequentJobToItsRunner(t *testing.T) {
+	withRoutes(t, func(t *testing.T, r routed) {
+		const end = 10*time.Second + 900*time.Millisecond
+		r.startVia(&route{delay: time.Millisecond}, end, Every(time.Second), noWork)
+		time.Sleep(5500 * time.Millisecond)
+		r.startVia(&route{}, end, Every(time.Second), failing)
+		r.wg.Wait()
+		require.Len(t, r.succeeded, 10)
+	})
+}
+
 func TestLongJobRecoversFromARunThatHangs(t *testing.T) {
 	withReplicas(t, func(t *testing.T, r *replicas) {
 		var runs atomic.Int32
