@@ -3,8 +3,9 @@
 //
 // diagnosis.go finds the servers, server.go queries one, checks.go judges its settings,
 // rights.go tries what locks do with the calls in scripts.go, remedy.go names missing
-// permissions, failover.go checks the grace period of a new primary, outage.go how long a failover takes, and topology.go finds
-// several servers behind one address. text.go cleans what servers say. majority.go has the checks of a majority.
+// permissions, failover.go checks the grace period of a new primary, outage.go how long a failover takes, isolation.go whether
+// a primary is cut off, and topology.go finds several servers behind one address. text.go cleans what servers say.
+// majority.go has the checks of a majority.
 package diagnosis
 
 import (

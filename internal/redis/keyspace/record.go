@@ -10,6 +10,9 @@ import (
 // Record returns the key in which a server records which primary it is, for the locks with a prefix.
 func Record(prefix string) string { return prefix + "holdfast:primary" }
 
+// Verdict returns the key in which the Lockers with a prefix tell each other whether the primary's Sentinels reach it.
+func Verdict(prefix string) string { return Record(prefix) + ":sentinels" }
+
 // RecordOnNode is Record for the member of a Cluster that has given this reply to CLUSTER NODES. The key is in its lowest
 // hash slot that is not moving, so all processes choose the same. It returns "" if the member can have no such key.
 func RecordOnNode(prefix, nodes string) string { return recordIn(prefix, ownSlots(nodes)) }
