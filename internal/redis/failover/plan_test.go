@@ -17,6 +17,7 @@ func TestPlan(t *testing.T) {
 		noLocks      fact = func(s *situation) { s.holding = false }
 		inFlight     fact = func(s *situation) { s.checking = true }
 		deposed      fact = func(s *situation) { s.deposed = true }
+		isolated     fact = func(s *situation) { s.isolated = true }
 		overdue      fact = func(s *situation) { s.overdue = true }
 		fails        fact = func(s *situation) { s.health = failing }
 		refuses      fact = func(s *situation) { s.health = refusing }
@@ -66,6 +67,9 @@ func TestPlan(t *testing.T) {
 		{"but only until the next check", given{suspect, inFlight}, stepCheckAndRedial, paceNormal},
 		{"a dial would lead to the same server", given{suspect, with(rueidisSentinel)}, stepCheck, paceNormal},
 		{"unless that fails", given{fails, with(rueidisSentinel)}, stepCheckAndRedial, paceNormal},
+
+		{"the primary is isolated", given{isolated}, stepCheckAndRedial, paceNormal},
+		{"that may last, so the pace is the usual one", given{isolated, checked(500 * ms)}, stepSkip, paceNormal},
 
 		{"the primary is deposed", given{deposed, checked(100 * ms)}, stepCheckAndRedial, paceFast},
 		{"its checks do not pile up", given{deposed, inFlight, checked(100 * ms)}, stepSkip, paceFast},

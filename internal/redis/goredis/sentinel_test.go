@@ -140,3 +140,22 @@ func TestSlowDialIsFollowedByAnImpatientOne(t *testing.T) {
 		assert.Equal(t, queued+sentinelPatience, time.Since(impatient))
 	})
 }
+
+func TestSentinelIsSilentOnlyIfItOutlastsTheImpatientDial(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		frozen := make(chan struct{})
+		h := fakeSentinelHost(t, func(context.Context) error {
+			<-frozen
+			return &net.OpError{Op: "dial", Addr: new(net.TCPAddr), Err: os.ErrDeadlineExceeded}
+		})
+		assert.False(t, h.sentinelIsSilent())
+		go h.leaveSilentSentinel() // ends when frozen is closed
+		synctest.Sleep(sentinelPatience)
+		assert.False(t, h.sentinelIsSilent(), "a silent primary explains this much")
+		synctest.Sleep(sentinelPatience)
+		assert.True(t, h.sentinelIsSilent())
+		close(frozen)
+		synctest.Wait()
+		assert.False(t, h.sentinelIsSilent(), "the Sentinel has named a primary")
+	})
+}
