@@ -39,8 +39,9 @@ type chronicle struct {
 	stoppedSentinels  []world.Span                 // in any way
 	frozenSentinels   []world.Span
 	vanishedSentinels []world.Span
-	thawedAt          time.Time    // a former primary then runs the commands that have waited for it
-	slow              []world.Span // the network was
+	thawedAt          time.Time     // a former primary then runs the commands that have waited for it
+	slow              []world.Span  // the network was
+	split             *networkSplit // nil: there was none
 }
 
 func newChronicle() chronicle {

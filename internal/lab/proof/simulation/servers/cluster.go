@@ -36,8 +36,11 @@ func (site *Site) FormCluster(primaries ...*Server) {
 	}
 }
 
-// HearOfFailover tells a member that next has the slots of old.
+// HearOfFailover tells a member that next has the slots of old. It does nothing outside of a Cluster.
 func (s *Server) HearOfFailover(old, next *Server) {
+	if s.member == nil {
+		return
+	}
 	for i, r := range s.member.layout {
 		if r.owner == old {
 			s.member.layout[i].owner = next
@@ -104,7 +107,8 @@ func (s *Server) redirect(keys []string, asking bool) error {
 	if slices.ContainsFunc(keys[1:], func(key string) bool { return keyspace.Slot(key) != slot }) {
 		return refusal("CROSSSLOT Keys in request don't hash to the same slot")
 	}
-	if s.primary == nil && time.Since(s.startedAt) < RejoinTime {
+	isRejoining := s.primary == nil && time.Since(s.startedAt) < RejoinTime
+	if isRejoining || s.isInMinority() {
 		return refusal("CLUSTERDOWN The cluster is down")
 	}
 	if m != nil && m.slot == slot && (s == m.from || asking) {
@@ -127,7 +131,7 @@ func (s *Server) clusterCommand(name string) any {
 	case "slots":
 		return s.clusterSlots()
 	case "nodes":
-		return s.ownNodeLine()
+		return s.clusterNodes()
 	}
 	return refusal("ERR unknown subcommand '" + name + "'") // after SHARDS, clients ask for SLOTS
 }
@@ -145,17 +149,28 @@ func (s *Server) clusterSlots() (entries []any) {
 	return entries
 }
 
-// ownNodeLine returns the line of CLUSTER NODES that a Locker reads.
-func (s *Server) ownNodeLine() string {
+// clusterNodes returns what a Locker reads of CLUSTER NODES.
+func (s *Server) clusterNodes() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s %s@1 myself,master - 0 0 1 connected", s.member.id, s.Addr())
-	for _, r := range s.member.layout {
-		if r.owner == s {
-			fmt.Fprintf(&b, " %d-%d", r.first, r.last)
+	for _, node := range s.site.all {
+		flags := "master"
+		pingSent, timedOut := s.pingTo(node)
+		switch {
+		case node == s:
+			flags = "myself,master"
+		case timedOut:
+			flags = "master,fail?"
 		}
+		fmt.Fprintf(&b, "%s %s@1 %s - %d 0 1 connected", node.member.id, node.Addr(), flags, pingSent)
+		for _, r := range s.member.layout {
+			if r.owner == node {
+				fmt.Fprintf(&b, " %d-%d", r.first, r.last)
+			}
+		}
+		if m := s.member.move; m != nil && m.from == s && node == s {
+			fmt.Fprintf(&b, " [%d->-%s]", m.slot, m.to.member.id)
+		}
+		b.WriteString("\n")
 	}
-	if m := s.member.move; m != nil && m.from == s {
-		fmt.Fprintf(&b, " [%d->-%s]", m.slot, m.to.member.id)
-	}
-	return b.String() + "\n"
+	return b.String()
 }

@@ -1,0 +1,117 @@
+package servers
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+)
+
+// split is a network split that drops packets between servers, and closes no connection.
+type split struct {
+	began  time.Time
+	cutOff []*Server
+
+	// silent has the replicas that each primary still lists, although they are on the other side.
+	silent map[*Server][]silentReplica
+
+	nodeTimeout time.Duration
+	pingedAt    map[*Server]time.Time // The other side of a Cluster has sent this member the first ping that gets no reply.
+}
+
+type silentReplica struct {
+	ip    string
+	acked int64
+}
+
+// Split cuts some servers off from all others until Heal. nodeTimeout is the cluster-node-timeout of a Cluster.
+func (site *Site) Split(d world.Dice, nodeTimeout time.Duration, cutOff ...*Server) {
+	sp := &split{
+		began: time.Now(), cutOff: cutOff, silent: map[*Server][]silentReplica{},
+		nodeTimeout: nodeTimeout, pingedAt: map[*Server]time.Time{},
+	}
+	site.split = sp
+	var others []*Server
+	for _, s := range site.all {
+		// A member is pinged at the latest when it has been quiet for half of the timeout.
+		sp.pingedAt[s] = sp.began.Add(d.UpTo(nodeTimeout / 2))
+		if !slices.Contains(cutOff, s) {
+			others = append(others, s)
+		}
+		if s.link != nil && !s.reaches(s.primary) {
+			sp.silent[s.primary] = append(sp.silent[s.primary], silentReplica{s.ip, s.link.acked})
+			s.link = nil
+		}
+	}
+	// And each second, one of them is pinged anyway.
+	sp.pingedAt[world.Pick(d, others...)] = sp.began.Add(d.UpTo(time.Second))
+}
+
+// Heal ends the split.
+func (site *Site) Heal() {
+	site.split = nil
+	for _, s := range site.all {
+		s.sync()
+	}
+}
+
+func (s *Server) reaches(other *Server) bool {
+	sp := s.site.split
+	return sp == nil || slices.Contains(sp.cutOff, s) == slices.Contains(sp.cutOff, other)
+}
+
+// silentSeconds returns for how long s has heard nothing from another server, as Redis counts that.
+func (s *Server) silentSeconds(other *Server) int64 {
+	if s.reaches(other) {
+		return 0
+	}
+	return s.site.split.seconds()
+}
+
+func (sp *split) seconds() int64 { return time.Now().Unix() - sp.began.Unix() }
+
+// silentReplicas returns those that s lists in INFO beside its Replicas.
+func (s *Server) silentReplicas() []silentReplica {
+	if s.site.split == nil {
+		return nil
+	}
+	return s.site.split.silent[s]
+}
+
+// sentinelClients returns the lines of CLIENT LIST that a Locker reads.
+func (s *Server) sentinelClients() string {
+	var b strings.Builder
+	for _, other := range s.site.all {
+		if other.named != nil && other.state != world.Killed {
+			fmt.Fprintf(&b, "addr=%s:40000 name=sentinel-%s-cmd idle=%d\n", other.ip, other.Name, s.silentSeconds(other))
+		}
+	}
+	return b.String()
+}
+
+// pingTo returns when s has sent another member a ping that has no reply yet, in Unix milliseconds or as 0, and whether that
+// has timed out.
+func (s *Server) pingTo(other *Server) (sentAt int64, timedOut bool) {
+	sp := s.site.split
+	if s.reaches(other) || time.Now().Before(sp.pingedAt[other]) {
+		return 0, false
+	}
+	return sp.pingedAt[other].UnixMilli(), time.Since(sp.pingedAt[other]) > sp.nodeTimeout
+}
+
+// isInMinority reports whether a member has marked most primaries as failed, so that it refuses commands.
+func (s *Server) isInMinority() bool {
+	if s.site.split == nil {
+		return false
+	}
+	voters, failed := 0, 0
+	for _, other := range s.site.all {
+		if slices.ContainsFunc(s.member.layout, func(r slotRange) bool { return r.owner == other }) {
+			_, timedOut := s.pingTo(other)
+			voters, failed = voters+1, failed+bit(timedOut)
+		}
+	}
+	return 2*failed > voters
+}

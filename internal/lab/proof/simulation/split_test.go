@@ -1,0 +1,149 @@
+package simulation
+
+import (
+	"flag"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
+	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+)
+
+// This file plays histories, on virtual time, in which a network split cuts a primary off together with some processes. It
+// drops packets, and closes no connection. Nothing excuses two holders there.
+
+var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split")
+
+func TestSplits(t *testing.T) {
+	playSeeds(t, *splitSeeds, func(seed int64) result { return simulate(t, seed, mutation{splits: true, withoutBursts: true}) })
+}
+
+// networkSplit is who was cut off from all others, and when.
+type networkSplit struct {
+	world.Span
+	servers []*servers.Server
+	hosts   []*world.Host
+}
+
+// splitKey is that of a lock which is granted just after the split has begun, so that no replica on the other side has it.
+const splitKey = "prize"
+
+// splitNetwork returns when the split has healed. In three of four histories, the other side promotes a replica before.
+func (h *history) splitNetwork(d world.Dice) {
+	defer h.judge.Trouble()()
+	sh := h.shardOf(splitKey)
+	old, replicas := sh.primary, sh.primary.Replicas()
+	timeout := world.Pick(d, 5*sec, 15*sec)
+	// The manual advises a down-after-milliseconds of 5000, which counts from a ping of up to a second ago.
+	election := d.Between(4*sec+200*ms, 7*sec)
+	if h.topology == cluster {
+		election = timeout + d.Between(500*ms, sec) + d.UpTo(ms, timeout/2)
+	}
+	failsOver, length := !d.OneIn(4), d.UpTo(election)
+	if failsOver {
+		length = election + d.Between(grace+2*sec, 25*sec)
+	}
+
+	h.split = &networkSplit{Span: world.FromNow(length), servers: []*servers.Server{old}}
+	if len(replicas) > 1 && d.OneIn(2) {
+		h.split.servers = append(h.split.servers, replicas[1])
+	}
+	if h.topology == sentinel && d.OneIn(2) {
+		h.split.servers = append(h.split.servers, h.sentinels[0])
+	}
+	h.fault("split:", h.split.servers, " for ", length.Round(ms))
+	h.site.Split(d, timeout, h.split.servers...)
+	holder := h.fleet.Pick(d)
+	rival := h.fleet.Pick(d, holder)
+	for _, p := range h.fleet.Processes {
+		h.chooseSide(p.Host, p == holder || (p != rival && d.OneIn(3)))
+	}
+	if holder != nil && rival != nil {
+		holder.Run(d.Fork(), fleet.Hold(splitKey, judge.Whole, 0, length).Run)
+		rival.Run(d.Fork(), fleet.Hold(splitKey, judge.Whole, length, 50*ms).Run)
+	}
+
+	endOutage := h.outage()
+	if failsOver {
+		time.Sleep(election)
+		replicas[0].HearOfFailover(old, replicas[0])
+		replicas[0].Promote()
+		h.beginReign(sh, replicas[0], byPromotion)
+		h.announceOnSide(false, old, sh.primary)
+		endOutage()
+	}
+	time.Sleep(time.Until(h.split.To))
+	h.Logf("the split heals")
+	h.site.Heal()
+	if !failsOver {
+		endOutage()
+		return
+	}
+	h.announceOnSide(true, old, sh.primary)
+	if h.topology == cluster {
+		h.demote(sh, old)
+		return
+	}
+	h.later(d.Between(8*sec, 11*sec), func() { h.demote(sh, old) })
+}
+
+// chooseSide cuts a host off from the servers on the other side, for the rest of the split.
+func (h *history) chooseSide(host *world.Host, withPrimary bool) {
+	if withPrimary {
+		h.Logf("%s is cut off with the primary", host.Name)
+		h.split.hosts = append(h.split.hosts, host)
+	}
+	for _, s := range slices.Concat(h.allServers(), h.sentinels) {
+		if slices.Contains(h.split.servers, s) != withPrimary {
+			host.CutOffFrom(s, time.Until(h.split.To))
+		}
+	}
+}
+
+// announceOnSide tells the servers on one side of the split that next has replaced old.
+func (h *history) announceOnSide(cutOff bool, old, next *servers.Server) {
+	for _, s := range slices.Concat(h.allServers(), h.sentinels) {
+		switch {
+		case s == old, slices.Contains(h.split.servers, s) != cutOff:
+		case slices.Contains(h.sentinels, s):
+			s.Announce(old, next)
+		default:
+			s.HearOfFailover(old, next)
+			if s.Primary() == old {
+				s.Follow(next)
+			}
+		}
+	}
+}
+
+// isCutOffWithPrimary reports whether a host was on the side of the primary in a split that has begun before the finding.
+func (i incident) isCutOffWithPrimary(host *world.Host) bool {
+	return i.split != nil && i.split.From.Before(i.At) && slices.Contains(i.split.hosts, host)
+}
+
+// holderIsIsolated holds for a lock that was lost in a split or at its end. The replicas must not have confirmed it in time, or
+// the split must have lasted for so long that their copy may expire.
+func (i incident) holderIsIsolated() bool {
+	hold := i.Holds[0]
+	if !i.isCutOffWithPrimary(hold.Host) || hold.From.After(i.split.To) || i.At.After(i.split.To.Add(refusalTime)) {
+		return false
+	}
+	// A replica confirms a write within a second, and the Locker needs two checks to see that.
+	const confirmationTime = 3 * sec
+	unconfirmed := hold.From.After(i.split.From.Add(-confirmationTime))
+	mayExpire := i.At.Sub(i.split.From) > hold.TTL/2-confirmationTime
+	saysSo := strings.Contains(i.Detail, "is isolated")
+	return (saysSo && (unconfirmed || mayExpire)) || i.successorLacksLock()
+}
+
+// writerIsIsolated holds if the earlier holder was cut off with the primary, and so could not repeat its writes on the successor.
+func (i incident) writerIsIsolated() bool {
+	if i.Kind == judge.Stuck {
+		return slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool { return i.isCutOffWithPrimary(i.process(owner).Host) })
+	}
+	return i.isCutOffWithPrimary(i.Holds[0].Host) && len(i.successors) > 0
+}
