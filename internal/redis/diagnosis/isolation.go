@@ -38,7 +38,7 @@ func (s *server) checkIsolation(ctx context.Context) {
 // mayAskSentinels reports whether the client may find a primary that is in no Cluster through Sentinels.
 func (s *server) mayAskSentinels() bool {
 	c := s.x.client
-	return c.Inner == wire.Sentinel || c.Inner == wire.Cluster || c.HearsSentinels || c.MayHaveSentinels
+	return c.Inner == wire.Sentinel || c.Inner == wire.Cluster || c.HearsSentinels || c.MayHaveSentinels || c.NoConns
 }
 
 // checkListPermission tries CLIENT LIST where there are Sentinels. A Locker itself finds out only when a replica is missing.

@@ -137,7 +137,18 @@ func (i incident) holderIsIsolated() bool {
 	unconfirmed := hold.From.After(i.split.From.Add(-confirmationTime))
 	mayExpire := i.At.Sub(i.split.From) > hold.TTL/2-confirmationTime
 	saysSo := strings.Contains(i.Detail, "is isolated")
-	return (saysSo && (unconfirmed || mayExpire)) || i.successorLacksLock()
+	foundByRelease := hold.Err == nil && i.At.Before(i.split.To)
+	return (saysSo && (unconfirmed || mayExpire)) || (foundByRelease && unconfirmed) || i.successorLacksLock()
+}
+
+// releaseIsCutOff holds if a split has held up a release, in a process that was cut off with the primary of another shard.
+func (i incident) releaseIsCutOff() bool {
+	hold := i.Holds[0]
+	if !i.isCutOffWithPrimary(hold.Host) || hold.Err != nil {
+		return false
+	}
+	elsewhere := i.shardOf(i.Key) != i.shardOf(splitKey)
+	return elsewhere && i.released[hold.Lock.Owner()] && i.split.Meets(world.Span{From: hold.To, To: i.At})
 }
 
 // writerIsIsolated holds if the earlier holder was cut off with the primary, and so could not repeat its writes on the successor.

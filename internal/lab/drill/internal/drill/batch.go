@@ -160,8 +160,12 @@ func (b *batch) start(role string) *party {
 		Resource: b.resource.socket, TTL: b.TTL, Pace: b.Pace, Trials: b.Trials, InTurn: b.fault.graced,
 	}}
 	if b.fault.proxied {
-		for _, addr := range b.Servers.all() {
-			proxy, at := b.proxyTo(addr)
+		for i, addr := range b.Servers.all() {
+			backend := addr
+			if b.fault.isolates && role == "holder" && i == 0 { // It is on the primary's side of the border.
+				backend = b.Servers.data[0].Addr()
+			}
+			proxy, at := b.proxyTo(backend)
 			p.proxies = append(p.proxies, proxy)
 			p.orders.Routes[addr] = at
 		}

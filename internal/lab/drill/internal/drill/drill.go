@@ -177,6 +177,9 @@ func (d *drill) programOf(j job, seed uint64, count int) program {
 	for range count {
 		for _, t := range j.variants() {
 			t.Key = fmt.Sprintf("%s:%d", p.ID, len(p.Trials))
+			if j.kind == cluster {
+				t.Key = firstMemberTag + t.Key
+			}
 			p.Trials = append(p.Trials, t)
 		}
 	}

@@ -28,6 +28,7 @@ type fault struct {
 	clocks  bool    // the servers have clocks that can be set
 
 	failover bool // the Sentinels are to act
+	isolates bool // the primary is behind a border; see startIsolatable
 	handed   bool // it comes just after the holder was handed the lock
 	harmless bool // the holder must keep the lock
 	graced   bool // holders must keep their locks, which have the default TTL, by the grace period; see startTaking
@@ -53,7 +54,7 @@ var (
 )
 
 // faults are all of them. T is the TTL.
-var faults = slices.Concat(networkFaults, processFaults, handOverFaults, serverFaults, graceFaults, memberFaults, clockFaults,
+var faults = slices.Concat(networkFaults, isolationFaults, processFaults, handOverFaults, serverFaults, graceFaults, memberFaults, clockFaults,
 	useFaults(), controls, graceControls())
 
 var networkFaults = []fault{
@@ -75,7 +76,7 @@ var networkFaults = []fault{
 	partition("cut-minority-oneway", "replies of a minority are cut off", voting, true, ofMinority, proxy.DropReplies),
 	partition("cut-majority", "a majority of servers is cut off", voting, true, ofMajority, proxy.Hang),
 	partition("cut-majority-oneway", "replies of a majority are cut off", voting, false, ofMajority, proxy.DropReplies),
-	{name: "split", text: "primary and holder are cut off from all others", kinds: []Kind{sentinel}, proxied: true, long: true,
+	{name: "split", text: "primary and holder are cut off from all others, whose connections are reset", kinds: []Kind{sentinel}, proxied: true, long: true,
 		own: true, failover: true,
 		forgets: []Kind{sentinel}, do: (*batch).split},
 	{name: "split-acknowledged", text: "the same with WithAcknowledgedRenewals", kinds: []Kind{sentinel}, proxied: true, long: true,

@@ -55,7 +55,7 @@ func (k Kind) foundation() *Foundation {
 // played returns the kinds that this program can play.
 func played() (all []Kind) {
 	if len(foundations) == 0 {
-		return onRedis
+		return append(slices.Clip(onRedis), cluster)
 	}
 	for _, f := range foundations {
 		all = append(all, f.Kind)

@@ -108,7 +108,8 @@ func TestJudgeBeliefs(t *testing.T) {
 		kind   Kind
 		broken int
 	}{{"cut-holder", single, 1}, {"restart", single, 0}, {"restart", majority, 1}, {"control-unchecked", single, 0},
-		{"failover-behind", sentinel, 1}, {"split", sentinel, 0}, {"split-acknowledged", sentinel, 1}, {"control-planned", sentinel, 0}} {
+		{"failover-behind", sentinel, 1}, {"split", sentinel, 0}, {"isolated", sentinel, 1}, {"isolated", cluster, 1},
+		{"split-acknowledged", sentinel, 1}, {"control-planned", sentinel, 0}} {
 		s := handOver(0, 0)
 		s.believe("holder", 350)
 		o := s.judge(test.fault, test.kind, false, nil)

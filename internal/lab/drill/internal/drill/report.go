@@ -65,6 +65,8 @@ func setupOf(o outcome) string {
 		return "Sentinel, WithReplicas"
 	case o.Kind == sentinel:
 		return "Sentinel"
+	case o.Kind == cluster:
+		return "Cluster"
 	case o.Kind == majority:
 		return "redlock of five"
 	case o.Kind.foundation() != nil:
@@ -79,7 +81,7 @@ func setups() (titles []string) {
 		titles = append(titles, f.Title)
 	}
 	if titles == nil {
-		titles = []string{"one Redis", "Sentinel", "Sentinel, WithReplicas", "redlock of five"}
+		titles = []string{"one Redis", "Sentinel", "Sentinel, WithReplicas", "Cluster", "redlock of five"}
 	}
 	return titles
 }

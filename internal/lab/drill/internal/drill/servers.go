@@ -27,6 +27,7 @@ type Kind string
 const (
 	single   Kind = "single"   // one Redis
 	sentinel Kind = "sentinel" // a primary and a replica, with a failover by three Sentinels
+	cluster  Kind = "cluster"  // three primaries, of which the first has the locks and a replica
 	majority Kind = "majority" // five that know nothing of each other
 
 	Etcd      Kind = "etcd"      // a cluster
@@ -57,12 +58,16 @@ type servers struct {
 	data    []*redistest.Server
 	members []Member
 	set     *redistest.SentinelSet
+	border  *border            // nil: the primary cannot be isolated
 	clocks  []*redistest.Clock // of the primary, or of all; none if they need not be set
 }
 
 // startServers starts them, until the end of t, and waits until they can grant locks. The fault says
 // whether each has a clock of its own, and how that goes.
 func startServers(t testing.TB, k Kind, ttl time.Duration, f fault) *servers {
+	if f.isolates {
+		return startIsolatable(t, k)
+	}
 	s := &servers{}
 	if x := k.foundation(); x != nil {
 		for _, m := range x.Start(t, k.size()) {
@@ -174,9 +179,14 @@ func appendKeys(keys []string, c *redis.Client, batch string) ([]string, error) 
 	for _, key := range found {
 		if !staysByDesign(key) {
 			keys = append(keys, key)
-		} else if err := c.Unlink(ctx, key).Err(); err != nil && !strings.HasPrefix(err.Error(), "READONLY") {
+		} else if err := c.Unlink(ctx, key).Err(); err != nil && !isFromReplica(err) {
 			return keys, fmt.Errorf("deleting counters and records: %w", err)
 		}
 	}
 	return keys, nil
+}
+
+// isFromReplica reports whether a server has refused a write because it is a replica.
+func isFromReplica(err error) bool {
+	return strings.HasPrefix(err.Error(), "READONLY") || strings.HasPrefix(err.Error(), "MOVED")
 }
