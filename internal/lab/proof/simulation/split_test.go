@@ -13,13 +13,56 @@ import (
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
 )
 
-// This file plays histories, on virtual time, in which a network split cuts a primary off together with some processes. It
-// drops packets, and closes no connection. Nothing excuses two holders there.
+// This file plays histories in which the primary gets a successor that some processes cannot see. Mostly a network split cuts
+// them off together with the primary. It drops packets, and closes no connection. Nothing excuses two holders there.
 
 var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split")
 
 func TestSplits(t *testing.T) {
-	playSeeds(t, *splitSeeds, func(seed int64) result { return simulate(t, seed, mutation{splits: true, withoutBursts: true}) })
+	playSeeds(t, *splitSeeds, func(seed int64) result { return simulate(t, seed, mutation{scene: splitScene, withoutBursts: true}) })
+}
+
+// A scene is the only fault of a history, and the deployments that it can strike.
+type scene struct {
+	fault      func(*history, world.Dice)
+	topologies []topology
+}
+
+var (
+	splitScene  = &scene{(*history).splitNetwork, []topology{sentinel, cluster}}
+	freezeScene = &scene{(*history).freezeWithSentinel, []topology{sentinel}}
+)
+
+// freezeWithSentinel freezes a Sentinel and the primary, whose replica lacks a new lock, and fails over as soon as the manual's
+// settings allow. Random faults seldom come together like that.
+func (h *history) freezeWithSentinel(d world.Dice) {
+	defer h.judge.Trouble()()
+	sh := h.shardOf(splitKey)
+	old, next := sh.primary, sh.primary.Replicas()[0]
+	next.Lag()
+	h.contend(d, 40*sec)
+	time.Sleep(200 * ms)
+
+	h.fault(world.Frozen)
+	defer h.outage()()
+	defer h.stop(old, world.Frozen)()
+	h.stopSentinel(d, world.Frozen)
+	time.Sleep(d.Between(5*sec, 6*sec))
+	next.Promote()
+	h.beginReign(sh, next, byPromotion)
+	h.announce(d, sh, old)
+	h.later(15*sec, func() { h.comeBack(d, sh, old, servers.Dataset{}) })
+}
+
+// contend lets a process hold splitKey for up to length, while another waits for it.
+func (h *history) contend(d world.Dice, length time.Duration) {
+	if holder := h.fleet.Pick(d); holder != nil {
+		holder.Run(d.Fork(), fleet.Hold(splitKey, judge.Whole, 0, length).Run)
+		time.Sleep(30 * ms)
+		if rival := h.fleet.Pick(d, holder); rival != nil {
+			rival.Run(d.Fork(), fleet.Hold(splitKey, judge.Whole, length, 50*ms).Run)
+		}
+	}
 }
 
 // networkSplit is who was cut off from all others, and when.
