@@ -32,6 +32,9 @@ const (
 	// timeout bounds a Run, whatever its context says.
 	timeout = 10 * time.Second
 
+	// layoutPatience is how much of that a Cluster client may spend on a fresh layout, if it has an older one.
+	layoutPatience = 7 * time.Second
+
 	// maxKeyTries is how many names are tried to find a key that lives on a certain
 	// master of a cluster. One with a single slot has each 16384th.
 	maxKeyTries = 1 << 17
@@ -121,7 +124,7 @@ func (x *examination) keyName(n int) string { return fmt.Sprintf("%s%s:%d", name
 
 // run finds the servers and looks at each.
 func (x *examination) run(ctx context.Context) error {
-	primaries, err := x.router.Primaries(ctx)
+	primaries, err := x.findPrimaries(ctx)
 	var passwords []string
 	if x.client.Passwords != nil {
 		passwords = x.client.Passwords(ctx)
@@ -155,6 +158,26 @@ func (x *examination) run(ctx context.Context) error {
 	x.extra = append(x.extra, Finding{Server: "the cluster", Check: "cluster", Level: Bad, Text: fmt.Sprintf(
 		"The client cannot list the Cluster's nodes (%s), so it can reach no lock. %s", describe(err, passwords...), advice)})
 	return nil
+}
+
+// findPrimaries returns the servers to look at. A Cluster client asks one member after another for the layout, so in a network
+// split it may not get to the one that replies. The layout that it already has is then used.
+func (x *examination) findPrimaries(ctx context.Context) ([]wire.Server, error) {
+	fresh := sync.OnceValues(func() ([]wire.Server, error) { return x.router.Primaries(ctx) })
+	if x.client.Inner != wire.Cluster {
+		return fresh()
+	}
+	limited, cancel := context.WithTimeout(ctx, layoutPatience)
+	defer cancel()
+	primaries, err := bound.Call(limited, fresh)
+	if limited.Err() == nil {
+		return primaries, err
+	}
+	known, _ := x.router.Primaries(limited) // With a context that is done, the client asks nobody.
+	if len(known) > 0 {
+		return known, nil
+	}
+	return fresh()
 }
 
 // keyOn returns a key that lives on a primary of a Cluster, or "" if none with the prefix does.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,4 +73,27 @@ func TestPermissionToListClientsIsNeededOnlyWithSentinels(t *testing.T) {
 
 	require.NoError(t, s.Admin().Do(t.Context(), "acl", "setuser", "app", "+client|list").Err())
 	requireFinding(t, diagnosed(t, withSentinels), "rights", holdfast.DiagnosisOK)
+}
+
+func TestClusterIsDiagnosedWhileItsLayoutCannotBeLoaded(t *testing.T) {
+	redistest.Long(t)
+	t.Parallel()
+	s := redistest.Start(t)
+	var isSplit atomic.Bool
+	client := redis.NewClusterClient(&redis.ClusterOptions{ClusterSlots: func(ctx context.Context) ([]redis.ClusterSlot, error) {
+		if isSplit.Load() {
+			select {
+			case <-ctx.Done():
+			case <-t.Context().Done():
+			}
+		}
+		return []redis.ClusterSlot{{Start: 0, End: 16383, Nodes: []redis.ClusterNode{{Addr: s.Addr()}}}}, ctx.Err()
+	}})
+	t.Cleanup(func() { _ = client.Close() })
+	require.NoError(t, client.Ping(t.Context()).Err())
+	isSplit.Store(true)
+	redistest.Eventually(t, time.Minute, "the member is reached", func() bool {
+		_, err := holdfast.Diagnose(t.Context(), client)
+		return err == nil
+	})
 }
