@@ -19,6 +19,23 @@ const (
 // checkFailover is the check of [holdfast.Diagnose] that reports a new primary.
 const checkFailover = "failover"
 
+// checkIsolation is the check that reports a primary which is cut off from those who can replace it.
+const checkIsolation = "isolation"
+
+// isolationText returns the sentences of a diagnosis about isolated primaries, each after a space.
+func isolationText(d outcome[*holdfast.Diagnosis]) string {
+	if d.err != nil {
+		return ""
+	}
+	var text strings.Builder
+	for _, f := range d.value.Findings {
+		if f.Check == checkIsolation && f.Level == holdfast.DiagnosisBad {
+			text.WriteString(" " + f.Server + ": " + f.Text)
+		}
+	}
+	return text.String()
+}
+
 // newPrimary is a server that has recently replaced another, or has restarted.
 type newPrimary struct {
 	Server  string `json:"server"`

@@ -321,3 +321,23 @@ func TestAddressOutlastsTheServer(t *testing.T) {
 		return strings.Contains(view(t, page).blindSpots(), server.Addr()+" refuses connections")
 	}, 2*time.Minute, 20*time.Millisecond)
 }
+
+func TestOutageNamesAnIsolatedPrimary(t *testing.T) {
+	t.Parallel()
+	const info = "redis_mode:cluster\r\nrole:master\r\nmaster_replid:1\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.2,port=1,offset=1,lag=20\r\n"
+	for flags, isIsolated := range map[string]bool{"master,fail?": true, "master": false} {
+		nodes := "a :1 myself,master - 0 0 1 connected 0-9\nb :2 master,fail? - 1 1 2 connected 10\nc :3 " + flags + " - 0 1 3 connected 11\n"
+		server := redistest.Start(t)
+		require.NoError(t, server.Admin().Set(t.Context(), "job", olderOwner, time.Hour).Err())
+		proxy := faultproxy.New(t, server.Addr())
+		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: faultproxy.Raw(faultproxy.BulkReply(info))})
+		proxy.Inject(faultproxy.Rule{Match: faultproxy.Command("CLUSTER"), Do: faultproxy.Raw(faultproxy.BulkReply(nodes))})
+		hasNoKey := faultproxy.AnyOf("HELLO", "CLIENT", "INFO", "CLUSTER", "TIME", "CONFIG", "SCAN")
+		proxy.Inject(faultproxy.Rule{Match: func(cmd []string) bool { return !hasNoKey(cmd) }, Do: faultproxy.Refuse("ERR the Cluster is down")})
+		locker := newLocker(t, server.Client(func(o *redis.Options) { o.Addr = proxy.Addr() }))
+		eventually(t, locker, func(c *assert.CollectT, s *state) {
+			assert.NotEmpty(c, s.Unavailable)
+			assert.Equal(c, isIsolated, strings.Contains(s.blindSpots(), "is isolated"), s.blindSpots())
+		})
+	}
+}
