@@ -77,3 +77,20 @@ func TestCloseWhileOneServerHangs(t *testing.T) {
 		require.Less(t, time.Since(start), 600*time.Millisecond)
 	})
 }
+
+// The first requests to a distant instance time out one after the other, and run there. Each failure must leave the releases
+// that the earlier ones have queued, because nothing is retried after Close.
+func TestCloseReleasesWhereAttemptsHaveTimedOut(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l, keys := x.warm(x.locker()), []string{"a", "b", "c"}
+		x.proxies[2].Slow(550 * time.Millisecond)
+		for _, key := range keys {
+			require.NoError(t, acquire(t, l, key).Release())
+			time.Sleep(time.Millisecond)
+		}
+		require.NoError(t, l.Close())
+		for _, key := range keys {
+			require.Zero(t, x.servers[2].Admin().Exists(t.Context(), key).Val(), key)
+		}
+	})
+}
