@@ -366,3 +366,25 @@ func (g dialGate) DialHook(next redis.DialHook) redis.DialHook {
 		return next(ctx, network, addr)
 	}
 }
+
+// Close ends all restoring. A release in the grace period of a new primary is then a success only if that is the first one
+// since the lock was confirmed, because an earlier one may have granted the lock.
+func TestReleaseAfterCloseAndFailovers(t *testing.T) {
+	for failovers, want := range map[int]error{1: nil, 2: ErrLost} {
+		ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+			holder, replica := e.process(WithGrace(time.Second)), e.lag()
+			k, other := hold(t, holder.Locker, "k", WithMargin(4*time.Second)), hold(t, holder.Locker, "other", WithMargin(4*time.Second))
+			go func() { _ = holder.Close() }()
+			<-k.Context().Done()
+			e.crashTo(replica)
+			require.NoError(t, other.Release()) // This finds the new primary.
+			if failovers == 2 {
+				rival := e.newcomer(WithGrace(time.Second))
+				require.NoError(t, rival.Do(t.Context(), "k", func(context.Context) error { return nil }))
+				time.Sleep(checkEvery)
+				e.crashTo(e.lag())
+			}
+			require.ErrorIs(t, k.Release(), want, "%d failovers", failovers)
+		})
+	}
+}
