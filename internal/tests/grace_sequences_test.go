@@ -388,3 +388,22 @@ func TestReleaseAfterCloseAndFailovers(t *testing.T) {
 		})
 	}
 }
+
+// An earlier holder's key keeps the lock from being restored until after its release. Its minimum hold begins there as soon as
+// that key is gone.
+func TestMinHoldOfALockThatWasNeverRestored(t *testing.T) {
+	for minHold, want := range map[time.Duration]error{2 * time.Second: nil, 20 * time.Second: ErrNotAcquired} {
+		ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+			holder, replica := e.process(), e.lag()
+			replica.Do("SET", "k", "earlier/1")
+			k := hold(t, holder.Locker, "k", WithMinHold(minHold))
+			e.crashTo(replica)
+			time.Sleep(checkEvery + 200*time.Millisecond)
+			require.NoError(t, k.Release())
+			replica.Do("DEL", "k")
+			time.Sleep(afterGrace)
+			err := e.newcomer().Do(t.Context(), "k", func(context.Context) error { return nil }, WithWait(0))
+			require.ErrorIs(t, err, want, "WithMinHold(%v)", minHold)
+		})
+	}
+}
