@@ -27,6 +27,7 @@ type chronicle struct {
 	latest    map[*world.Host]*reign       // whose record it has read last
 	records   map[use]string               // the key of the record that it has read last
 	astray    map[*world.Host][]world.Span // it has run a script on a former primary, after it had found the present one
+	onFormer  map[*world.Host][]world.Span // it has run a script on a former primary, whatever it had found
 	onReplica map[*world.Host][]world.Span // it has run a script on a replica
 	strayed   []world.Span                 // a process had taken a former primary for the present one
 	lateDials map[use][]world.Span         // as strayed, if the process or the server had just been away
@@ -49,6 +50,7 @@ func newChronicle() chronicle {
 		uses: map[use][]time.Time{}, latest: map[*world.Host]*reign{}, records: map[use]string{}, lateDials: map[use][]world.Span{},
 		astray: map[*world.Host][]world.Span{}, silences: map[*world.Host][]world.Span{}, moves: map[int][]world.Span{},
 		onReplica: map[*world.Host][]world.Span{}, lastCalls: lastCalls{kept: map[string]bool{}}, released: map[string]bool{},
+		onFormer: map[*world.Host][]world.Span{},
 	}
 }
 
@@ -137,7 +139,11 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 		return
 	}
 	h.uses[use{from, r.shard}] = append(h.uses[use{from, r.shard}], time.Now())
-	if s != r.shard.primary && s.Primary() == nil && h.latest[from] == h.reignOf(r.shard.primary) {
+	isFormerPrimary := s != r.shard.primary && s.Primary() == nil
+	if isFormerPrimary {
+		h.onFormer[from] = append(h.onFormer[from], world.FromNow(0))
+	}
+	if isFormerPrimary && h.latest[from] == h.reignOf(r.shard.primary) {
 		h.astray[from] = append(h.astray[from], world.FromNow(0))
 	}
 	if s.Primary() == nil {
