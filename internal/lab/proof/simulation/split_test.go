@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
 )
 
-// This file plays histories in which the primary gets a successor that some processes cannot see. Mostly a network split cuts
+// This file plays histories, on virtual time, in which the primary gets a successor that some processes cannot see. Mostly a split cuts
 // them off together with the primary. It drops packets, and closes no connection. Nothing excuses two holders there.
 
 var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split")
