@@ -112,7 +112,7 @@ func (a *acquisition) tryEarlierKeys() bool {
 		if err != nil {
 			return false
 		}
-		a.parent, a.ctx = all.add(i, k, waiting)
+		a.parent, a.ctx = all.add(waiting, i, k)
 	}
 	return true
 }

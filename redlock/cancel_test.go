@@ -146,7 +146,7 @@ func TestStandbyLeadsAfterHold(t *testing.T) {
 			stopFirst()
 			return ctx.Err()
 		})
-		<-standby
+		<-standby //nolint:errcheck // This only waits for the end.
 		require.WithinRange(t, ledAt, canceledAt.Add(defaultHold-time.Millisecond), canceledAt.Add(defaultHold+time.Second))
 	})
 }

@@ -23,7 +23,7 @@ func keepTrying(t *testing.T, l *holdfast.Locker) {
 		}
 		return nil
 	})
-	t.Cleanup(func() { <-done })
+	t.Cleanup(func() { <-done }) //nolint:errcheck // This only waits for the end.
 }
 
 // delayTries makes the requests for "k" arrive late, and one after the other. It needs WithDurableInstances; see taking.

@@ -95,7 +95,7 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 			leaders := r.locker.Leaders(timeoutAfter(t, time.Second), r.param("k"))
 			r.end()
 			var owners []string
-			for leader := range leaders {
+			for leader := range leaders { //nolint:errcheck // Only the values or the requests matter here.
 				owners = append(owners, leader.Owner)
 			}
 			require.Equal(t, []string{k.Owner()}, owners)
@@ -105,7 +105,7 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 			inspected, list := infoOf(t, r.locker, r.param("k")), r.locker.List(t.Context(), r.param("k*"))
 			r.end()
 			keys := []string{inspected.Key}
-			for listed := range list {
+			for listed := range list { //nolint:errcheck // Only the values or the requests matter here.
 				keys = append(keys, listed.Key)
 			}
 			require.Equal(t, []string{"k", "k"}, keys)

@@ -113,7 +113,7 @@ func TestOverlappingReleases(t *testing.T) {
 	_, err := s.Acquire(ctx, holdfast.Request{Lease: next})
 	close(gate)
 	require.NoError(t, err)
-	<-released
+	<-released        //nolint:errcheck // This only waits for the end.
 	s.Drain(patience) // It waits for the leases that are being revoked.
 	require.Equal(t, []string{namesOf(next).own}, x.keys())
 }

@@ -68,7 +68,7 @@ func warmUp(t *testing.T, servers []string, limit time.Duration) {
 		start := time.Now()
 		var wg sync.WaitGroup
 		for i := range 200 {
-			wg.Go(func() { <-storetest.StartWaiter(t, l, strconv.Itoa(i)) }) // ends with its lock
+			wg.Go(func() { <-storetest.StartWaiter(t, l, strconv.Itoa(i)) }) //nolint:errcheck // This only waits for the end. It ends with its lock.
 		}
 		wg.Wait()
 		if time.Since(start) < limit {

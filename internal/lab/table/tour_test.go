@@ -117,7 +117,7 @@ func tourLeader(t *testing.T, a, b *holdfast.Locker) {
 	}()
 	defer func() {
 		cancel()
-		<-ended
+		<-ended //nolint:errcheck // This only waits for the end.
 	}()
 	for leader, err := range b.Leaders(ctx, "leader") {
 		if err == nil && leader.Announcement == "here" {
