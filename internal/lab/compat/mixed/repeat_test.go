@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// repeat lets both processes share a job. Its ticks are in the past but within the window, so the speed of the machine does not matter.
+// repeat lets both processes share a job. A tick that has passed is still within its window, so the speed of the machine does not matter.
 func repeat(t *testing.T, a, b *process) {
 	times := []time.Time{time.Now().Add(-20 * time.Minute).Truncate(time.Minute)}
 	must(t, a.take(Call{Key: "job", Tick: times[0]}).release())
 	for range 10 {
-		times = append(times, times[len(times)-1].Add(time.Minute))
+		times = append(times, time.Now().Add(50*time.Millisecond).Truncate(time.Millisecond))
 		var runsOfA, runsOfB int
 		waitForA, waitForB := a.send("Repeat", times, &runsOfA), b.send("Repeat", times, &runsOfB)
 		must(t, errors.Join(waitForA(), waitForB()))
