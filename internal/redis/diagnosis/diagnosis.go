@@ -163,21 +163,29 @@ func (x *examination) run(ctx context.Context) error {
 // findPrimaries returns the servers to look at. A Cluster client asks one member after another for the layout, so in a network
 // split it may not get to the one that replies. The layout that it already has is then used.
 func (x *examination) findPrimaries(ctx context.Context) ([]wire.Server, error) {
-	fresh := sync.OnceValues(func() ([]wire.Server, error) { return x.router.Primaries(ctx) })
 	if x.client.Inner != wire.Cluster {
-		return fresh()
+		return x.router.Primaries(ctx)
 	}
+	var fresh []wire.Server
+	var err error
+	loaded := make(chan struct{})
+	go func() { // ends with ctx
+		defer close(loaded)
+		fresh, err = refusal.Call(func() ([]wire.Server, error) { return x.router.Primaries(ctx) })
+	}()
 	limited, cancel := context.WithTimeout(ctx, layoutPatience)
 	defer cancel()
-	primaries, err := bound.Call(limited, fresh)
-	if limited.Err() == nil {
-		return primaries, err
+	select {
+	case <-loaded:
+		return fresh, err
+	case <-limited.Done():
 	}
 	known, _ := x.router.Primaries(limited) // With a context that is done, the client asks nobody.
 	if len(known) > 0 {
 		return known, nil
 	}
-	return fresh()
+	<-loaded
+	return fresh, err
 }
 
 // keyOn returns a key that lives on a primary of a Cluster, or "" if none with the prefix does.
