@@ -128,7 +128,7 @@ func labelGoroutines(t *testing.T) {
 }
 
 // testMark finds a goroutine's bubble, or else its labels, in the first line of its stack.
-var testMark = regexp.MustCompile(`synctest bubble \d+|labels:\{.*\}`)
+var testMark = regexp.MustCompile(`synctest bubble \d+|\] \{.*\}`)
 
 // lockerGoroutines returns the stacks of the goroutines that the library has started for the calling test.
 func lockerGoroutines() (found []string) {
