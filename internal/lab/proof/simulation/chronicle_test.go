@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
+	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redis/script"
 	"github.com/holdfast-go/holdfast/lua"
 )
@@ -128,6 +129,10 @@ func (h *history) noteScript(s *servers.Server, from *world.Host, text string, k
 		if round := script.Field[int64](reply, 1); round != 0 {
 			h.countPeers(s, keys[0])
 		}
+		return
+	}
+	// Nor does the verdict that Lockers share.
+	if slices.Contains(keys, keyspace.Verdict("")) {
 		return
 	}
 	h.lastCalls.note(text, args, reply)
