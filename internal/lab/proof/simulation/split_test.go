@@ -1,12 +1,18 @@
 package simulation
 
 import (
+	"context"
 	"flag"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/fleet"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/judge"
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/servers"
@@ -20,6 +26,53 @@ var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a networ
 
 func TestSplits(t *testing.T) {
 	playSeeds(t, *splitSeeds, func(seed int64) result { return simulate(t, seed, mutation{scene: splitScene, withoutBursts: true}) })
+}
+
+// A process that reaches both sides of a split gets no redirect from the former primary, so it has to look for the successor.
+func TestProcessOnBothSidesFollowsAClusterFailover(t *testing.T) {
+	for seed := range int64(20) {
+		require.NoError(t, world.Play(t, seed, world.Trace(*trace), func(w *world.World) {
+			h := newHistory(w, seed, mutation{scene: &scene{topologies: []topology{cluster}}, withoutBursts: true})
+			h.site.Answered = nil         // The process is none of the judged fleet.
+			defer time.Sleep(time.Minute) // What the closed client has begun ends.
+			locker, closeClients := h.connect(h.NewHost("p0"), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
+			defer closeClients()
+			defer locker.Close() //nolint:errcheck // It holds no lock.
+			do := func() error {
+				defer time.Sleep(100 * ms)
+				return locker.Do(context.Background(), splitKey, func(context.Context) error { return nil }, holdfast.WithWait(200*ms))
+			}
+			for time.Since(w.Began) < 15*sec {
+				assert.NoError(t, do(), "seed %d", seed)
+			}
+			h.site.Answered = func(_ *servers.Server, _ *world.Host, name string, _ []string, _ bool) {
+				assert.NotEqual(t, "CLUSTER", name, "seed %d: the layout is loaded on a healthy day", seed)
+			}
+			for range 150 {
+				assert.NoError(t, do(), "seed %d", seed)
+			}
+			h.site.Answered = nil
+
+			sh := h.shardOf(splitKey)
+			old, next := sh.primary, sh.primary.Replicas()[0]
+			h.split = &networkSplit{servers: []*servers.Server{old}}
+			h.site.Split(w.Dice, 5*sec, old)
+			for promotion := time.Now().Add(9 * sec); time.Now().Before(promotion); {
+				_ = do() // It succeeds at first.
+			}
+			assert.ErrorContains(t, do(), "is isolated", "seed %d", seed)
+			next.HearOfFailover(old, next)
+			next.Promote()
+			h.beginReign(sh, next, byPromotion)
+			h.announceOnSide(false, old, next)
+
+			promotedAt, err := time.Now(), do()
+			for err != nil && time.Since(promotedAt) < grace+4*sec {
+				err = do()
+			}
+			assert.NoError(t, err, "seed %d", seed)
+		}))
+	}
 }
 
 // A scene is the only fault of a history, and the deployments that it can strike.
