@@ -18,33 +18,27 @@ func (s *server) checkIsolation(ctx context.Context) {
 	if !s.isPrimary() || s.key == "" || s.x.Grace == 0 {
 		return
 	}
-	isolated, err := failover.IsIsolated(ctx, s.c, s.infoText)
+	isolated, lockerAsks, err := failover.IsIsolated(ctx, s.c, s.x.client.Traits, s.infoText)
 	inCluster := s.mode() == "cluster"
 	switch {
 	case isolated && inCluster:
 		s.add(checkIsolation, Bad, "It %s.", contract.IsolatedFromCluster.Isolation())
-	case isolated && s.mayAskSentinels():
+	case isolated && lockerAsks:
 		s.add(checkIsolation, Bad, "It %s.", contract.IsolatedFromSentinels.Isolation())
 	case isolated:
 		s.add(checkIsolation, Warning, "For Lockers that use Sentinel, it %s. This client does not ask the Sentinels, "+
 			"so its Lockers go on, and a lock can have two holders.", contract.IsolatedFromSentinels.Isolation())
 	case err != nil && !refusal.IsReply(err):
 		s.unknown(checkIsolation, s.why(err))
-	case !inCluster:
+	case lockerAsks && !inCluster:
 		s.checkListPermission(ctx)
 	}
-}
-
-// mayAskSentinels reports whether the client may find a primary that is in no Cluster through Sentinels.
-func (s *server) mayAskSentinels() bool {
-	c := s.x.client
-	return c.Inner == wire.Sentinel || c.Inner == wire.Cluster || c.HearsSentinels || c.MayHaveSentinels || c.NoConns
 }
 
 // checkListPermission tries CLIENT LIST where there are Sentinels. A Locker itself finds out only when a replica is missing.
 func (s *server) checkListPermission(ctx context.Context) {
 	c := s.x.client
-	hasSentinels := c.Inner == wire.Sentinel || c.HearsSentinels || (s.mayAskSentinels() && s.hasHiddenSentinels(ctx))
+	hasSentinels := c.Inner == wire.Sentinel || c.HearsSentinels || s.hasHiddenSentinels(ctx)
 	if !hasSentinels {
 		return
 	}
