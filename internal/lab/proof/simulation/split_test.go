@@ -37,7 +37,7 @@ func TestProcessOnBothSidesFollowsAClusterFailover(t *testing.T) {
 			defer time.Sleep(time.Minute) // What the closed client has begun ends.
 			locker, closeClients := h.connect(h.NewHost("p0"), holdfast.WithLogger(slog.New(slog.DiscardHandler)))
 			defer closeClients()
-			defer locker.Close() //nolint:errcheck // It holds no lock.
+			defer locker.Close()
 			do := func() error {
 				defer time.Sleep(100 * ms)
 				return locker.Do(context.Background(), splitKey, func(context.Context) error { return nil }, holdfast.WithWait(200*ms))
