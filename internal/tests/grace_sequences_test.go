@@ -407,3 +407,21 @@ func TestMinHoldOfALockThatWasNeverRestored(t *testing.T) {
 		})
 	}
 }
+
+// Somebody else may have held the lock since its lease ended, and must be able to restore it.
+func TestMinHoldOfALockThatHasExpiredBeforeTheFailover(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, replica := e.process(), e.lag()
+		replica.Do("SET", "k", "later/1")
+		expired, other := hold(t, holder.Locker, "k", WithTTL(2*time.Second), WithoutRenewal(), WithMinHold(time.Minute)), hold(t, holder.Locker, "other")
+		time.Sleep(3 * time.Second)
+		e.crashTo(replica)
+		time.Sleep(checkEvery + 200*time.Millisecond)
+		require.ErrorIs(t, expired.Release(), ErrLost)
+		time.Sleep(200 * time.Millisecond)
+		replica.Do("DEL", "k")
+		time.Sleep(afterGrace)
+		require.NoError(t, e.newcomer().Do(t.Context(), "k", noWork, WithWait(0)))
+		require.NoError(t, other.Release())
+	})
+}
