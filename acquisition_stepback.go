@@ -126,10 +126,10 @@ func (a *acquisition) prepareToStartAgain(err error) bool {
 		return false
 	}
 
-	// The store has not failed. If the caller gives up now or at the next plan's busy key, that key is the reason.
+	// The store has not failed. If the wait ends now or at the next plan's busy key, that key is the reason.
 	a.lastSeen.Failure = nil
 	a.among.refusal = new(a.lastSeen)
-	return a.ctx.Err() == nil
+	return a.ctx.Err() == nil && !a.config.isPastWait(a.start)
 }
 
 // failureBeforeStartingAgain returns the error that the observers get although AcquireAll goes on. A step back and a busy key are

@@ -109,7 +109,7 @@ func TestCallEndsAtTheTurn(t *testing.T) {
 		"Shutdown": {func(l *Locker, _ func()) { _ = l.Shutdown(context.Background()) }, []error{ErrClosed}},
 
 		// Each further key would otherwise get an attempt, as if the call had only just begun.
-		"WithWait": {func(*Locker, func()) {}, []error{ErrUnavailable}},
+		"WithWait": {func(*Locker, func()) {}, []error{ErrNotAcquired}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onEachQueue(t, func(t *testing.T, b bank) {
@@ -127,6 +127,7 @@ func TestCallEndsAtTheTurn(t *testing.T) {
 				for _, want := range row.want {
 					require.ErrorIs(t, err, want)
 				}
+				require.NotErrorIs(t, err, ErrUnavailable)
 				time.Sleep(100 * time.Millisecond)
 				requireAllFree(t, other, keys)
 			})
