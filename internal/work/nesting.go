@@ -18,8 +18,8 @@ type Outer struct {
 	Work    *Work
 	Context context.Context // This is the outer lock's context. Only its deadline and its Gate are read.
 
-	// EarliestLeaseEnd returns the earliest end of the fixed leases that Context stands under, if there is one.
-	EarliestLeaseEnd func(context.Context) (time.Time, bool)
+	// LeaseEnds returns the ends of the fixed leases that Context stands under.
+	LeaseEnds func(context.Context) []time.Time
 }
 
 // leaseEndJitter is how much two readings of the end of a fixed lease may differ. That time is converted from another clock
@@ -35,8 +35,7 @@ func (o Outer) isSameDeadline(deadline, other time.Time) bool {
 	case !isClose(other):
 		return false
 	}
-	leaseEnd, isFixed := o.EarliestLeaseEnd(o.Context)
-	return isFixed && isClose(leaseEnd)
+	return slices.ContainsFunc(o.LeaseEnds(o.Context), isClose)
 }
 
 // gateAround returns the innermost Gate around a caller that works under outer, or nil. If the outer work is inside the same
