@@ -96,6 +96,17 @@ func TestOperatorStopsARun(t *testing.T) {
 	}
 }
 
+func TestLateSuccessIsNoFailureOfANewSchedule(t *testing.T) {
+	withReplicas(t, func(t *testing.T, r *replicas) {
+		const day = 24 * time.Hour
+		r.start(time.Minute, 4*time.Hour, nightly, noWork)
+		r.start(day+200*time.Minute, day+4*time.Hour, nightly, noWork)
+		r.start(day+12*time.Hour, 2*day+12*time.Hour, dailyAt(195*time.Minute), noWork)
+		r.requireSucceeded(3*time.Hour, day+3*time.Hour, 2*day+195*time.Minute)
+		require.Zero(t, jobOf(t, r.l).LastFailure)
+	})
+}
+
 func TestOperatorChangesTheSchedule(t *testing.T) {
 	const day, early, late = 24 * time.Hour, 3 * time.Hour, 7 * time.Hour
 	for name, c := range map[string]struct {

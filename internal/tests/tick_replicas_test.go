@@ -133,6 +133,20 @@ func TestRepeatBeginsEachTickOnAnOnlyReplicaThatFails(t *testing.T) {
 	})
 }
 
+func TestDelayAfterAFailureCostsNoTickOfAShortWindow(t *testing.T) {
+	withRoutes(t, func(t *testing.T, r routed) {
+		var runs atomic.Int32
+		failsOnce := func(context.Context) error {
+			if runs.Add(1) == 1 {
+				return errCause
+			}
+			return nil
+		}
+		r.startVia(&route{delay: 110 * time.Millisecond}, 59*time.Second, Every(10*time.Second), failsOnce, WithWait(time.Second))
+		r.requireSucceeded(20*time.Second, 30*time.Second, 40*time.Second, 50*time.Second)
+	})
+}
+
 func TestStandbysOfAFrequentJobOnlyRead(t *testing.T) {
 	withRoutes(t, func(t *testing.T, r routed) {
 		runner, standby := &route{}, &route{delay: time.Millisecond}
