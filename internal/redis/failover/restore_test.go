@@ -2,6 +2,8 @@ package failover
 
 import (
 	"context"
+	"io"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,15 +12,25 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/holdfast-go/holdfast/internal/contract"
+	"github.com/holdfast-go/holdfast/internal/refusal"
+	"github.com/holdfast-go/holdfast/store"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
 // failOver restores locks on "b", which has just replaced "a" and begun its grace period. It returns the Link of "b".
 func failOver(t *testing.T, c client, s *fakeStore) *fakeLink {
-	tracker, link, now := newTracker(t, c, s), new(fakeLink), clock.Now()
+	return failOverTo(t, newTracker(t, c, s))
+}
+
+// failOverTo is failOver for a Tracker that the test has made, and a "b" with further traits.
+func failOverTo(t *testing.T, tracker *Tracker, traits ...trait) *fakeLink {
+	link, now := new(fakeLink), clock.Now()
 	a, b := server("a"), server("b", promotedFrom("a"))
 	b.foundAt = now
 	b.setFields(recordFields{name: "b", graceEnd: 1, graceLeft: tracker.grace, isDirectSuccessor: true}, now, now)
+	for _, apply := range traits {
+		apply(b)
+	}
 
 	formerLink, err := tracker.router.ServerOf(t.Context(), "key")
 	require.NoError(t, err)
@@ -64,6 +76,148 @@ func TestFateOfALockBeforeTheGraceEnds(t *testing.T) {
 				assert.Equal(t, c.restored, lock.restored.Load(), "restored")
 				assert.Equal(t, c.lost, lock.lost.Load(), "lost")
 			})
+		})
+	}
+}
+
+func withoutGrace(p *primary) {
+	p.graceEnd, p.graceLeft, p.graceLastsUntil, p.graceOverAt = 0, 0, 0, 0
+}
+
+// hasWritesUntilNow says that a primary has got the stamp that was sent a moment ago.
+func hasWritesUntilNow(p *primary) { p.savedUntil = clock.Now() }
+
+func TestOutcomeOfARestoration(t *testing.T) {
+	missing := func(context.Context) error { return &store.LostError{Reason: store.LostGone} }
+	failing := func(err error) func(context.Context) error { return func(context.Context) error { return err } }
+	for name, c := range map[string]struct {
+		client        client
+		traits        []trait
+		restore       func(context.Context) error
+		loss          error
+		mayBeRestored bool // A release must then be repeated.
+	}{
+		"the lock stays missing":     {client: plainClient, restore: missing, loss: errMissingThere},
+		"there is no grace period":   {client: plainClient, traits: []trait{withoutGrace}, restore: missing, loss: errNoGrace},
+		"the replies are lost":       {client: plainClient, restore: failing(io.EOF), loss: errNotInTime, mayBeRestored: true},
+		"nothing is sent":            {client: plainClient, restore: failing(refusal.Unsent(io.EOF)), loss: errNotInTime},
+		"the replica has got it":     {client: plainClient, traits: []trait{hasWritesUntilNow}, restore: failing(refusal.Unsent(io.EOF))},
+		"it is on another shard":     {client: clusterClient, restore: failing(ErrOtherServer)},
+		"a pool leads to the former": {client: bareAdapter, restore: failing(ErrOtherServer), loss: errNotInTime, mayBeRestored: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				lock := &fakeLock{since: clock.Now(), leastLeft: time.Minute}
+				time.Sleep(sec)
+				s := &fakeStore{locks: []contract.HeldLock{lock}, restore: c.restore}
+				tracker := newTracker(t, c.client, s)
+				failOverTo(t, tracker, c.traits...)
+				for s.report.Load() == nil {
+					time.Sleep(100 * ms)
+				}
+				require.Equal(t, c.loss != nil, lock.lost.Load())
+				if c.loss != nil {
+					assert.Equal(t, c.loss, lock.loss.Load().Err)
+					assert.Equal(t, 1, s.report.Load().Lost)
+				}
+				assert.Equal(t, c.mayBeRestored, lock.mayBeRestored.Load())
+				assert.ErrorIs(t, tracker.UnlessRestoring("owner", clock.Now(), missing(t.Context())), store.ErrLost, "renewals take over")
+			})
+		})
+	}
+}
+
+// After some attempts on dead connections, the pool may be merely slow.
+func TestLockIsRestoredThroughASlowPool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lock := new(fakeLock)
+		failOver(t, wrappedClient, &fakeStore{locks: []contract.HeldLock{lock}, restore: func(ctx context.Context) error {
+			time.Sleep(poolLimit + ms)
+			return ctx.Err()
+		}})
+		time.Sleep(defaultTiming.grace)
+		assert.True(t, lock.restored.Load())
+		assert.False(t, lock.lost.Load())
+	})
+}
+
+func TestLockThatHasEndedIsNotRestored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lock := new(fakeLock)
+		failOver(t, plainClient, &fakeStore{locks: []contract.HeldLock{lock}, restore: func(context.Context) error {
+			if !lock.lost.Swap(true) {
+				return refusal.Unsent(io.EOF)
+			}
+			return nil
+		}})
+		time.Sleep(defaultTiming.grace)
+		assert.False(t, lock.restored.Load())
+	})
+}
+
+// Another Locker has raised a doubt while the restore was in flight.
+func TestLockThatIsPutBackAfterADoubtIsLostAndCleanedUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lock := new(fakeLock)
+		s := &fakeStore{locks: []contract.HeldLock{lock}}
+		tracker := newTracker(t, plainClient, s)
+		s.restore = func(context.Context) error {
+			tracker.recentRestorations()[0].doubted.Store(true)
+			return nil
+		}
+		failOverTo(t, tracker)
+		time.Sleep(sec)
+		assert.True(t, lock.lost.Load())
+		assert.True(t, lock.mayBeRestored.Load())
+		assert.Equal(t, 1, s.report.Load().Lost)
+	})
+}
+
+// The first successor never replies, so only the work for the second one decides.
+func TestSecondFailoverEndsTheFirstRestoration(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lock := new(fakeLock)
+		var replies atomic.Bool
+		tracker := newTracker(t, plainClient, &fakeStore{locks: []contract.HeldLock{lock}, restore: func(ctx context.Context) error {
+			if replies.Load() {
+				return nil
+			}
+			<-ctx.Done()
+			return refusal.Unsent(ctx.Err())
+		}})
+		failOverTo(t, tracker, func(p *primary) { p.runID, p.promotion = "a", "" }) // The next call succeeds this primary.
+		time.Sleep(sec)
+		replies.Store(true)
+		failOverTo(t, tracker)
+		time.Sleep(2 * defaultTiming.grace)
+		assert.True(t, lock.restored.Load())
+		assert.False(t, lock.lost.Load())
+	})
+}
+
+func TestOnlyALockThatMissedAPrimaryIsInDoubtOnTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := &restoration{t: newTracker(t, plainClient, new(fakeStore)), primary: server("b"), locks: map[string]lockState{
+			"restored": {restoredAt: clock.Now()}, "missed": {},
+		}}
+		for owner, want := range map[string]bool{"restored": false, "granted there": false, "missed": true} {
+			state := r.stateForSuccessor(contract.Holding{Lease: store.Lease{Owner: owner}, Restorable: true})
+			assert.Equal(t, lockState{unconfirmed: want, doubtful: want}, state, owner)
+		}
+	})
+}
+
+// The lease may have expired on a primary that lags. On one that has caught up, a missing lock was deleted.
+func TestDeletedLockIsNotPutBackOnAPrimaryThatHasCaughtUp(t *testing.T) {
+	for _, caughtUp := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			h := contract.Holding{Since: clock.Now(), LeastLeft: sec, Restorable: true}
+			time.Sleep(sec)
+			p := server("b", hasWritesUntilNow)
+			p.isDirectSuccessor, p.caughtUp = true, caughtUp
+			time.Sleep(2 * sec)
+			r := &restoration{t: newTracker(t, plainClient, new(fakeStore)), primary: p}
+			assert.Equal(t, !caughtUp, r.mayPutBack(h))
 		})
 	}
 }
