@@ -211,3 +211,32 @@ func TestSlotSearchDoesNotReturnAfterSplitVotes(t *testing.T) {
 		require.Equal(t, row.returns, search.next(b), name)
 	}
 }
+
+// Each of the two servers that the third caller reaches knows one holder, so both give it their vote.
+func TestVotesForAPermitBeyondTheSmallestLimitAreGivenBack(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		without := func(i int) *holdfast.Locker {
+			y := x.otherWay()
+			y.proxies[i].Down()
+			return y.locker(WithDurableInstances())
+		}
+		first, second := acquire(t, without(0), "k", holdfast.WithLimit(100)), acquire(t, without(2), "k", holdfast.WithLimit(100))
+		require.Error(t, tryErr(t, without(1), "k", holdfast.WithLimit(2)))
+		require.NoError(t, first.Release())
+		require.NoError(t, second.Release())
+		x.clean(time.Second)
+	})
+}
+
+// The renewal of a permit also keeps its key taken, which the script for plain locks would not do.
+func TestPermitsAreRenewedBesideOtherLocks(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l, other := x.locker(holdfast.WithTTL(time.Second)), x.locker(holdfast.WithTTL(time.Second))
+		locks := []*holdfast.Lock{acquire(t, l, "plain"), acquire(t, l, "a", holdfast.WithLimit(2)), acquire(t, l, "b", holdfast.WithLimit(2))}
+		time.Sleep(3 * time.Second)
+		for _, k := range locks {
+			require.ErrorIs(t, tryErr(t, other, k.Key()), holdfast.ErrNotAcquired)
+			require.NoError(t, k.Release())
+		}
+	})
+}

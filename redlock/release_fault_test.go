@@ -437,3 +437,19 @@ func TestResentRequestThatCannotRunNeedsNoRelease(t *testing.T) {
 		require.Empty(t, remembered(l))
 	})
 }
+
+// The server has not answered the request for the lock, which may run at any time.
+func TestRepetitionsOfAReleaseEnd(t *testing.T) {
+	for ttl, want := range map[time.Duration]int{time.Hour: 1 + maxRechecks, 2 * time.Second: 4} {
+		virtualCase(t, ttl, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker(WithDurableInstances(), WithNodeTimeout(100*time.Millisecond), holdfast.WithTTL(ttl)))
+			x.proxies[2:].once(taking("k"), faultproxy.DropReplyAndClose())
+			x.proxies[2:].always(taking("k"), faultproxy.Cut())
+			x.proxies.resetLog()
+			require.NoError(t, acquire(t, l, "k").Release())
+			time.Sleep(time.Minute)
+			require.LessOrEqual(t, x.proxies[2].CountMatch(releasing("k")), want)
+			require.Greater(t, x.proxies[2].CountMatch(releasing("k")), 1)
+		})
+	}
+}

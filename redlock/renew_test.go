@@ -167,3 +167,67 @@ func TestRenewalsFollowTheEvictionPolicy(t *testing.T) {
 		})
 	}
 }
+
+func TestHowOftenAServerIsAskedInARenewal(t *testing.T) {
+	for refusal, want := range map[string]int{"ERR try later": renewTries, "NOPERM no right": 1} {
+		virtualCase(t, refusal, 3, func(t *testing.T, x *fleet) {
+			l := x.locker()
+			k := x.hold(l, "k")
+			renewed(t, 1, k)
+			refused := x.proxies.always(faultproxy.Script(), faultproxy.Refuse(refusal))
+			lease := holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: 30 * time.Second}
+			require.Error(t, l.Store().Renew(t.Context(), []holdfast.Lease{lease})[0])
+			require.Equal(t, want, refused[0].Fired())
+			refused.lift()
+			require.NoError(t, k.Release())
+		})
+	}
+}
+
+// A lease that is too long on some server is shortened only if a majority has confirmed the lock.
+func TestOnlyARenewedLeaseIsOverlong(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.locker()
+		k := x.hold(l, "k")
+		leases := []holdfast.Lease{{Key: "k", Owner: k.Owner(), TTL: time.Second}}
+		_, overlong := storeOf(l).RenewAndMeasure(t.Context(), leases)
+		require.Equal(t, []int{0}, overlong)
+		x.proxies[1:].hang()
+		_, overlong = storeOf(l).RenewAndMeasure(t.Context(), leases)
+		require.Empty(t, overlong)
+		x.proxies.heal()
+		_ = k.Release() // The connections that have hung may still fail it.
+	})
+}
+
+func TestRefusedExtendLimitsNoLaterLease(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		k := x.hold(x.locker(), "k")
+		refused := x.proxies.always(faultproxy.Script(), faultproxy.Refuse("NOPERM no right"))
+		requireUnavailable(t, k.Extend(t.Context(), 2*time.Second))
+		refused.lift()
+		require.NoError(t, k.Extend(t.Context(), 20*time.Second))
+		require.NoError(t, k.Release())
+	})
+}
+
+// The third server reports a lease as too long after the renewal has returned. Setting the old TTL there would
+// undo the shorter one that is in flight.
+func TestLateRenewalTrimsNothingDuringAnExtend(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.locker(lasting(holdfast.WithRenewEvery(10 * time.Second))...)
+		k := x.hold(l, "k")
+		require.NoError(t, k.Extend(t.Context(), 30*time.Second)) // The servers learn both scripts.
+		renewed(t, 1, k)
+		x.servers[2:].do(t, "pexpire", "k", time.Hour.Milliseconds())
+		x.proxies[2].Slow(50 * time.Millisecond)
+		lease := holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: 30 * time.Second}
+		require.NoError(t, l.Store().Renew(t.Context(), []holdfast.Lease{lease})[0])
+		x.proxies[:2].slow(100 * time.Millisecond)
+		lease.TTL = 15 * time.Second
+		require.NoError(t, l.Store().Extend(t.Context(), lease))
+		time.Sleep(time.Second)
+		require.Less(t, x.ttls("k")[2], lease.TTL)
+		require.NoError(t, k.Release())
+	})
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
+	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/store"
 )
@@ -119,5 +120,18 @@ func TestNoTokenIsTooOldWithoutClockFloor(t *testing.T) {
 		x.servers[1:2].do(t, "set", "k", "crashed/a")
 		k := acquire(t, x.locker(WithDurableInstances(), holdfast.WithFencing()), "k", holdfast.WithWait(0))
 		require.NoError(t, k.Release())
+	})
+}
+
+// Otherwise the late request would take the lock again on that server, with a token that was given up.
+func TestReleaseKeepsOutALateFencedRequest(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker(lasting(holdfast.WithFencing())...))
+		late := x.proxies[2:].once(taking("k"), faultproxy.HoldRequest())
+		require.NoError(t, acquire(t, l, "k").Release())
+		late.await(t)
+		time.Sleep(15 * time.Second) // The last repetition of the release is over.
+		x.awaitCall(2, "evalsha", late.lift)
+		require.Zero(t, x.servers[2].Admin().Exists(t.Context(), "k").Val())
 	})
 }

@@ -292,3 +292,50 @@ func TestWhatServersSay(t *testing.T) {
 		require.Equal(t, !ok, isFinal(err), info)
 	}
 }
+
+func TestYoungServerIsNotAskedAgainBeforeItHasAVote(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.servers[2].Restart()
+		l := x.locker()
+		for i := range 5 {
+			x.proxies.resetLog()
+			k := tryAcquire(t, l, "k")
+			time.Sleep(10 * time.Millisecond)
+			require.NoError(t, k.Release())
+			require.Equal(t, i == 0, x.proxies[2].Count("INFO") > 0, i)
+		}
+	})
+}
+
+func TestServerThatHidesItsUptimeHasNoVote(t *testing.T) {
+	virtual(t, 1, func(t *testing.T, x *fleet) {
+		info := "# Server\r\nredis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:a\r\n"
+		x.proxies.always(faultproxy.Command("INFO"), faultproxy.Raw(faultproxy.BulkReply(info)))
+		err := tryErr(t, x.locker(), "k")
+		requireUnavailable(t, err)
+		require.ErrorContains(t, err, "uptime_in_seconds")
+	})
+}
+
+func TestNoVoteIsTakenWhileAMajorityIsKnownToBeYoung(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		x.servers[1:].restart()
+		l := x.locker()
+		requireUnavailable(t, tryErr(t, l, "k"))
+		time.Sleep(time.Second)
+		x.proxies.resetLog()
+		q := as[*QuorumError](t, tryErr(t, l, "k"))
+		require.Zero(t, x.proxies.maxCount(faultproxy.Script()))
+		require.ErrorIs(t, q.Nodes[0].Err, errNotAwaited)
+		require.ErrorAs(t, q.Nodes[1].Err, new(*YoungError))
+	})
+}
+
+func TestRefusalOfInfoIsShown(t *testing.T) {
+	virtual(t, 1, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker())
+		x.servers.do(t, "script", "flush")
+		x.proxies.always(faultproxy.Command("INFO"), faultproxy.Refuse("NOPERM no right to run INFO"))
+		require.ErrorContains(t, tryErr(t, l, "k"), "no right to run INFO")
+	})
+}

@@ -271,3 +271,17 @@ func TestFirstBreakOnASlowNetwork(t *testing.T) {
 		require.NoError(t, l.Break(t.Context(), "k", k.Owner()))
 	})
 }
+
+// The Locker would write them only with the first renewal.
+func TestLabelsComeWithTheGrant(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		labels := map[string]string{"job": "export"}
+		l := x.locker(holdfast.WithLabels(labels))
+		k := tryAcquire(t, l, "k")
+		time.Sleep(100 * time.Millisecond)
+		info, err := l.Inspect(t.Context(), "k")
+		require.NoError(t, err)
+		require.Equal(t, labels, info.Labels)
+		require.NoError(t, k.Release())
+	})
+}
