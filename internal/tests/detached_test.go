@@ -311,3 +311,14 @@ func TestDetachedLocksInAPlannedFailover(t *testing.T) {
 	require.Equal(t, len(keys), onReplica())
 	require.Greater(t, int(passedOn.Load()), len(keys)/2)
 }
+
+// Otherwise the counter could expire under the detached lock, whose next holder would have no token.
+func TestDetachFailsIfItsTokenCannotBeKept(t *testing.T) {
+	networkBubble(t, func(t *testing.T, m *miniredis.Miniredis, n *network) {
+		k := hold(t, n.warmLocker(t, -1), "k", WithFencing(fencing.ClockFloor))
+		n.onNext(isScript, faultproxy.Refuse("NOPERM no right"))
+		requireError(t, k.Detach(), ErrUnavailable, "no right")
+		requireOwner(t, m, k)
+		require.NoError(t, k.Release())
+	})
+}

@@ -205,6 +205,7 @@ func TestNilLock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			requireError(t, k.Release(), ErrNotHeld)
 			requireError(t, k.Extend(t.Context(), time.Minute), ErrNotHeld)
+			requireError(t, k.Share(t.Context()), ErrNotHeld)
 			requireError(t, k.Err(), ErrNotHeld)
 			requireError(t, context.Cause(k.Context()), ErrNotHeld)
 			require.Error(t, k.Context().Err())
@@ -240,6 +241,23 @@ func TestNilLocker(t *testing.T) {
 	for _, l := range []*Locker{nil, {}} {
 		tryAcquire(t.Context(), l, "k").fails(t, ErrInvalid)
 		require.ErrorIs(t, l.Do(t.Context(), "k", noWork), ErrInvalid)
+		require.NoError(t, l.Shutdown(t.Context()))
 		require.NoError(t, l.Close(), "deferred before the error of New was looked at")
 	}
+}
+
+// A timeout inside the store is not that of the call, so its text must reach the caller.
+func TestStoresOwnTimeoutIsShown(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", failWith(context.DeadlineExceeded))
+		tryAcquire(t.Context(), fakeLocker(t, s), "k").fails(t, ErrUnavailable, context.DeadlineExceeded.Error())
+	})
+}
+
+// The key may hold somebody's data, which must not reach a log.
+func TestForeignValueOfAStoreIsNotShown(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("acquire", failWith(&HeldError{Foreign: true, Holder: "secret"}))
+		require.Empty(t, tryAcquire(t.Context(), fakeLocker(t, s), "k").refusal(t).Holder)
+	})
 }

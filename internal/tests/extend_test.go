@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"math"
 	"strings"
@@ -393,5 +394,51 @@ func TestExtendOvertakenByRelease(t *testing.T) {
 		held.Release()
 		err := <-got
 		requireError(t, err, ErrNotHeld, ErrReleased)
+	})
+}
+
+// Two Extends in flight could be executed in either order.
+func TestExtendWaitsForTheOneBeforeIt(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("extend", delayRequest(2*time.Second))
+		k := hold(t, fakeLocker(t, s), "k")
+		first := inBackground(func() error { return k.Extend(t.Context(), time.Minute) })
+		synctest.Wait()
+		requireError(t, k.Extend(timeoutAfter(t, time.Second), time.Hour), ErrUnavailable, context.DeadlineExceeded)
+		require.NoError(t, <-first)
+		require.Equal(t, 1, s.count("extend"))
+		releaseHeld(t, k)
+	})
+}
+
+func TestExtendThatTheStoreCallsInvalid(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("extend", failWith(fmt.Errorf("%w: the lease is too long", ErrInvalid)))
+		k := hold(t, fakeLocker(t, s), "k")
+		requireError(t, k.Extend(t.Context(), time.Hour), ErrInvalid)
+		require.Equal(t, 1, s.count("extend"))
+		releaseHeld(t, k)
+	})
+}
+
+// The usual call, k.Extend(k.Context(), ttl), is canceled by the end of the lock, and must say so.
+func TestExtendUnderTheLocksContextReportsItsEnd(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("extend", newGate(t).holdAndFail)
+		k := hold(t, fakeLocker(t, s), "k")
+		time.AfterFunc(time.Second, func() { _ = k.Release() })
+		requireError(t, k.Extend(k.Context(), time.Minute), ErrNotHeld, ErrReleased)
+	})
+}
+
+// The renewal of the other lock was due first, until the Extend.
+func TestShortenedLockIsRenewedBeforeOthers(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("extend", newGate(t).holdReply)
+		l := fakeLocker(t, s)
+		other, k := hold(t, l, "other"), hold(t, l, "k", WithTTL(time.Minute))
+		require.ErrorIs(t, k.Extend(timeoutAfter(t, 100*time.Millisecond), 3*time.Second), ErrUnavailable)
+		staysHeld(t, 10*time.Second, k)
+		releaseHeld(t, k, other)
 	})
 }

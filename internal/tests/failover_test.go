@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redis/keyspace"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/lua"
 )
 
 // A dead primary never says MOVED. Locks and subscriptions must find its successor nevertheless.
@@ -227,4 +228,24 @@ func TestAcknowledgedRenewals(t *testing.T) {
 		ends(exempt)
 		require.NoError(t, exempt.Release(), "its lease has merely run out")
 	})
+}
+
+// A retry finds the lock that its first try has taken. The replicas' acknowledgement covers that only together with a renewal.
+func TestRetryWithReplicasNeedsItsRenewal(t *testing.T) {
+	for want, fault := range map[string]faultproxy.Action{
+		"lost before the replicas acknowledged it": faultproxy.RawInstead(faultproxy.ArrayReply(faultproxy.IntReply(0))),
+		"no right": faultproxy.Refuse("NOPERM no right"),
+	} {
+		networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+			s := n.warmLocker(t, -1).Store()
+			n.Inject(faultproxy.Rule{Match: faultproxy.Command("WAIT"), Do: faultproxy.RawInstead(faultproxy.IntReply(1))})
+			r := Request{Lease: Lease{Key: "k", Owner: "holder/1", TTL: time.Minute}, Replicas: 1, ReplicaLimit: time.Second}
+			_, err := s.Acquire(t.Context(), r)
+			require.NoError(t, err)
+			n.onNext(runsScript(lua.Renew), fault)
+			_, err = s.Acquire(t.Context(), r)
+			require.ErrorContains(t, err, want)
+			require.NotErrorIs(t, err, ErrLost)
+		})
+	}
 }

@@ -19,6 +19,7 @@ import (
 	. "github.com/holdfast-go/holdfast"
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/memredis"
+	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
 // The five rules of package failover, off the main road.
@@ -430,4 +431,52 @@ func TestProtectionIsNeverOffInSilence(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The holder's open connections still lead to the former primary, and it cannot dial to find out whether there is another.
+func TestReleaseOnAPrimaryThatMayBeReplacedIsNoSuccess(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		holder := e.process()
+		k, replica := hold(t, holder.Locker, "k"), e.lag()
+		time.Sleep(2 * checkEvery)
+		holder.mu.Lock()
+		holder.cut = true
+		holder.mu.Unlock()
+		e.server().SetReplicas(0)
+		e.moveTo(replica)
+		time.Sleep(afterGrace)
+		require.Error(t, k.Release())
+	})
+}
+
+// hearingConnector is a client that moves only when a Sentinel announces the switch.
+type hearingConnector struct{ connector }
+
+func (hearingConnector) Describe() redisconn.Description {
+	return redisconn.Description{HearsSentinels: true}
+}
+
+// The Sentinels name the promoted replica on the former primary, long before the client hears of it.
+func TestSentinelsMessageOnTheFormerPrimaryEndsGrants(t *testing.T) {
+	endpointBubbleWith(t, "connector", func(t *testing.T, e *endpoint) {
+		const channel, hello = "__sentinel__:hello", "127.0.2.1,26379,leader,1,main,127.0.1.1,6379,1"
+		e.adapt = func(c *redis.Client) redis.UniversalClient {
+			return adapted{c, hearingConnector{connector{c.Options()}}}
+		}
+		p := e.process()
+		k := hold(t, p.Locker, "busy", WithoutRenewal()) // The checks go on while a lock is held.
+		time.Sleep(2 * checkEvery)
+		e.server().SetReplicas(0)
+		time.Sleep(2 * checkEvery)
+		releaseHeld(t, tryAcquire(t.Context(), p.Locker, "k").lock(t))
+
+		e.server().Do("PUBLISH", channel, hello)
+		time.Sleep(checkEvery / 10)
+		acquire(t.Context(), p.Locker, "k", WithWait(checkEvery)).fails(t, ErrUnavailable)
+
+		_ = k.Release() // The former primary's reply proves nothing.
+		_ = p.Close()
+		synctest.Wait()
+		require.EqualValues(t, 0, e.server().Do("PUBLISH", channel, hello), "Close ends the subscription")
+	})
 }

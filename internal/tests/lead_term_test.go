@@ -72,3 +72,29 @@ func TestLeadersCatchesUpWithARestoredTerm(t *testing.T) {
 		}, WithAnnounce("10.0.0.7:8080")))
 	})
 }
+
+func TestCancellationDoesNotRaiseTheMaxHoldOfALeader(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		require.Error(t, fakeLocker(t, s).Lead(cancelledAfter(t, time.Second), "k", func(context.Context) error {
+			time.Sleep(time.Minute + defaultTTL + defaultHold)
+			require.Zero(t, s.server.left("k"))
+			return nil
+		}, WithMaxHold(time.Minute)))
+	})
+}
+
+func TestCanceledLeaderCannotExtendItsHold(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		losses := make(chan error, 1)
+		l := fakeLocker(t, s, onLoss(func(_ string, err error) { losses <- err }))
+		require.Error(t, l.Lead(cancelledAfter(t, time.Second), "k", func(ctx context.Context) error {
+			<-ctx.Done()
+			time.Sleep(time.Second)
+			require.NoError(t, LockFrom(ctx).Extend(t.Context(), time.Hour))
+			time.Sleep(defaultMaxHold)
+			require.Len(t, losses, 1)
+			requireError(t, <-losses, ErrMaxHold, "the leader's function has not returned")
+			return nil
+		}))
+	})
+}

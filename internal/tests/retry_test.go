@@ -3,7 +3,9 @@ package tests
 import (
 	"context"
 	"maps"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -200,4 +202,33 @@ func TestSlowStoreDelaysARefusalBriefly(t *testing.T) {
 		hold(t, l, "first") // which checks that the server runs this script
 		acquire(t.Context(), l, "k", WithWait(time.Second)).after(t, time.Second+cleanupWait).fails(t, ErrNotAcquired)
 	})
+}
+
+func TestShutdownEndsTheRetriesOfASource(t *testing.T) {
+	for name, opts := range map[string][]Option{"a lock": nil, "a job": {OnSchedule(eachMidnight{})}} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+				log, logger := newLogLines()
+				l := memLocker(t, m, logger, sourceDownFor(time.Hour, refuseToken), WithWait(time.Minute))
+				result := inBackground(func() error { return l.Do(t.Context(), "k", noWork, opts...) })
+				synctest.Sleep(5 * time.Second)
+				requireLogged(t, log, errDead.Error())
+				require.NoError(t, l.Shutdown(t.Context()))
+				requireError(t, <-result, ErrClosed)
+			})
+		})
+	}
+}
+
+// The caller leaves during a draw, or during the pause after one.
+func TestJobWhoseSourceFailsNamesItsCallersCancellation(t *testing.T) {
+	silence := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	for _, fail := range []func(context.Context) error{refuseToken, silence} {
+		bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+			l := memLocker(t, m, sourceDownFor(time.Hour, fail), WithWait(time.Minute))
+			err := l.Do(cancelledAfter(t, 2*time.Second), "k", noWork, OnSchedule(eachMidnight{}))
+			requireError(t, err, ErrUnavailable, context.Canceled, "source of tokens")
+			require.Equal(t, 1, strings.Count(err.Error(), errCause.Error()), err)
+		})
+	}
 }

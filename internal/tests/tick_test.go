@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/alicebob/miniredis/v2"
@@ -13,7 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/holdfast-go/holdfast"
+	"github.com/holdfast-go/holdfast/holdfasttest"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
+	"github.com/holdfast-go/holdfast/store"
 )
 
 // Replicas whose timers began at different moments run each tick once, and none waits.
@@ -166,4 +169,55 @@ func TestTickWaitsForItsAcquisition(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The run is over, so not even the cancellation of its context ends the attempts at once.
+func TestSuccessThatCannotBeRecordedIsReported(t *testing.T) {
+	for name, c := range map[string]struct {
+		losesLock bool
+		tries     time.Duration
+	}{
+		"under the lock": {tries: 30 * time.Second},
+		"after a loss":   {losesLock: true, tries: releaseLimit},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inMemory(t, func(t *testing.T, direct *Locker, server *holdfasttest.Server) {
+				l := fakeLocker(t, readOnlyTicks{direct.Store(), direct.Store().(store.TickStore), time.Now().Add(time.Hour)})
+				var finished time.Time
+				err := l.Do(t.Context(), "job", func(ctx context.Context) error {
+					if c.losesLock {
+						server.Lose("job")
+						<-ctx.Done()
+					}
+					finished = time.Now()
+					return nil
+				}, OnSchedule(eachMidnight{}))
+				require.ErrorIs(t, err, ErrUnavailable)
+				require.ErrorContains(t, err, "may run again")
+				requireBetween(t, time.Since(finished), c.tries, c.tries+2*time.Second)
+			})
+		})
+	}
+}
+
+// Each tick has a lock of its own, but their tokens must come from one counter.
+func TestTicksDrawTheirTokensFromTheSourceOfTheJob(t *testing.T) {
+	scheduleBubble(t, func(t *testing.T, l *Locker, _ logLines) {
+		source := &counting{keys: make(chan string, 1)}
+		source.n.Store(41)
+		require.NoError(t, l.Do(t.Context(), "job", func(ctx context.Context) error {
+			require.EqualValues(t, 42, LockFrom(ctx).Token())
+			return nil
+		}, EachTick(time.Hour), WithFencing(source)))
+		require.Equal(t, "job", <-source.keys)
+	})
+}
+
+func TestJobWithoutAWaitTriesItsSourceOnce(t *testing.T) {
+	scheduleBubble(t, func(t *testing.T, l *Locker, log logLines) {
+		err := l.Do(t.Context(), "job", noWork, OnSchedule(eachMidnight{}), sourceDownFor(time.Hour, refuseToken))
+		requireError(t, err, ErrUnavailable, errDead)
+		synctest.Wait()
+		require.Empty(t, log, "no retry is announced")
+	})
 }

@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -266,5 +267,62 @@ func TestRenewalAnswersOutOfOrder(t *testing.T) {
 		g.open()
 		synctest.Wait()
 		require.Equal(t, until, k.ValidUntil())
+	})
+}
+
+// While replies come late, a second request would double the load. But one that stays missing is still repeated.
+func TestLateRenewalsOfManyLocksAreNotDoubled(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.inject("renew", delayReply(700*time.Millisecond))
+		locks := held(t, fakeLocker(t, s, WithTTL(3*time.Second)), maxBatch)
+		time.Sleep(1100 * time.Millisecond)
+		s.inject("renew", nextCalls(1, newGate(t).holdReply))
+		time.Sleep(time.Second)
+		require.Equal(t, 2, s.count("renew"))
+		time.Sleep(400 * time.Millisecond)
+		require.Equal(t, 3, s.count("renew"))
+		releaseHeld(t, locks...)
+	})
+}
+
+// splittingStore is a [store.Sharder] that leaves the answer to a function.
+type splittingStore struct {
+	*fakeStore
+	shards func() [][]int
+}
+
+func (s splittingStore) Shards(context.Context, []Lease) [][]int { return s.shards() }
+
+func TestLocksAreRenewedIfTheStoreCannotTellTheirServers(t *testing.T) {
+	for name, shards := range map[string]func() [][]int{
+		"no shards": func() [][]int { return nil },
+		"a panic":   func() [][]int { panic("no layout") },
+		"a bad one": func() [][]int { return [][]int{{0}, {7}} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakeBubble(t, func(t *testing.T, s *fakeStore) {
+				locks := held(t, fakeLocker(t, splittingStore{s, shards}), 2)
+				staysHeld(t, time.Minute, locks...)
+				require.Equal(t, 2, s.got("renew")[0].keys)
+				releaseHeld(t, locks...)
+			})
+		})
+	}
+}
+
+// Each server's call counts toward the limit, so no renewal is repeated while all of these hang.
+func TestRenewalsInFlightAreLimited(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		oneEach := make([][]int, maxCalls)
+		for i := range oneEach {
+			oneEach[i] = []int{i}
+		}
+		g := newGate(t)
+		s.inject("renew", g.holdReply)
+		locks := held(t, fakeLocker(t, splittingStore{s, func() [][]int { return oneEach }}), maxCalls)
+		time.Sleep(defaultTTL * 2 / 3)
+		require.Equal(t, maxCalls, s.count("renew"))
+		g.open()
+		releaseHeld(t, locks...)
 	})
 }
