@@ -221,3 +221,15 @@ func TestDeletedLockIsNotPutBackOnAPrimaryThatHasCaughtUp(t *testing.T) {
 		})
 	}
 }
+
+// Each loss and each release looks through the restorations that are remembered.
+func TestRestorationIsForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tracker := newTracker(t, plainClient, new(fakeStore))
+		failOverTo(t, tracker)
+		time.Sleep(tracker.grace)
+		assert.Len(t, tracker.recentRestorations(), 1)
+		time.Sleep(tracker.journalTime() + sec)
+		assert.Empty(t, tracker.recentRestorations())
+	})
+}
