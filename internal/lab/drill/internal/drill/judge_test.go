@@ -192,7 +192,7 @@ func TestRows(t *testing.T) {
 	require.Contains(t, out.String(), "- a problem")
 	markdown := string(d.markdownOf(rows, "summary"))
 	require.Contains(t, markdown, "| the holder is stopped for 3 TTL | redlock of five | 2 | 2 | 1 |")
-	require.Contains(t, markdown, "| the holder is stopped for 3 TTL | – | – | 0, 0 | 50 %, 100 % |")
+	require.Contains(t, markdown, "| the holder is stopped for 3 TTL | – | – | 0, 0 | – | 50 %, 100 % |")
 
 	d.outcomes, d.problems = []outcome{{Fault: "control-fast", Kind: single}}, nil
 	require.ErrorIs(t, d.report(), ErrBlind)
