@@ -252,6 +252,11 @@ func TestCallsThatStepBackKeepTheirOrder(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onEachQueue(t, func(t *testing.T, b bank) {
 				const transfers = 6
+
+				// A call releases its keys side by side. Without a delay, the next one could try "a" before that release has come.
+				for _, n := range b.nets {
+					n.Slow(time.Millisecond)
+				}
 				lockers, order := []*Locker{b.open(), b.open()}, make(chan int, transfers)
 				calls := []<-chan timedCall{startDoAll(lockers[0], []string{"b"}, 2*time.Second)}
 				for n := range transfers {
