@@ -435,18 +435,25 @@ func TestProtectionIsNeverOffInSilence(t *testing.T) {
 
 // The holder's open connections still lead to the former primary, and it cannot dial to find out whether there is another.
 func TestReleaseOnAPrimaryThatMayBeReplacedIsNoSuccess(t *testing.T) {
-	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
-		holder := e.process()
-		k, replica := hold(t, holder.Locker, "k"), e.lag()
-		time.Sleep(2 * checkEvery)
-		holder.mu.Lock()
-		holder.cut = true
-		holder.mu.Unlock()
-		e.server().SetReplicas(0)
-		e.moveTo(replica)
-		time.Sleep(afterGrace)
-		require.Error(t, k.Release())
-	})
+	for _, isDeleted := range []bool{false, true} {
+		endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+			holder, former := e.process(), e.server()
+			k, replica := hold(t, holder.Locker, "k"), e.lag()
+			time.Sleep(2 * checkEvery)
+			holder.mu.Lock()
+			holder.cut = true
+			holder.mu.Unlock()
+			former.SetReplicas(0)
+			e.moveTo(replica)
+			time.Sleep(afterGrace)
+			if isDeleted {
+				former.Do("del", "k")
+			}
+			err := k.Release()
+			require.Error(t, err)
+			require.NotContains(t, err.Error(), "%!", "the message is garbled")
+		})
+	}
 }
 
 // hearingConnector is a client that moves only when a Sentinel announces the switch.
@@ -478,5 +485,48 @@ func TestSentinelsMessageOnTheFormerPrimaryEndsGrants(t *testing.T) {
 		_ = p.Close()
 		synctest.Wait()
 		require.EqualValues(t, 0, e.server().Do("PUBLISH", channel, hello), "Close ends the subscription")
+	})
+}
+
+// deniedConnector is a hearingConnector whose user may not use the Sentinels' channel. It counts the attempts.
+type deniedConnector struct {
+	hearingConnector
+	attempts *atomic.Int32
+}
+
+func (c deniedConnector) PubSub(ctx context.Context, _ string) (redisconn.PubSub, error) {
+	conn, err := c.dial(ctx)
+	return deniedPubSub{conn, c.attempts}, err
+}
+
+type deniedPubSub struct {
+	*respConn
+	attempts *atomic.Int32
+}
+
+func (c deniedPubSub) Send(ctx context.Context, command, channel string) error {
+	if channel != "__sentinel__:hello" {
+		return c.respConn.Send(ctx, command, channel)
+	}
+	c.attempts.Add(1)
+	return redisconn.ServerError("NOPERM this user has no permissions to access one of the channels used as arguments")
+}
+
+// Rule 5. Without the Sentinels' messages, such a client can stay on a former primary beyond the grace period.
+func TestUserMayNotHearTheSentinels(t *testing.T) {
+	endpointBubbleWith(t, "connector", func(t *testing.T, e *endpoint) {
+		var attempts atomic.Int32
+		e.adapt = func(c *redis.Client) redis.UniversalClient {
+			return adapted{c, deniedConnector{hearingConnector{connector{c.Options()}}, &attempts}}
+		}
+		var log bytes.Buffer
+		p := e.process(WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		k := hold(t, p.Locker, "k")
+		time.Sleep(time.Minute)
+		releaseHeld(t, k)
+		require.NoError(t, p.Close())
+		synctest.Wait()
+		require.Contains(t, log.String(), "allow the Redis user the channel __sentinel__:hello")
+		require.EqualValues(t, 1, attempts.Load(), "each refusal is an entry in the server's ACL log")
 	})
 }

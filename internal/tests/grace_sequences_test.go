@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -387,6 +388,27 @@ func TestReleaseAfterCloseAndFailovers(t *testing.T) {
 			require.ErrorIs(t, k.Release(), want, "%d failovers", failovers)
 		})
 	}
+}
+
+// The release does not find its lock, and only the primary record tells that nobody else can have had it.
+func TestReleaseOfAnUnrestoredLockOutlastsAFailedReadOfTheRecord(t *testing.T) {
+	ownConnectionsBubble(t, func(t *testing.T, e *endpoint) {
+		holder, replica := e.process(), e.lag()
+		replica.Do("SET", "k", "earlier/1")
+		k := hold(t, holder.Locker, "k")
+		e.crashTo(replica)
+		time.Sleep(checkEvery + 200*time.Millisecond)
+		var failed atomic.Bool
+		replica.Intercept(func(_ string, args []string, run func() any) any {
+			readsRecord := len(args) > 2 && args[2] == "holdfast:primary"
+			if readsRecord && !failed.Swap(true) {
+				return errors.New("BUSY Redis is busy running a script")
+			}
+			return run()
+		})
+		require.NoError(t, k.Release())
+		require.True(t, failed.Load())
+	})
 }
 
 // An earlier holder's key keeps the lock from being restored until after its release. Its minimum hold begins there as soon as
