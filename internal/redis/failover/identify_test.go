@@ -147,3 +147,17 @@ func TestOutageOfAKnownPrimaryLeavesProtectionOn(t *testing.T) {
 		assert.False(t, g.isUnidentified(clock.Now()))
 	})
 }
+
+// earlyConn was dialed before any primary was found.
+type earlyConn struct{ *fakeConn }
+
+func (earlyConn) Dialed() clock.Instant { return 1 }
+
+// The Locker has only read so far. Its first lock goes through a connection that was still being set up then.
+func TestEarlyConnectionToTheKnownPrimaryIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := activeGuard(t, plainClient)
+		g.primary.Store(server("a", onlyRead))
+		require.NoError(t, g.Identify(t.Context(), earlyConn{connTo("a")}))
+	})
+}

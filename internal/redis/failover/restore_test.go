@@ -222,6 +222,30 @@ func TestDeletedLockIsNotPutBackOnAPrimaryThatHasCaughtUp(t *testing.T) {
 	}
 }
 
+// A primary has got the original write of a lock, and then finds the lock missing. If the lock had to be restored on the primary
+// before, only that later write counts. What happens on the next primary says nothing of this one.
+func TestWhichRestoresLetAMissingLockBePutBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		restoredOn int
+		putBack    bool
+	}{
+		"on the former primary": {restoredOn: 0, putBack: true},
+		"on the next primary":   {restoredOn: 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := contract.Holding{Lease: store.Lease{Owner: "owner"}, Since: clock.Now(), LeastLeft: time.Minute, Restorable: true}
+			time.Sleep(sec)
+			tracker, p := newTracker(t, plainClient, new(fakeStore)), server("b", hasWritesUntilNow)
+			p.isDirectSuccessor = true
+			all := []*restoration{{}, {t: tracker, primary: p}, {}}
+			tracker.setRestorations(all)
+			time.Sleep(sec)
+			all[c.restoredOn].locks = map[string]lockState{h.Owner: {restoredAt: clock.Now()}}
+			assert.Equal(t, c.putBack, all[1].mayPutBack(h), name)
+		})
+	}
+}
+
 // Each loss and each release looks through the restorations that are remembered.
 func TestRestorationIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
