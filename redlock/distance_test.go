@@ -77,3 +77,16 @@ func TestSetupFinishesInBackground(t *testing.T) {
 		})
 	}
 }
+
+// The near servers disagree, and the waiter joins the queue without the reply of the distant one. No server has failed.
+func TestWaiterBlamesNoDistantServer(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.besideADistantServer()
+		x.foreignLockOn(0, 2)
+		require.Error(t, acquireErr(t, l, "k", holdfast.WithWait(10*farTrip))) // The distant server loads the scripts of the queue.
+		time.Sleep(10 * farTrip)
+		err := acquireErr(t, l, "k", holdfast.WithWait(10*farTrip))
+		require.ErrorIs(t, err, holdfast.ErrNotAcquired)
+		require.NotContains(t, err.Error(), "an earlier attempt failed")
+	})
+}

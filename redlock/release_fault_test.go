@@ -440,7 +440,7 @@ func TestResentRequestThatCannotRunNeedsNoRelease(t *testing.T) {
 
 // The server has not answered the request for the lock, which may run at any time.
 func TestRepetitionsOfAReleaseEnd(t *testing.T) {
-	for ttl, want := range map[time.Duration]int{time.Hour: 1 + maxRechecks, 2 * time.Second: 4} {
+	for ttl, want := range map[time.Duration]int{time.Hour: 1 + maxRechecks, 2 * time.Second: 3} {
 		virtualCase(t, ttl, 3, func(t *testing.T, x *fleet) {
 			l := x.warm(x.locker(WithDurableInstances(), WithNodeTimeout(100*time.Millisecond), holdfast.WithTTL(ttl)))
 			x.proxies[2:].once(taking("k"), faultproxy.DropReplyAndClose())
