@@ -16,6 +16,8 @@ import (
 	"github.com/holdfast-go/holdfast/fencing"
 	"github.com/holdfast-go/holdfast/internal/faultproxy"
 	"github.com/holdfast-go/holdfast/internal/redistest"
+	"github.com/holdfast-go/holdfast/lua"
+	"github.com/holdfast-go/holdfast/store/redisconn"
 )
 
 // An uncontended cycle is one SET and one EVALSHA. The first one of a Locker also
@@ -32,6 +34,33 @@ func TestTwoCommandsACycle(t *testing.T) {
 				require.NoError(t, hold(t, l, fmt.Sprint("k", i%10)).Release())
 			}
 		}))
+	})
+}
+
+func TestLabelsOfAFreeLockCostNoCommand(t *testing.T) {
+	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t), WithLabels(map[string]string{"a": "b"}))
+		warm(t, l)
+		synctest.Wait()
+		costs := n.costs(func() {
+			hold(t, l, "k")
+			synctest.Wait()
+		})
+		require.Equal(t, 1, costs["evalsha"]+costs["eval"])
+	})
+}
+
+// Such a key can have no queue. A release that named another key would be refused if the user may write only its prefix.
+func TestReleaseOfAKeyWithAStrayBraceNamesNoOtherKey(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			if runs(cmd, lua.Release) && fmt.Sprint(cmd.Args()[2]) != "1" {
+				return redisconn.ServerError("NOPERM No permissions to access a key")
+			}
+			return next(ctx, cmd)
+		})
+		releaseHeld(t, hold(t, l, "a}b"))
+		require.False(t, m.Exists("a}b"))
 	})
 }
 

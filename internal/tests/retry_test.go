@@ -148,6 +148,33 @@ func TestHolderAfterAnOutageOfASourceIsContention(t *testing.T) {
 	})
 }
 
+// The first grant has written the labels, and they were deleted with it. The second comes from the queue, which writes none.
+func TestLabelsOutlastARetryOfTheSource(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		l, labels := memLocker(t, m), map[string]string{"a": "b"}
+		got := acquiring(t.Context(), l, "k", sourceDownFor(time.Millisecond, refuseToken), WithWait(time.Minute), WithLabels(labels))
+		time.Sleep(time.Millisecond)
+		rival := hold(t, memLocker(t, m), "k")
+		time.Sleep(5 * time.Second)
+		k := handOver(t, rival, got, slack)
+		time.Sleep(slack)
+		require.Equal(t, labels, infoOf(t, l, "k").Labels)
+		releaseHeld(t, k)
+	})
+}
+
+// Only the first owner value needs a cleanup. Each request of the second has had its reply.
+func TestLockIsReleasedOnceAfterARetryOfTheSource(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		k := hold(t, fakeLocker(t, s), "k", sourceDownFor(time.Millisecond, refuseToken), WithWait(time.Minute))
+		time.Sleep(time.Minute)
+		before := s.count("release")
+		releaseHeld(t, k)
+		time.Sleep(time.Minute)
+		require.Equal(t, before+1, s.count("release"))
+	})
+}
+
 func TestFailingSourceBlocksNoOtherProcess(t *testing.T) {
 	for name, call := range waitingCalls {
 		t.Run(name, func(t *testing.T) {
