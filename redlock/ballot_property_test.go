@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-go/holdfast/internal/quorum"
 	"github.com/holdfast-go/holdfast/internal/randtest"
 	"github.com/holdfast-go/holdfast/internal/redis/route"
+	"github.com/holdfast-go/holdfast/internal/refusal"
 	"github.com/holdfast-go/holdfast/store/clock"
 )
 
@@ -103,6 +104,23 @@ func TestPropertyFailureBlamesNoMinority(t *testing.T) {
 			require.Equal(t, 2*working > n, errors.Is(q, holdfast.ErrNotAcquired), "%v", q)
 		}
 	}
+}
+
+// Two instances refuse the lock, so the call does not wait for the others. Their earlier requests have failed in a way that
+// waiting does not heal. That may have been cured since, so it must not end the wait.
+func TestEarlierFailuresOfUnawaitedInstancesAreNotFinal(t *testing.T) {
+	virtual(t, 4, func(t *testing.T, x *fleet) {
+		s := storeOf(x.locker())
+		for _, n := range s.nodes[2:] {
+			n.failure, n.failedAt = refusal.Final(errors.New("a hook has panicked")), clock.Now()
+		}
+		b := s.newBallot(byQuorum)
+		for i := range 2 {
+			b.add(i, answer{vote: quorum.No, err: &holdfast.HeldError{}, value: "x/1"})
+		}
+		b.wait(t.Context())
+		require.ErrorIs(t, b.failure("acquire"), holdfast.ErrNotAcquired)
+	})
 }
 
 func TestPropertyRenewalAndLossEachNeedEnoughInstances(t *testing.T) {
