@@ -272,6 +272,38 @@ func TestBatchReleaseWhoseReplyIsLost(t *testing.T) {
 	})
 }
 
+// opaqueContext hides its parent from package context, which then needs a goroutine to pass a cancellation on. That goroutine
+// calls Err, and is paused there.
+type opaqueContext struct{ context.Context }
+
+func (c opaqueContext) Err() error {
+	err := c.Context.Err()
+	if err != nil {
+		time.Sleep(time.Millisecond)
+	}
+	return err
+}
+
+func (c opaqueContext) Value(key any) any { return context.WithoutCancel(c.Context).Value(key) }
+
+// The context of each lock descends from that of the one before, and here an observer has put a slow step between each two.
+func TestBatchReleaseCancelsEachLockBeforeItsKeyIsFreed(t *testing.T) {
+	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
+		var last context.Context
+		l := intercepted(t, m, func(ctx context.Context, cmd redis.Cmder, next redis.ProcessHook) error {
+			if runs(cmd, lua.FreeAll) {
+				assert.Error(t, last.Err(), "the work has not been told to stop")
+			}
+			return next(ctx, cmd)
+		}, AddObserver(Observer{HoldStarted: func(ctx context.Context, _ LockEvent) context.Context {
+			last = ctx
+			return opaqueContext{ctx}
+		}}))
+		require.NoError(t, l.DoAll(t.Context(), numberedKeys(10), noWork))
+		time.Sleep(time.Second) // The paused goroutines end.
+	})
+}
+
 func TestNestedLockAmongManyKeys(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
 		l, keys := memLocker(t, m), numberedKeys(10)
