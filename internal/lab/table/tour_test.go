@@ -29,7 +29,11 @@ func TestTour(t *testing.T) {
 				to, primaries := start(t, top, 2, opts...)
 				for _, c := range clientsThat(support(top)) {
 					t.Run(c.Name, func(t *testing.T) {
-						t.Parallel()
+						// On a busy machine, Redis may get time for only 30 handshakes a second. The Lockers of all clients
+						// together retry more often than that, and Redis serves nobody while connections wait to be accepted.
+						if !secure {
+							t.Parallel()
+						}
 						prefix := holdfast.WithPrefix(c.Name + ":")
 						a, b := newLocker(t, open(t, c, to), prefix), newLocker(t, open(t, c, to), prefix)
 						tourQueue(t, a, b)
