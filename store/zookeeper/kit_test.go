@@ -52,7 +52,9 @@ func client(t testing.TB, servers []string) *zk.Conn {
 // nodes returns the names below path, none if there is no such node.
 func nodes(t testing.TB, c *zk.Conn, path string) []string {
 	t.Helper()
-	_, err := c.Sync(path) // or a member that is behind would not know the newest
+
+	// A write makes the member catch up. Sync does not if the member is the leader, which may apply a change after its followers.
+	_, err := c.Multi(&zk.CheckVersionRequest{Path: "/", Version: -1})
 	require.NoError(t, err)
 	names, _, err := c.Children(path)
 	if errors.Is(err, zk.ErrNoNode) {

@@ -44,7 +44,9 @@ func TestStore(t *testing.T) {
 			t.Cleanup(func() { require.NoError(t, first.Start()) })
 		},
 		Forget: func(t *testing.T, key string) {
-			for _, name := range nodes(t, c, path(key)) {
+			names := nodes(t, c, path(key))
+			require.NotEmpty(t, names, "the lock has no node to delete")
+			for _, name := range names {
 				require.NoError(t, c.Delete(path(key)+"/"+name, -1))
 			}
 		},
