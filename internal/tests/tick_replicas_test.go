@@ -5,6 +5,7 @@ package tests
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -184,6 +185,30 @@ func TestLongJobRecoversFromARunThatHangs(t *testing.T) {
 		}
 		r.wg.Wait()
 		require.GreaterOrEqual(t, len(r.succeeded), 11)
+	})
+}
+
+// A deployment restarts the run of 1:00 at 1:25, and it hangs. It must end before the tick of 2:10 overtakes that of 2:00.
+func TestLateRunLeavesTheNextTickItsTurn(t *testing.T) {
+	withReplicas(t, func(t *testing.T, r *replicas) {
+		planned := []time.Duration{time.Hour, 2 * time.Hour, 130 * time.Minute, 140 * time.Minute}
+		uneven := scheduleFunc(func(after time.Time) time.Time {
+			var times []time.Time
+			for _, d := range planned {
+				times = append(times, dailyAt(d).Next(after))
+			}
+			return slices.MinFunc(times, time.Time.Compare)
+		})
+		firstTickHangs := func(ctx context.Context) error {
+			if TickFrom(ctx).Equal(r.midnight.Add(time.Hour)) {
+				return canceledWork(ctx)
+			}
+			return nil
+		}
+		r.start(time.Minute, 85*time.Minute, uneven, firstTickHangs)
+		r.start(80*time.Minute, 3*time.Hour, uneven, firstTickHangs)
+		r.wg.Wait()
+		require.Equal(t, planned[1:], r.succeeded)
 	})
 }
 
