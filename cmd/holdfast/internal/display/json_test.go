@@ -15,3 +15,9 @@ func TestJSONEscapesOnlyTheReplacementOfInvalidBytes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, `{"key":"a\ufffd�\u003c\"\n","labels":{"a":"ü\u2028","b":"\ufffd�\u0026"}}`, string(text))
 }
+
+func TestJSONEscapesInvalidBytesInTheNamesOfLabels(t *testing.T) {
+	text, err := JSON([]map[string]string{nil, {}, {"k\xff": "v"}, {"k\xff": "<", "k\xfe": "\xfd", "k\ufffd&": "v"}})
+	require.NoError(t, err)
+	require.Equal(t, `[null,{},{"k\ufffd":"v"},{"k�\u0026":"v","k\ufffd":"\ufffd","k\ufffd":"\u003c"}]`, string(text))
+}
