@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"log/slog"
@@ -20,7 +21,7 @@ import (
 )
 
 // This file plays histories, on virtual time, in which the primary gets a successor that some processes cannot see. Mostly a split cuts
-// them off together with the primary. It drops packets, and closes no connection. Nothing excuses two holders there.
+// them off together with the primary. It drops packets, and closes no connection. It is no excuse for two holders.
 
 var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split")
 
@@ -221,6 +222,21 @@ func (i incident) isCutOffWithPrimary(host *world.Host) bool {
 	return i.split != nil && i.split.From.Before(i.At) && slices.Contains(i.split.hosts, host)
 }
 
+// confirmationTime is how long a Locker takes to see that a write has reached the replicas. They confirm it within a second,
+// and the Locker needs two checks to see that.
+const confirmationTime = 3 * sec
+
+// confirmedAt returns when the holder knows that the replicas have its lock, unless a fault comes first. With Sentinel, a Locker
+// takes no confirmation in its first grace period on a primary, because a replica may have been promoted before it came.
+func (i incident) confirmedAt() time.Time {
+	hold := i.Holds[0]
+	from := hold.From
+	if settledAt := i.grantOf(hold).reign.arrivals[hold.Host].Add(grace); i.topology == sentinel && settledAt.After(from) {
+		from = settledAt
+	}
+	return from.Add(confirmationTime)
+}
+
 // holderIsIsolated holds for a lock that was lost in a split or at its end. The replicas must not have confirmed it in time, or
 // the split must have lasted for so long that their copy may expire.
 func (i incident) holderIsIsolated() bool {
@@ -228,9 +244,7 @@ func (i incident) holderIsIsolated() bool {
 	if !i.isCutOffWithPrimary(hold.Host) || hold.From.After(i.split.To) || i.At.After(i.split.To.Add(refusalTime)) {
 		return false
 	}
-	// A replica confirms a write within a second, and the Locker needs two checks to see that.
-	const confirmationTime = 3 * sec
-	unconfirmed := hold.From.After(i.split.From.Add(-confirmationTime))
+	unconfirmed := i.confirmedAt().After(i.split.From)
 	mayExpire := i.At.Sub(i.split.From) > hold.TTL/2-confirmationTime
 	saysSo := strings.Contains(i.Detail, "is isolated")
 	foundByRelease := hold.Err == nil && i.At.Before(i.split.To)
@@ -240,17 +254,30 @@ func (i incident) holderIsIsolated() bool {
 // releaseIsCutOff holds if a split has held up a release, in a process that was cut off with the primary of another shard.
 func (i incident) releaseIsCutOff() bool {
 	hold := i.Holds[0]
-	if !i.isCutOffWithPrimary(hold.Host) || hold.Err != nil {
-		return false
-	}
-	elsewhere := i.shardOf(i.Key) != i.shardOf(splitKey)
-	return elsewhere && i.released[hold.Lock.Owner()] && i.split.Meets(world.Span{From: hold.To, To: i.At})
+	hasSucceeded := hold.Err == nil && i.released[hold.Lock.Owner()]
+	return i.isBeyondTheSplit() && hasSucceeded && i.split.Meets(world.Span{From: hold.To, To: i.At})
+}
+
+// isBeyondTheSplit reports whether a split has cut the holder off together with the primary of another shard than its lock's.
+func (i incident) isBeyondTheSplit() bool {
+	return i.isCutOffWithPrimary(i.Holds[0].Host) && i.shardOf(i.Key) != i.shardOf(splitKey)
 }
 
 // writerIsIsolated holds if the earlier holder was cut off with the primary, and so could not repeat its writes on the successor.
+// What it has written before the split must have reached the successor.
 func (i incident) writerIsIsolated() bool {
 	if i.Kind == judge.Stuck {
 		return slices.ContainsFunc(strings.Fields(i.Detail), func(owner string) bool { return i.isCutOffWithPrimary(i.process(owner).Host) })
 	}
-	return i.isCutOffWithPrimary(i.Holds[0].Host) && len(i.successors) > 0
+	hold := i.Holds[0]
+	if !i.isCutOffWithPrimary(hold.Host) || len(i.successors) == 0 {
+		return false
+	}
+
+	// A token is drawn with the grant. The record of a tick and a minimum hold are written with the release.
+	writtenAt := cmp.Or(hold.ReleasedAt, i.At)
+	if i.Kind == judge.StaleToken {
+		writtenAt = hold.From
+	}
+	return writtenAt.After(i.split.From.Add(-confirmationTime))
 }
