@@ -44,18 +44,18 @@ func (a *acquisition) watchBusyKey(wait context.Context, interrupt context.Cance
 // holderOf returns the value of a lock's key. It returns "" if the lock is free, or if the store does not tell.
 func (l *Locker) holderOf(key string) string {
 	return l.looks.Holder(key, func() string {
-		return look(l, func(ctx context.Context) string { return l.store.Queue.OwnerOf(ctx, key) })
+		return readOrZero(l, func(ctx context.Context) string { return l.store.Queue.OwnerOf(ctx, key) })
 	})
 }
 
 // anyWaiter reports whether the store tells of a waiter for one of these held locks.
 func (l *Locker) anyWaiter(held []Lease) bool {
-	return look(l, func(ctx context.Context) bool { return l.store.Queue.AnyWaiter(ctx, held) })
+	return readOrZero(l, func(ctx context.Context) bool { return l.store.Queue.AnyWaiter(ctx, held) })
 }
 
-// look returns the result of read, or the zero value if there is none within the limit of an attempt. It belongs to no
+// readOrZero returns the result of read, or the zero value if there is none within the limit of an attempt. It belongs to no
 // caller, because several may wait for it.
-func look[T any](l *Locker, read func(context.Context) T) T {
+func readOrZero[T any](l *Locker, read func(context.Context) T) T {
 	var result, unknown T
 	_, err := l.run(&call{op: opOther, caller: l.open, limit: attemptLimit, closes: true, other: func(ctx context.Context) error {
 		result = read(ctx)
@@ -80,7 +80,7 @@ func (a *acquisition) acceptAtTurn(reply Grant, sent clock.Instant, exact bool) 
 		return errStartsAgain
 	}
 
-	// The call now has its keys in order. That matters if it has to wait again, for want of a token.
+	// The call holds its earlier keys again. If drawing the token fails, the retry must not try them a second time.
 	a.atKey = stepback.WaitInOrder
 	l.mu.Lock()
 	mayBeBroken := g.suspicion != unsuspected
@@ -126,7 +126,8 @@ func (a *acquisition) prepareToStartAgain(err error) bool {
 		return false
 	}
 
-	// The store has not failed. If the wait ends now or at the next plan's busy key, that key is the reason.
+	// The call goes on whatever has interrupted it, and meets an outage again at its next attempt. If the wait ends now
+	// or at the next plan's busy key, that key is the reason.
 	a.lastSeen.Failure = nil
 	a.among.refusal = new(a.lastSeen)
 	return a.ctx.Err() == nil && !a.config.isPastWait(a.start)

@@ -111,7 +111,7 @@ func TestFollowerNoticesAFreeKey(t *testing.T) {
 			_ = follower.Lead(t.Context(), "k", func(ctx context.Context) error { close(leads); <-ctx.Done(); return nil })
 		}()
 		var deleted time.Time
-		for leader := range watcher.Leaders(t.Context(), "k") { //nolint:errcheck // Only the values or the requests matter here.
+		for leader := range watcher.Leaders(t.Context(), "k") { //nolint:errcheck // The test does not check the iterator's errors.
 			if leader.Holder != "x/1" {
 				break
 			}

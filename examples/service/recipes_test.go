@@ -294,7 +294,6 @@ func TestReportThroughFailures(t *testing.T) {
 	})
 }
 
-// The keys differ from those of another service on the same Redis that has a report and an outbox too.
 func TestScheduleThatEndsDoesNotStopTheService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := inMemory(t, new(holdfasttest.Server))
@@ -308,6 +307,7 @@ func TestScheduleThatEndsDoesNotStopTheService(t *testing.T) {
 	})
 }
 
+// The keys differ from those of another service on the same Redis that has a report and an outbox too.
 func TestKeysHaveTheNameOfTheService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := inMemory(t, new(holdfasttest.Server))

@@ -27,7 +27,7 @@ func TestHowLateEachRoleWakes(t *testing.T) {
 }
 
 func TestWhoStandsBy(t *testing.T) {
-	require.Equal(t, standby, runner.besideAnotherRunner(time.Minute-1))
-	require.Equal(t, runner, runner.besideAnotherRunner(time.Minute))
-	require.Equal(t, suspect, suspect.besideAnotherRunner(sec))
+	require.Equal(t, standby, runner.afterOtherReplicaRan(time.Minute-1))
+	require.Equal(t, runner, runner.afterOtherReplicaRan(time.Minute))
+	require.Equal(t, suspect, suspect.afterOtherReplicaRan(sec))
 }

@@ -15,7 +15,8 @@ type Status struct {
 
 // statusReports is what one call of Repeat remembers of its reports.
 type statusReports struct {
-	// waived is the latest tick from before the start, if the job does not owe it. It is zero once a later tick has succeeded.
+	// waived is the last planned time before Repeat started, if that run need not be made up for.
+	// It is zero once a later tick has succeeded.
 	waived time.Time
 
 	lastSuccess time.Time // The observers have last been told of this success.

@@ -280,7 +280,7 @@ func TestReleaseHolderAgain(t *testing.T) {
 		for range 2 {
 			requireFrees(t, 0, l.ReleaseHolder, "job")
 		}
-		for range l.List(t.Context(), "*job*") { //nolint:errcheck // Only the values or the requests matter here.
+		for range l.List(t.Context(), "*job*") { //nolint:errcheck // The test does not check the iterator's errors.
 			t.Error("the name is no lock of anybody's")
 		}
 		require.NoError(t, l.Close())

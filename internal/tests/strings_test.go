@@ -95,7 +95,7 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 			leaders := r.locker.Leaders(timeoutAfter(t, time.Second), r.param("k"))
 			r.end()
 			var owners []string
-			for leader := range leaders { //nolint:errcheck // Only the values or the requests matter here.
+			for leader := range leaders { //nolint:errcheck // The test does not check the iterator's errors.
 				owners = append(owners, leader.Owner)
 			}
 			require.Equal(t, []string{k.Owner()}, owners)
@@ -105,7 +105,7 @@ func TestNoStringOfTheCallerIsKept(t *testing.T) {
 			inspected, list := infoOf(t, r.locker, r.param("k")), r.locker.List(t.Context(), r.param("k*"))
 			r.end()
 			keys := []string{inspected.Key}
-			for listed := range list { //nolint:errcheck // Only the values or the requests matter here.
+			for listed := range list { //nolint:errcheck // The test does not check the iterator's errors.
 				keys = append(keys, listed.Key)
 			}
 			require.Equal(t, []string{"k", "k"}, keys)

@@ -167,7 +167,7 @@ func TestManyChannelsNeedNoRoundTripEach(t *testing.T) {
 
 // followLeaders keeps the channel of a key subscribed until ctx is canceled.
 func followLeaders(ctx context.Context, l *Locker, key string) {
-	for range l.Leaders(ctx, key) { //nolint:errcheck // Only the values or the requests matter here.
+	for range l.Leaders(ctx, key) { //nolint:errcheck // The test does not check the iterator's errors.
 	}
 }
 
@@ -204,7 +204,7 @@ func (n *network) refuseSubscriptions() *faultproxy.Handle {
 func follow(t *testing.T, l *Locker, key string) {
 	t.Helper()
 	go func() { // It ends with the test's context.
-		for range l.Leaders(t.Context(), key) { //nolint:errcheck // Only the values or the requests matter here.
+		for range l.Leaders(t.Context(), key) { //nolint:errcheck // The test does not check the iterator's errors.
 			continue
 		}
 	}()

@@ -42,7 +42,7 @@ func TestWaitEndsWhileTheDiskIsFull(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- l.Do(ctx, "theirs", noWork) }()
 		go func() {
-			for range l.Leaders(ctx, "theirs") { //nolint:errcheck // Only the values or the requests matter here. It has a channel of its own on any topology.
+			for range l.Leaders(ctx, "theirs") { //nolint:errcheck // The test does not check the iterator's errors. It has a channel of its own on any topology.
 				continue
 			}
 		}()
