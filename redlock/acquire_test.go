@@ -335,3 +335,20 @@ func TestTokensGrow(t *testing.T) {
 		x.clean(patience)
 	})
 }
+
+// The release of a failed try may arrive late. If a later try had the same value, that would free its lock.
+func TestEachTryOfEachAttemptHasItsOwnValue(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		s, seen := storeOf(x.locker()), make(map[string]bool)
+		r := holdfast.Request{Key: "k", Owner: identity.NewOwner("x")}
+		for r.Attempt = 1; r.Attempt <= splitTries; r.Attempt++ {
+			for try := 1; try <= splitTries; try++ {
+				slots := newSlotSearch(r.Limit)
+				value := s.propose(r, try, &slots, 0).value
+				require.False(t, seen[value], "try %d of attempt %d repeats %q", try, r.Attempt, value)
+				require.True(t, isTryOf(r.Owner, value), value)
+				seen[value] = true
+			}
+		}
+	})
+}

@@ -453,3 +453,25 @@ func TestRepetitionsOfAReleaseEnd(t *testing.T) {
 		})
 	}
 }
+
+// One server has refused the release for so long that the next retry is far off.
+func TestCloseRetriesAReleaseWithoutWaitingForItsPause(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		l := x.warm(x.locker(lasting()...))
+		k := x.hold(l, "k")
+		refused := x.proxies[2:].always(releasing("k"), faultproxy.Refuse("ERR try later"))
+		require.NoError(t, k.Release())
+		time.Sleep(10 * time.Second)
+
+		// A whole pause lies ahead just after a retry.
+		for before := refused[0].Fired(); refused[0].Fired() == before; {
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Millisecond)
+		refused.lift()
+		start := time.Now()
+		require.NoError(t, l.Close())
+		require.Less(t, time.Since(start), maxRetry/10)
+		require.Empty(t, x.having("k", k.Owner()))
+	})
+}

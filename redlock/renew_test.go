@@ -231,3 +231,38 @@ func TestLateRenewalTrimsNothingDuringAnExtend(t *testing.T) {
 		require.NoError(t, k.Release())
 	})
 }
+
+// The reply to a retry would come after the node timeout, and the error would then blame silence.
+func TestSlowRefusalOfARenewalIsReported(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const timeout = time.Second
+		l := x.locker(WithNodeTimeout(timeout))
+		k := x.hold(l, "k")
+		renewed(t, 1, k)
+		refused := x.proxies.always(faultproxy.Script(), faultproxy.Refuse("ERR try later"))
+		x.proxies.slow(timeout * 4 / 5)
+		lease := holdfast.Lease{Key: "k", Owner: k.Owner(), TTL: 30 * time.Second}
+		require.ErrorContains(t, l.Store().Renew(t.Context(), []holdfast.Lease{lease})[0], "try later")
+		refused.lift()
+		x.proxies.slow(time.Nanosecond)
+		require.NoError(t, k.Release())
+	})
+}
+
+// The holder of the exclusive lock does not know yet that it is gone, so its renewal comes in the same call.
+func TestPermitsAreRenewedBesideALostLockOfTheirKey(t *testing.T) {
+	virtual(t, 3, func(t *testing.T, x *fleet) {
+		const ttl = 30 * time.Second
+		l := x.locker(holdfast.WithTTL(ttl))
+		lost := holdfast.Lease{Key: "k", Owner: x.hold(l, "k").Owner(), TTL: ttl}
+		x.servers.do(t, "del", "k")
+		var leases []holdfast.Lease
+		for range minSlotBatch {
+			permit := acquire(t, l, "k", holdfast.WithLimit(minSlotBatch))
+			leases = append(leases, holdfast.Lease{Key: "k", Owner: permit.Owner(), TTL: ttl, Limit: minSlotBatch})
+		}
+		results := l.Store().Renew(t.Context(), append(leases, lost))
+		require.Equal(t, make([]error, minSlotBatch), results[:minSlotBatch])
+		require.ErrorIs(t, results[minSlotBatch], holdfast.ErrLost)
+	})
+}
