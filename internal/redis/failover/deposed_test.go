@@ -129,6 +129,37 @@ func TestReplicatedLockOutlastsOnlyAPromotion(t *testing.T) {
 	}
 }
 
+// The lock may have been restored on the new primary, whose own replicas have confirmed nothing yet.
+func TestReplicasOfAFormerPrimarySaveNoLock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lock := &fakeLock{since: clock.Now(), leastLeft: time.Hour}
+		g := guardOfA(t, lock)
+		for range 2 {
+			g.noteReplicas(replication{askedAt: clock.Now(), replicas: []string{"replica:6379"}}, false)
+		}
+		g.deposed.end()
+		g.primary.Store(server("b", func(b *primary) { b.foundAt = clock.Now() }))
+		time.Sleep(sec)
+		dial(t, g, connTo("c", "master_replid2:b"))
+		time.Sleep(g.t.grace)
+		g.loseUnreplicated()
+		assert.True(t, lock.lost.Load())
+	})
+}
+
+// The Sentinels go on naming the promoted replica after the client has moved there.
+func TestPromotedReplicaIsNotItsOwnSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := activeGuard(t, rueidisSentinel)
+		g.deposed.heardAt = make(map[string]clock.Instant)
+		g.deposed.noteMissing([]string{"b:6379"})
+		g.deposed.end()
+		g.hearSentinel("sentinel,26379,id,1,main,b,6379,1")
+		g.noteReplicas(replication{askedAt: clock.Now()}, false)
+		assert.False(t, isDeposed(g))
+	})
+}
+
 // The holders of a server that has just restarted have nearly its whole grace period.
 func TestGraceBeginsNoEarlierThanARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
