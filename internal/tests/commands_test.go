@@ -50,6 +50,20 @@ func TestLabelsOfAFreeLockCostNoCommand(t *testing.T) {
 	})
 }
 
+func TestExclusiveLocksShareARenewal(t *testing.T) {
+	networkBubble(t, func(t *testing.T, _ *miniredis.Miniredis, n *network) {
+		l := newTestLocker(t, n.client(t))
+		var leases []Lease
+		for _, k := range held(t, l, 10) {
+			leases = append(leases, Lease{Key: k.Key(), Owner: k.Owner(), TTL: defaultTTL})
+		}
+		renew := func() { require.Equal(t, make([]error, len(leases)), l.Store().Renew(t.Context(), leases)) }
+		renew() // The server learns the script.
+		synctest.Wait()
+		require.Equal(t, 1, n.costs(renew)["evalsha"])
+	})
+}
+
 // Such a key can have no queue. A release that named another key would be refused if the user may write only its prefix.
 func TestReleaseOfAKeyWithAStrayBraceNamesNoOtherKey(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {

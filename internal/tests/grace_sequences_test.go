@@ -236,6 +236,22 @@ func TestReleaseOutlastsAnOldSnapshot(t *testing.T) {
 	}
 }
 
+// The snapshot has the lease from before the Extend, so the release must be remembered for as long as that one lasts.
+func TestReleaseOfAShortenedLockOutlastsAnOldSnapshot(t *testing.T) {
+	endpointBubble(t, func(t *testing.T, e *endpoint) {
+		earlier := e.process()
+		hold(t, earlier.Locker, "other")
+		released := hold(t, earlier.Locker, "k", WithTTL(3*time.Minute))
+		snapshot := e.lag()
+		require.NoError(t, released.Extend(t.Context(), time.Second))
+		releaseHeld(t, released)
+		k := hold(t, e.process().Locker, "k")
+		time.Sleep(2 * time.Minute)
+		e.crashTo(snapshot)
+		staysHeld(t, afterGrace, k)
+	})
+}
+
 // A proxy runs each script on the shard of its first key, and asks the first shard for INFO. That one fails over.
 func TestOneShardBehindAProxyFailsOver(t *testing.T) {
 	scene := func(t *testing.T, e *endpoint) {

@@ -185,6 +185,21 @@ func TestSilenceIsNotHeld(t *testing.T) {
 	})
 }
 
+// The end of the wait cuts the second attempt short. The holder that the first one has seen must be gone by then.
+func TestUnansweredLastAttemptOutweighsAnExpiredHolder(t *testing.T) {
+	fakeBubble(t, func(t *testing.T, s *fakeStore) {
+		s.server.set("k", "other/1", time.Second)
+		silence := newGate(t)
+		s.inject("acquire", func(c *fakeCall) error {
+			s.inject("acquire", silence.holdAndFail)
+			return c.run()
+		})
+		got := acquire(t.Context(), fakeLocker(t, s), "k", WithWait(3*time.Second))
+		got.fails(t, ErrUnavailable)
+		require.ErrorContains(t, got.err, "no answer within")
+	})
+}
+
 // A wait without end does not hide that the server is gone behind an old refusal.
 func TestUnlimitedWait(t *testing.T) {
 	bubble(t, func(t *testing.T, m *miniredis.Miniredis) {
