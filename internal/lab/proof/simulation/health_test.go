@@ -62,6 +62,13 @@ func (h *history) mayOverrun(c *judge.Call) bool {
 		return overrun <= 5*sec
 	}
 
+	// Beside an unresponsive Sentinel, "if a replica has just disconnected too, a call can outlast its WithWait by several seconds".
+	// A promotion disconnects a replica.
+	sentinelIsSilent := c.Meets(slices.Concat(h.frozenSentinels, h.vanishedSentinels)...)
+	if sentinelIsSilent && h.changedWithin(world.Before(c.From, refusalTime)) {
+		return overrun <= 3*sec+100*ms
+	}
+
 	// During a fault, a call "can return about a second after its time limit, or three with a wrapped client".
 	allowed := sec
 	if h.wrapped {
