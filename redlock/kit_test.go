@@ -48,6 +48,8 @@ func virtual(t *testing.T, n int, fn func(t *testing.T, x *fleet)) {
 		x := &fleet{t: t, network: faultproxy.NewMemory()}
 		for i := range n {
 			s := memredis.Start(t, x.network, fmt.Sprint("127.0.0.1:", i+1))
+			// Like Redis, the server reports its IDs. Otherwise onOneRedis would take each failed dial for a possible failover.
+			s.SetReplicas(0)
 			x.servers, x.proxies = append(x.servers, s), append(x.proxies, x.proxy(s))
 		}
 		fn(t, x)

@@ -180,16 +180,23 @@ func (e *endpoint) process(opts ...Option) *process {
 
 // cutOff keeps the process from all servers until heal is called.
 func (p *process) cutOff() (heal func()) {
+	p.setCut(true)
+	p.closeConns()
+	return func() { p.setCut(false) }
+}
+
+func (p *process) setCut(cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.cut = true
+	p.cut = cut
+}
+
+// closeConns closes the connections of the process, and lets no dial fail.
+func (p *process) closeConns() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, conn := range p.conns {
 		_ = conn.Close()
-	}
-	return func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.cut = false
 	}
 }
 
