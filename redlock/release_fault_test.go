@@ -256,6 +256,38 @@ func TestRetriedReleaseAfterClose(t *testing.T) {
 	}
 }
 
+// The process may exit right after its last release, so that one leaves nothing to the background. If each release waited,
+// the remaining locks would expire.
+func TestOnlyTheLastReleaseAfterCloseWaitsForAllServers(t *testing.T) {
+	const distance = 20 * time.Millisecond
+	for name, c := range map[string]struct {
+		fault       func(proxies)
+		keepsCopies []int
+		mostWait    time.Duration
+	}{
+		"distant": {fault: func(p proxies) { p.always(faultproxy.Script(), faultproxy.DelayRequest(distance)) }, mostWait: 10 * distance},
+		"down":    {fault: proxies.down, keepsCopies: []int{2}, mostWait: distance},
+		"frozen":  {fault: proxies.hang, keepsCopies: []int{2}, mostWait: time.Second},
+	} {
+		virtualCase(t, name, 3, func(t *testing.T, x *fleet) {
+			l := x.warm(x.locker())
+			locks := []*holdfast.Lock{x.hold(l, "a"), x.hold(l, "b"), x.hold(l, "last")}
+			require.ErrorContains(t, l.Close(), "its holder has not released it")
+			c.fault(x.proxies[2:])
+
+			began := time.Now()
+			require.NoError(t, locks[0].Release())
+			require.NoError(t, locks[1].Release())
+			require.Less(t, time.Since(began), distance)
+			require.NoError(t, locks[2].Release())
+			require.Less(t, time.Since(began), c.mostWait)
+			for _, k := range locks {
+				require.Equal(t, c.keepsCopies, x.having(k.Key(), k.Owner()), k.Key())
+			}
+		})
+	}
+}
+
 // The holder would never see a NOSCRIPT.
 func TestFirstReleaseNeedsNoReply(t *testing.T) {
 	for kind, opts := range map[string][]holdfast.Option{"plain": nil, "place": {holdfast.WithLimit(1)}} {
