@@ -2,8 +2,11 @@ package tests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -65,6 +68,45 @@ func TestRestartBehindAReadinessProbe(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The application has used its client, so the pool has a connection. It stands in before any command fails.
+func TestBriefRestartThatOnlyADialSees(t *testing.T) {
+	refused := &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	for name, c := range map[string]struct {
+		dialErr              error
+		restarts, wantsGrace bool
+	}{
+		"dials are refused":            {dialErr: refused, restarts: true, wantsGrace: true},
+		"a tunnel refuses them":        {dialErr: errors.New("ssh: rejected: connect failed"), restarts: true, wantsGrace: true},
+		"the restart is over":          {restarts: true},
+		"the pool's connection is fit": {dialErr: &net.OpError{Op: "dial", Err: syscall.EMFILE}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+				e.server().Restart()
+				var dialsFail atomic.Bool
+				client := memredis.Client(t, e.network, e.server().Addr(), func(o *redis.Options) {
+					o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+						if dialsFail.Load() {
+							return nil, c.dialErr
+						}
+						return e.network.Dial(ctx, network, addr)
+					}
+				})
+				require.NoError(t, client.Ping(t.Context()).Err())
+				if c.restarts {
+					e.server().Restart()
+				}
+				dialsFail.Store(c.dialErr != nil)
+				time.AfterFunc(50*time.Millisecond, func() { dialsFail.Store(false) })
+
+				began := time.Now()
+				releaseHeld(t, acquire(t.Context(), newTestLocker(t, client), "k").lock(t))
+				require.Equal(t, c.wantsGrace, time.Since(began) > defaultGrace, time.Since(began))
+			})
+		})
 	}
 }
 
