@@ -110,6 +110,33 @@ func TestBriefRestartThatOnlyADialSees(t *testing.T) {
 	}
 }
 
+// The application needs a connection while the Locker tests the only idle one.
+func TestGrowingPoolIsNoSignOfARestart(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		e.server().Restart()
+		proxy := e.network.NewProxy(t, e.server().Addr())
+		proxy.Slow(2 * time.Millisecond)
+		var nextDialFails atomic.Bool
+		client := memredis.Client(t, e.network, proxy.Addr(), func(o *redis.Options) {
+			o.PoolSize = enoughConns
+			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if nextDialFails.Swap(false) {
+					return nil, &net.OpError{Op: "dial", Err: syscall.EMFILE}
+				}
+				return e.network.Dial(ctx, network, addr)
+			}
+		})
+		require.NoError(t, client.Ping(t.Context()).Err())
+		nextDialFails.Store(true)
+		time.AfterFunc(time.Millisecond, func() { client.Get(t.Context(), "other") })
+
+		began := time.Now()
+		releaseHeld(t, acquire(t.Context(), newTestLocker(t, client), "k").lock(t))
+		require.Less(t, time.Since(began), time.Second)
+		require.Greater(t, client.PoolStats().TotalConns, uint32(1), "the pool has grown")
+	})
+}
+
 // The first reply comes at once, from another shard. Only the dial shows that this one was away.
 func TestSilentRestartOfAShard(t *testing.T) {
 	for silence, waits := range map[time.Duration]bool{0: false, 11 * time.Second: true} {
