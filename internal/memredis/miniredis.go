@@ -1,6 +1,7 @@
 package memredis
 
 import (
+	"runtime"
 	"testing"
 
 	"github.com/alicebob/miniredis/v2"
@@ -45,4 +46,11 @@ func Client(t Test, network *faultproxy.Memory, addr string, opts ...func(*redis
 	c := redis.NewClient(o)
 	t.Cleanup(func() { _ = c.Close() })
 	return c
+}
+
+// DropPooledTimers empties the sync.Pool of timers that go-redis uses to wait for a connection. Such a timer must not enter
+// or leave a bubble, so call this before and after one in which a client's pool can be full.
+func DropPooledTimers() {
+	runtime.GC()
+	runtime.GC()
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/holdfast-go/holdfast/internal/memredis"
 	"github.com/holdfast-go/holdfast/internal/redis/wire"
 )
 
@@ -96,6 +97,8 @@ func TestCommandThatHangsInThePoolBlocksNoOther(t *testing.T) {
 }
 
 func TestPoolThatCannotGrowGetsAllCommands(t *testing.T) {
+	memredis.DropPooledTimers()
+	defer memredis.DropPooledTimers()
 	bubble(t, func(t *testing.T, r *rig) {
 		const size, roundTrip = 10, 30 * time.Millisecond
 		r.options.PoolSize = size
