@@ -110,6 +110,31 @@ func TestBriefRestartThatOnlyADialSees(t *testing.T) {
 	}
 }
 
+// The pool's idle connection has been closed, as a load balancer does, and the Locker's first dial is merely slow.
+func TestClosedConnectionOfThePoolIsNoSignOfARestart(t *testing.T) {
+	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
+		e.server().Restart()
+		proxy := e.network.NewProxy(t, e.server().Addr())
+		var nextDialIsSlow atomic.Bool
+		client := memredis.Client(t, e.network, proxy.Addr(), func(o *redis.Options) {
+			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if nextDialIsSlow.Swap(false) {
+					time.Sleep(500 * time.Millisecond)
+				}
+				return e.network.Dial(ctx, network, addr)
+			}
+		})
+		require.NoError(t, client.Ping(t.Context()).Err())
+		proxy.CutAll()
+		nextDialIsSlow.Store(true)
+
+		began := time.Now()
+		releaseHeld(t, acquire(t.Context(), newTestLocker(t, client), "k").lock(t))
+		require.Less(t, time.Since(began), time.Second)
+		require.NotZero(t, client.PoolStats().StaleConns, "the pool has found its connection closed")
+	})
+}
+
 // The application needs a connection while the Locker tests the only idle one.
 func TestGrowingPoolIsNoSignOfARestart(t *testing.T) {
 	endpointBubbleWith(t, "go-redis", func(t *testing.T, e *endpoint) {
