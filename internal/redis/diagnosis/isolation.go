@@ -13,7 +13,8 @@ import (
 
 const checkIsolation = "isolation"
 
-// checkIsolation adds a finding only if something is wrong. It must come before checkRights, which approves the permissions.
+// checkIsolation adds a finding only if the primary is isolated, or if a Locker might not notice that. It must come after
+// checkReplicas, which reads min-replicas-to-write, and before checkRights, which approves the permissions.
 func (s *server) checkIsolation(ctx context.Context) {
 	if !s.isPrimary() || s.key == "" || s.x.Grace == 0 {
 		return
@@ -31,25 +32,54 @@ func (s *server) checkIsolation(ctx context.Context) {
 	case err != nil && !refusal.IsReply(err):
 		s.unknown(checkIsolation, s.why(err))
 	case lockerAsks && !inCluster:
-		s.checkListPermission(ctx)
+		s.checkBlindSpots(ctx)
 	}
 }
 
-// checkListPermission tries CLIENT LIST where there are Sentinels. A Locker itself finds out only when a replica is missing.
-func (s *server) checkListPermission(ctx context.Context) {
+// blindSpotTexts has the cause of each blind spot, and how to remove it.
+var blindSpotTexts = map[failover.BlindSpot]string{
+	failover.UnnamedSentinels: "CLIENT LIST shows fewer than two Sentinels that reply. The others are down, or they set no name " +
+		"because their Redis user lacks the permission +client|setname.",
+	failover.SharedAddress: "CLIENT LIST shows most Sentinels with the same IP address, as on one machine or behind a sidecar or NAT. " +
+		"Their silence looks like the failure of that machine, so each should have an address of its own.",
+	failover.ManySentinels: "CLIENT LIST shows five or more Sentinels that reply. A split that leaves two of them with the primary " +
+		"looks like a rollout, which is not so with three Sentinels.",
+	failover.ShortGrace: "The grace period is so short that a new primary can grant locks before the Locker has found the old one " +
+		"isolated. The default of WithGrace is long enough.",
+}
+
+// checkBlindSpots says on a healthy day which splits from the Sentinels a Locker cannot see. It also tries the permission
+// for CLIENT LIST, which a Locker needs only when a replica is missing.
+func (s *server) checkBlindSpots(ctx context.Context) {
 	c := s.x.client
 	hasSentinels := c.Inner == wire.Sentinel || c.HearsSentinels || s.hasHiddenSentinels(ctx)
 	if !hasSentinels {
 		return
 	}
-	// A primary has no client of this type, so the reply is empty however many others it has.
-	_, err := s.text(ctx, "client", "list", "type", "master")
+	spots, err := failover.FindBlindSpots(ctx, s.c, s.x.Grace)
 	switch {
-	case err == nil, refusal.Passing(err):
+	case err == nil:
+		for _, spot := range spots {
+			s.reportBlindSpot(blindSpotTexts[spot])
+		}
+	case refusal.Passing(err):
+		s.unknown(checkIsolation, s.why(err))
 	case refusal.IsReply(err):
 		s.add(checkRights, Warning, "CLIENT LIST is refused (%s). A Locker cannot see that the primary is cut off from its Sentinels, "+
 			"so a network split can give a lock two holders.%s", s.why(err), s.remedy("client|list", err))
 	default:
 		s.fail(err)
 	}
+}
+
+// reportBlindSpot adds a warning, unless the server already has the remedy.
+func (s *server) reportBlindSpot(cause string) {
+	const see = "see docs/failover.md#a-holder-is-cut-off-with-the-old-primary"
+	if s.stopsWithoutReplicas {
+		s.add(checkIsolation, OK, "A Locker can miss a network split here. %s min-replicas-to-write limits such a split, "+
+			"unless it leaves a replica with the primary. Fencing tokens protect the data in any case: %s.", cause, see)
+		return
+	}
+	s.add(checkIsolation, Warning, "A Locker can miss a network split here, so a lock can have two holders. %s "+
+		"Otherwise set min-replicas-to-write, or use fencing tokens: %s.", cause, see)
 }

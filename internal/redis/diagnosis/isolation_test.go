@@ -2,6 +2,7 @@ package diagnosis_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -28,8 +29,9 @@ func TestIsolatedPrimary(t *testing.T) {
 	t.Parallel()
 	const (
 		silentReplica = "role:master\r\nmaster_replid:1\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.2,port=1,state=online,offset=1,lag=5\r\n"
-		oneSilent     = "addr=127.0.0.2:1 name=sentinel-a-cmd idle=0\naddr=127.0.0.3:1 name=sentinel-b-cmd idle=5\n"
-		twoSilent     = oneSilent + "addr=127.0.0.4:1 name=sentinel-c-cmd idle=5\n"
+		first         = "addr=127.0.0.2:1 name=sentinel-a-cmd idle=0\naddr=127.0.0.3:1 name=sentinel-b-cmd idle=5\n"
+		oneSilent     = first + "addr=127.0.0.4:1 name=sentinel-c-cmd idle=0\n"
+		twoSilent     = first + "addr=127.0.0.4:1 name=sentinel-c-cmd idle=5\n"
 		twoFailed     = "a :1 myself,master - 0 0 1 connected 0-16381\nb :2 master,fail? - 1 1 2 connected 16382\nc :3 master,fail? - 1 1 3 connected 16383\n"
 	)
 	s := redistest.Start(t)
@@ -58,6 +60,37 @@ func TestIsolatedPrimary(t *testing.T) {
 
 	require.NotContains(t, listed(diagnosed(t, isolated, holdfast.WithGrace(0))), "isolat")
 	require.NotContains(t, listed(diagnosed(t, asSentinelClient(clientOf(silentReplica, "client list", oneSilent)))), "isolat")
+}
+
+func TestSplitsThatALockerCannotSee(t *testing.T) {
+	t.Parallel()
+	const primary = "role:master\r\nredis_version:7.0.0\r\nmaster_replid:1\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.2,port=1,offset=1,lag=0\r\n"
+	s := redistest.Start(t)
+	withSentinelsAt := func(hosts ...int) *redis.Client {
+		var list strings.Builder
+		for i, host := range hosts {
+			fmt.Fprintf(&list, "addr=127.0.0.%d:1 name=sentinel-%d-cmd idle=0\n", host, i)
+		}
+		p := faultproxy.New(t, s.Addr())
+		lists := func(cmd []string) bool {
+			return strings.HasPrefix(strings.ToLower(strings.Join(cmd, " ")), "client list")
+		}
+		p.Inject(faultproxy.Rule{Match: faultproxy.Command("INFO"), Do: faultproxy.Raw(faultproxy.BulkReply(primary))})
+		p.Inject(faultproxy.Rule{Match: lists, Do: faultproxy.Raw(faultproxy.BulkReply(list.String()))})
+		return asSentinelClient(s.Client(func(o *redis.Options) { o.Addr = p.Addr() }))
+	}
+	require.NotContains(t, listed(diagnosed(t, withSentinelsAt(2, 3, 4))), "isolation")
+	for cause, d := range map[string]*holdfast.Diagnosis{
+		"the same IP address": diagnosed(t, withSentinelsAt(6, 6, 6)),
+		"+client|setname":     diagnosed(t, withSentinelsAt()),
+		"five or more":        diagnosed(t, withSentinelsAt(2, 3, 4, 5, 6)),
+		"WithGrace":           diagnosed(t, withSentinelsAt(2, 3, 4), holdfast.WithGrace(time.Second)),
+	} {
+		requireFinding(t, d, "isolation", holdfast.DiagnosisWarning, cause, "set min-replicas-to-write", "fencing tokens")
+	}
+
+	require.NoError(t, s.Admin().ConfigSet(t.Context(), "min-replicas-to-write", "1").Err())
+	requireFinding(t, diagnosed(t, withSentinelsAt(6, 6, 6)), "isolation", holdfast.DiagnosisOK, "the same IP address", "limits such a split")
 }
 
 func TestPermissionToListClientsIsNeededOnlyWithSentinels(t *testing.T) {
