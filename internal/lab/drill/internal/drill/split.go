@@ -19,8 +19,8 @@ const (
 	password    = "drill"
 )
 
-// split is a partition with the primary and the holder on one side, and all others on the other. It resets the connections of
-// the replica and the Sentinels, so no Locker can notice it.
+// split is a partition with the primary and the holder on one side, and all others on the other. It closes the connections of
+// the replica and the Sentinels on the primary, so no Locker can notice it.
 func (b *batch) split() {
 	set := b.Servers.set
 	admin := b.admin()
