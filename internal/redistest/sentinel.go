@@ -69,13 +69,22 @@ func (s *SentinelSet) awaitDiscovery() {
 	}
 }
 
-func (s *SentinelSet) startSentinel() *Server {
+// StartSpareSentinel starts another Sentinel of the first Primary. It is not added to Sentinels, and does not wait for the others.
+func (s *SentinelSet) StartSpareSentinel(opts ...Option) *Server {
+	s.t.Helper()
+	return s.startSentinel(opts...)
+}
+
+func (s *SentinelSet) startSentinel(opts ...Option) *Server {
 	s.t.Helper()
 	server := start(s.t, func(c *config) {
 		c.sentinel, c.tls = true, s.Primary.config.tls
 		c.set("sentinel", fmt.Sprintf("monitor %s 127.0.0.1 %d %d", masterName, s.Primary.port, sentinelQuorum))
 		c.set("sentinel", "down-after-milliseconds "+masterName+" 600000")
 		c.set("sentinel", "failover-timeout "+masterName+" 3000")
+		for _, opt := range opts {
+			opt(c)
+		}
 	})
 	// Sentinels find each other and the replica by messages with periods of 2 s and
 	// 10 s, and do nothing for 30 s after a pause of 2 s, which a busy machine has.

@@ -38,6 +38,7 @@ type chronicle struct {
 	byTurns           []world.Span                 // the balancer led to a former primary
 	hangs             []world.Span                 // a primary was frozen or had vanished
 	moves             map[int][]world.Span         // by hash slot
+	replicasLeft      []world.Span                 // A primary has ceased to list a replica whose pod was replaced.
 	stoppedSentinels  []world.Span                 // in any way
 	frozenSentinels   []world.Span
 	vanishedSentinels []world.Span

@@ -23,7 +23,7 @@ import (
 // This file plays histories, on virtual time, in which the primary gets a successor that some processes cannot see. Mostly a split cuts
 // them off together with the primary. It drops packets, and closes no connection. It is no excuse for two holders.
 
-var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split")
+var splitSeeds = flag.Int64("split-seeds", 40, "how many histories with a network split, and how many with a rollout")
 
 func TestSplits(t *testing.T) {
 	playSeeds(t, *splitSeeds, func(seed int64) result { return simulate(t, seed, mutation{scene: splitScene, withoutBursts: true}) })

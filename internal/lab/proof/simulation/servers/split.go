@@ -1,9 +1,7 @@
 package servers
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/holdfast-go/holdfast/internal/lab/proof/simulation/world"
@@ -21,11 +19,6 @@ type split struct {
 	pingedAt    map[*Server]time.Time // The other side of a Cluster has sent this member the first ping that gets no reply.
 }
 
-type silentReplica struct {
-	ip    string
-	acked int64
-}
-
 // Split cuts some servers off from all others until Heal. nodeTimeout is the cluster-node-timeout of a Cluster.
 func (site *Site) Split(d world.Dice, nodeTimeout time.Duration, cutOff ...*Server) {
 	sp := &split{
@@ -41,7 +34,7 @@ func (site *Site) Split(d world.Dice, nodeTimeout time.Duration, cutOff ...*Serv
 			others = append(others, s)
 		}
 		if s.link != nil && !s.reaches(s.primary) {
-			sp.silent[s.primary] = append(sp.silent[s.primary], silentReplica{s.ip, s.link.acked})
+			sp.silent[s.primary] = append(sp.silent[s.primary], silentReplica{s.ip, s.link.acked, sp.began})
 			s.link = nil
 		}
 	}
@@ -60,35 +53,6 @@ func (site *Site) Heal() {
 func (s *Server) reaches(other *Server) bool {
 	sp := s.site.split
 	return sp == nil || slices.Contains(sp.cutOff, s) == slices.Contains(sp.cutOff, other)
-}
-
-// silentSeconds returns for how long s has heard nothing from another server, as Redis counts that.
-func (s *Server) silentSeconds(other *Server) int64 {
-	if s.reaches(other) {
-		return 0
-	}
-	return s.site.split.seconds()
-}
-
-func (sp *split) seconds() int64 { return time.Now().Unix() - sp.began.Unix() }
-
-// silentReplicas returns those that s lists in INFO beside its Replicas.
-func (s *Server) silentReplicas() []silentReplica {
-	if s.site.split == nil {
-		return nil
-	}
-	return s.site.split.silent[s]
-}
-
-// sentinelClients returns the lines of CLIENT LIST that a Locker reads.
-func (s *Server) sentinelClients() string {
-	var b strings.Builder
-	for _, other := range s.site.all {
-		if other.named != nil && other.state != world.Killed {
-			fmt.Fprintf(&b, "addr=%s:40000 name=sentinel-%s-cmd idle=%d\n", other.ip, other.Name, s.silentSeconds(other))
-		}
-	}
-	return b.String()
 }
 
 // pingTo returns when s has sent another member a ping that has no reply yet, in Unix milliseconds or as 0, and whether that
