@@ -13,8 +13,8 @@ import (
 
 const checkIsolation = "isolation"
 
-// checkIsolation adds a finding only if the primary is isolated, or if a Locker might not notice that. It must come after
-// checkReplicas, which reads min-replicas-to-write, and before checkRights, which approves the permissions.
+// checkIsolation adds a finding only if the primary is isolated, or if a Locker might not notice that. It must come before
+// checkRights, which approves the permissions.
 func (s *server) checkIsolation(ctx context.Context) {
 	if !s.isPrimary() || s.key == "" || s.x.Grace == 0 {
 		return
@@ -38,7 +38,7 @@ func (s *server) checkIsolation(ctx context.Context) {
 
 // blindSpotTexts has the cause of each blind spot, and how to remove it.
 var blindSpotTexts = map[failover.BlindSpot]string{
-	failover.UnnamedSentinels: "CLIENT LIST shows fewer than two Sentinels that reply. The others are down, or they set no name " +
+	failover.FewSentinels: "CLIENT LIST shows fewer than two Sentinels that reply. The others are down, or they set no name " +
 		"because their Redis user lacks the permission +client|setname.",
 	failover.SharedAddress: "CLIENT LIST shows most Sentinels with the same IP address, as on one machine or behind a sidecar or NAT. " +
 		"Their silence looks like the failure of that machine, so each should have an address of its own.",
@@ -75,11 +75,14 @@ func (s *server) checkBlindSpots(ctx context.Context) {
 // reportBlindSpot adds a warning, unless the server already has the remedy.
 func (s *server) reportBlindSpot(cause string) {
 	const see = "see docs/failover.md#a-holder-is-cut-off-with-the-old-primary"
-	if s.stopsWithoutReplicas {
+	// INFO has this field only while min-replicas-to-write is on. Before Redis 7.0, scripts ignore that setting.
+	_, major := s.version()
+	stopsWithoutReplicas := s.info["min_slaves_good_slaves"] != "" && major >= 7
+	if stopsWithoutReplicas {
 		s.add(checkIsolation, OK, "A Locker can miss a network split here. %s min-replicas-to-write limits such a split, "+
 			"unless it leaves a replica with the primary. Fencing tokens protect the data in any case: %s.", cause, see)
 		return
 	}
 	s.add(checkIsolation, Warning, "A Locker can miss a network split here, so a lock can have two holders. %s "+
-		"Otherwise set min-replicas-to-write, or use fencing tokens: %s.", cause, see)
+		"Otherwise use fencing tokens, or set min-replicas-to-write if you have two replicas and Redis 7.0 or later: %s.", cause, see)
 }

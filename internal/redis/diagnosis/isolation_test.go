@@ -64,7 +64,7 @@ func TestIsolatedPrimary(t *testing.T) {
 
 func TestSplitsThatALockerCannotSee(t *testing.T) {
 	t.Parallel()
-	const primary = "role:master\r\nredis_version:7.0.0\r\nmaster_replid:1\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.2,port=1,offset=1,lag=0\r\n"
+	primary := "role:master\r\nredis_version:7.0.0\r\nmaster_replid:1\r\nconnected_slaves:1\r\nslave0:ip=127.0.0.2,port=1,offset=1,lag=0\r\n"
 	s := redistest.Start(t)
 	withSentinelsAt := func(hosts ...int) *redis.Client {
 		var list strings.Builder
@@ -89,7 +89,7 @@ func TestSplitsThatALockerCannotSee(t *testing.T) {
 		requireFinding(t, d, "isolation", holdfast.DiagnosisWarning, cause, "set min-replicas-to-write", "fencing tokens")
 	}
 
-	require.NoError(t, s.Admin().ConfigSet(t.Context(), "min-replicas-to-write", "1").Err())
+	primary += "min_slaves_good_slaves:1\r\n"
 	requireFinding(t, diagnosed(t, withSentinelsAt(6, 6, 6)), "isolation", holdfast.DiagnosisOK, "the same IP address", "limits such a split")
 }
 
