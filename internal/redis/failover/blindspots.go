@@ -20,7 +20,7 @@ func (g *guard) noteListPermission(ctx context.Context, conn wire.Conn, err erro
 		g.setGap(GapListDenied, false)
 	case verdictOf(err) == verdictDenied:
 		g.inquiries.denied.note(clock.Now())
-		// Some adapters do not tell whether they use Sentinel. A server without Sentinels needs no such permission.
+		// Some adapters do not tell whether they use Sentinel. A server that shows that it has none needs no such permission.
 		subscribers, err := HelloSubscribers(ctx, conn.Query)
 		if err != nil || subscribers > 0 {
 			g.setGap(GapListDenied, true)
@@ -43,6 +43,14 @@ func (g *guard) retryListPermission(ctx context.Context, conn wire.Conn) {
 	g.setGap(GapListDenied, false)
 }
 
+// takeOverListGap moves a missing permission from a guard whose checks have ended, and which would never find that it was granted.
+func (g *guard) takeOverListGap(retired *guard) {
+	if _, isMissing := retired.gaps.Load(GapListDenied); isMissing {
+		g.setGap(GapListDenied, true)
+		retired.setGap(GapListDenied, false)
+	}
+}
+
 // HelloSubscribers returns how many clients of a server have subscribed to [HelloChannel], as each of its Sentinels does.
 func HelloSubscribers(ctx context.Context, query queryFunc) (int, error) {
 	reply := query(ctx, wire.New("pubsub", "numsub", HelloChannel))
@@ -57,8 +65,8 @@ type BlindSpot uint8
 
 // The blind spots.
 const (
-	// UnnamedSentinels means that fewer than two Sentinels are listed and reply. The others are down, or set no name.
-	UnnamedSentinels BlindSpot = iota
+	// FewSentinels means that fewer than two Sentinels are listed and reply. The others are down, or set no name.
+	FewSentinels BlindSpot = iota
 
 	// SharedAddress means that most Sentinels connect from one address, so their silence looks like the failure of one machine.
 	SharedAddress
@@ -90,7 +98,7 @@ func blindSpotsOf(clients string, t timing) (spots []BlindSpot) {
 	majority := len(replying)/2 + 1
 	switch {
 	case len(replying) < enoughSentinels:
-		spots = append(spots, UnnamedSentinels)
+		spots = append(spots, FewSentinels)
 	case mostOnOneHost >= majority:
 		spots = append(spots, SharedAddress)
 	}

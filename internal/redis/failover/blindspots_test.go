@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -33,9 +34,9 @@ func TestBlindSpots(t *testing.T) {
 		"a sidecar":                    {list("new", 0, 1, 1, 1), 3 * sec, []BlindSpot{SharedAddress}},
 		"a sidecar, after a rollout":   {vanished + list("new", 0, 1, 1, 1), 3 * sec, []BlindSpot{SharedAddress}},
 		"three on two machines":        {list("new", 0, 1, 2, 2), 3 * sec, []BlindSpot{SharedAddress}},
-		"no names":                     {"id=1 addr=10.0.0.1:4000 name= age=90 idle=0\n", 3 * sec, []BlindSpot{UnnamedSentinels}},
-		"only one has a name":          {list("new", 0, 1), 3 * sec, []BlindSpot{UnnamedSentinels}},
-		"only the former had names":    {vanished, 3 * sec, []BlindSpot{UnnamedSentinels}},
+		"no names":                     {"id=1 addr=10.0.0.1:4000 name= age=90 idle=0\n", 3 * sec, []BlindSpot{FewSentinels}},
+		"only one has a name":          {list("new", 0, 1), 3 * sec, []BlindSpot{FewSentinels}},
+		"only the former had names":    {vanished, 3 * sec, []BlindSpot{FewSentinels}},
 		"five":                         {list("new", 0, 1, 2, 3, 4, 5), 3 * sec, []BlindSpot{ManySentinels}},
 		"six":                          {list("new", 0, 1, 2, 3, 4, 5, 6), 3 * sec, []BlindSpot{ManySentinels}},
 		"a grace period of 2 s":        {three, 2 * sec, nil},
@@ -45,4 +46,19 @@ func TestBlindSpots(t *testing.T) {
 	} {
 		assert.Equal(t, row.want, blindSpotsOf(row.clients, timing{row.grace}), name)
 	}
+}
+
+func TestMissingListPermissionMovesToTheSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := activeGuard(t, clusterClient)
+		former := &guard{t: g.t}
+		g.t.guards = []*guard{g, former}
+		former.primary.Store(server("b"))
+		former.setGap(GapListDenied, true)
+
+		g.takeOverWatch(server("c", promotedFrom("b")), former.primary.Load())
+		assert.True(t, g.t.HasGap(GapListDenied))
+		g.retryListPermission(t.Context(), fakePool{})
+		assert.False(t, g.t.HasGap(GapListDenied), "the permission has been granted")
+	})
 }

@@ -96,4 +96,5 @@ func TestRolloutOfSentinelsAndALostNode(t *testing.T) {
 	vanish(n, sentinels[1])
 	redistest.Eventually(t, patience, "the primary is isolated", func() bool { return young.Err() != nil })
 	require.ErrorContains(t, young.Err(), "is isolated")
+	redistest.Eventually(t, patience, "the log has the alarm", func() bool { return alarms.Load() > 0 })
 }
