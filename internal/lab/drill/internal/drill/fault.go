@@ -76,7 +76,7 @@ var networkFaults = []fault{
 	partition("cut-minority-oneway", "replies of a minority are cut off", voting, true, ofMinority, proxy.DropReplies),
 	partition("cut-majority", "a majority of servers is cut off", voting, true, ofMajority, proxy.Hang),
 	partition("cut-majority-oneway", "replies of a majority are cut off", voting, false, ofMajority, proxy.DropReplies),
-	{name: "split", text: "primary and holder are cut off from all others, whose connections are reset", kinds: []Kind{sentinel}, proxied: true, long: true,
+	{name: "split", text: "primary and holder are cut off from all others, whose connections the primary closes", kinds: []Kind{sentinel}, proxied: true, long: true,
 		own: true, failover: true,
 		forgets: []Kind{sentinel}, do: (*batch).split},
 	{name: "split-acknowledged", text: "the same with WithAcknowledgedRenewals", kinds: []Kind{sentinel}, proxied: true, long: true,
