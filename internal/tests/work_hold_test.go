@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -136,6 +137,21 @@ func TestTextOfATimeoutKeepsTheKeysForAsLongAsTheWorkSuggests(t *testing.T) {
 		}))
 		require.Equal(t, 36*time.Millisecond, keptFor(t, l, "inner"))
 		require.Equal(t, 36*time.Millisecond, keptFor(t, l, "outer"))
+	})
+}
+
+// A TCP proxy closes the connection at its timeout, but at once if it has no backend.
+func TestLostConnectionKeepsTheKeyOnlyAfterLongWork(t *testing.T) {
+	inMemory(t, func(t *testing.T, l *Locker, _ *holdfasttest.Server) {
+		for worked, want := range map[time.Duration]time.Duration{
+			499 * time.Millisecond: 0, 500 * time.Millisecond: 1500 * time.Millisecond, 5 * time.Second: 3 * time.Second,
+		} {
+			key := worked.String()
+			require.ErrorIs(t, l.Do(t.Context(), key, failingAfter(worked, driver.ErrBadConn)), driver.ErrBadConn)
+			require.Equal(t, want, keptFor(t, l, key), key)
+		}
+		require.Error(t, l.Do(t.Context(), "no hold", failingAfter(time.Second, driver.ErrBadConn), WithHoldAfterCancel(0)))
+		require.Zero(t, keptFor(t, l, "no hold"))
 	})
 }
 
