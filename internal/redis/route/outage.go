@@ -1,0 +1,92 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+
+	"github.com/holdfast-go/holdfast/internal/redis/wire"
+	"github.com/holdfast-go/holdfast/store/clock"
+)
+
+// This file records whether a server may have been down, for a Guard to which it does not identify itself.
+
+// outage is what the failed dials to a server, and the replies since, say about that. It is guarded by node.mu.
+type outage struct {
+	failedAt  clock.Instant // The latest dial that has failed began then.
+	upAt      clock.Instant // The latest reply that shows that the server has stayed up came then.
+	poolDials int64         // The client's pool had made this many connections before the first failure since upAt.
+}
+
+// dialStart is the state of a node when a dial begins.
+type dialStart struct {
+	at        clock.Instant
+	poolDials int64
+}
+
+func (n *node) dialStart() dialStart {
+	dials, _ := n.pool.dials()
+	return dialStart{clock.Now(), dials}
+}
+
+func (o *outage) isSuspected() bool { return o.failedAt > o.upAt }
+
+func (o *outage) noteFailedDial(began dialStart) {
+	if !o.isSuspected() {
+		o.poolDials = began.poolDials
+	}
+	o.failedAt = max(o.failedAt, began.at)
+}
+
+// notePoolReply notes a reply through the client's pool. The pool's other users may have made it reconnect to a new primary. So
+// after a failed dial, a reply counts only if the pool is known to have no newer connection that the Guard has not seen.
+func (o *outage) notePoolReply(p *pool, now clock.Instant) {
+	if o.isSuspected() {
+		dials, known := p.dials()
+		mayHaveReconnected := !known || (dials != o.poolDials && p.identified.Load() != dials+1)
+		if mayHaveReconnected {
+			return
+		}
+	}
+	o.upAt = now
+}
+
+// UnreachableAt implements [wire.Link].
+func (n *node) UnreachableAt() clock.Instant {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.outage.isSuspected() {
+		return 0
+	}
+	return n.outage.failedAt
+}
+
+// trackSubscriptionDial calls dial, which opens a connection for subscriptions. A waiter may dial no other in a brief outage.
+func (n *node) trackSubscriptionDial(ctx context.Context, dial func() error) error {
+	began := n.dialStart()
+	err := dial()
+	// A client may also have no connection to spare, or no way to subscribe.
+	failedInNetwork := is[*net.OpError](err) || errors.Is(err, io.EOF)
+	if failedInNetwork && ctx.Err() == nil {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.outage.noteFailedDial(began)
+	}
+	return err
+}
+
+// lazyPubSub is a connection for subscriptions whose client may dial only for the first command.
+type lazyPubSub struct {
+	wire.PubSub
+	node    *node
+	hasSent bool
+}
+
+func (p *lazyPubSub) Send(ctx context.Context, command, channel string) error {
+	if p.hasSent {
+		return p.PubSub.Send(ctx, command, channel)
+	}
+	p.hasSent = true
+	return p.node.trackSubscriptionDial(ctx, func() error { return p.PubSub.Send(ctx, command, channel) })
+}
