@@ -84,6 +84,19 @@ func provisionalHost(cluster *redis.ClusterOptions, announced, dialed string, li
 	return h
 }
 
+// provisionalClient returns a client for one subscription to a provisional host. The caller closes it. The Cluster client may
+// not learn of the server for minutes, because it asks the members that it knows one by one, even if all have vanished.
+func (h *host) provisionalClient() *redis.Client {
+	o := inherit(h.options)
+	o.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) { return h.dial(ctx) }
+	o.OTelRecorder = discardMetrics{} // Each client would add a pool name to the metrics.
+	client := redis.NewClient(o)
+	for _, hook := range h.hooks.list() {
+		client.AddHook(withoutDial{hook})
+	}
+	return client
+}
+
 // dialAddr returns the address that the client would dial for an announced one. That may depend on which of the seeds, the
 // addresses in its options, it has asked.
 func dialAddr(announced string, seeds []string, known []*host) string {
