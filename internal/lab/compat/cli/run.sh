@@ -305,7 +305,13 @@ code 0 holdfast lead boss $all --durable --node-timeout 2s -- true
 
 # Other kinds of URLs.
 code 0 holdfast ls '*' --url "unix://$tmp/socket?db=0"
-serve --cluster-enabled yes
+# Redis 8.12 starts a Cluster without TLS only if told that its bus is private. Other servers do not know that setting.
+bus=cluster-bus-port-protected-mode
+if [ -n "$(redis-cli -p "$port" CONFIG GET $bus)" ]; then
+	serve --cluster-enabled yes --$bus no
+else
+	serve --cluster-enabled yes
+fi
 redis-cli -p "$port" CLUSTER ADDSLOTSRANGE 0 16383 >/dev/null
 await holdfast run job --wait 0 --url "redis+cluster://127.0.0.1:$port" -- true
 code 0 holdfast run job --url "redis+cluster://127.0.0.1:$port" -- true
