@@ -196,7 +196,11 @@ func (h *history) noteArrival(r *reign, from *world.Host, graceLeft time.Duratio
 		}
 		undisturbed := !world.Before(time.Now(), sec).Meets(h.obstacles(from)...) && time.Since(h.thawedAt) > ms
 		present := h.reignOf(primary)
-		if h.latest[from] == present && present.replaced == s && primary.Serves(from) && undisturbed && !h.wrapped {
+
+		// The script may have been sent before the reply of the present primary reached the process.
+		wasInFlight := time.Since(present.arrivals[from]) <= h.replyTime(present, time.Now())+h.replyTime(r, time.Now())
+		hasLeft := h.latest[from] == present && present.replaced == s && !wasInFlight
+		if hasLeft && primary.Serves(from) && undisturbed && !h.wrapped {
 			h.judge.Report(needlessMove, "", from.Name)
 		}
 	}

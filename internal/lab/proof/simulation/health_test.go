@@ -65,7 +65,8 @@ func (h *history) mayOverrun(c *judge.Call) bool {
 	// Beside an unresponsive Sentinel, "if a replica has just disconnected too, a call can outlast its WithWait by several seconds".
 	// A promotion disconnects a replica.
 	sentinelIsSilent := c.Meets(slices.Concat(h.frozenSentinels, h.vanishedSentinels)...)
-	if sentinelIsSilent && h.changedWithin(world.Before(c.From, refusalTime)) {
+	isCutOffFromSentinels := h.topology == sentinel && c.Meets(c.Host.Away...)
+	if (sentinelIsSilent || isCutOffFromSentinels) && h.changedWithin(world.Before(c.From, refusalTime)) {
 		return overrun <= 3*sec+100*ms
 	}
 

@@ -131,7 +131,7 @@ func (r *round) attach(ctx context.Context, key string, opts []holdfast.Option) 
 	}
 
 	// Attach may have to shorten the lease, which takes a second request.
-	call := r.p.ask(&judge.Call{Key: key, Share: r.Share, Limit: 2 * callLimit})
+	call := r.p.ask(&judge.Call{Key: key, Share: r.Share, Limit: 2 * callLimit, Attaches: true})
 	k, err := r.p.locker.Attach(ctx, key, detached.Lock.Owner(), opts...)
 	r.returned(call, k, err)
 	if err == nil {

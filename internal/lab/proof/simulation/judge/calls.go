@@ -28,6 +28,9 @@ type Call struct {
 	// Partial is set if the call is for several keys. It can have this one while it waits for another, or not have come to it.
 	Partial bool
 
+	// Attaches is set if the call is an Attach.
+	Attaches bool
+
 	Err  error
 	Hold *Hold // It is nil unless the call has got the lock.
 }
