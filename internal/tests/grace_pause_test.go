@@ -89,7 +89,7 @@ func (p *hostedProcess) growPool(t *testing.T) {
 	defer p.dialsFail.Store(p.dialsFail.Swap(false))
 	for range p.client.PoolStats().TotalConns + 1 {
 		conn := p.client.Conn()
-		defer conn.Close()
+		defer func() { _ = conn.Close() }() // That returns it to the pool.
 		require.NoError(t, conn.Ping(t.Context()).Err())
 	}
 }
