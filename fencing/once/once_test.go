@@ -117,6 +117,8 @@ func TestRun(t *testing.T) {
 	require.ErrorAs(t, err, &unknown)
 	require.Equal(t, "reset", unknown.Reason)
 	require.False(t, unknown.Since.IsZero())
+	require.Regexp(t, `the function was not called, .*call Resolve .* or Forget .*: reset$`, err.Error())
+	require.NotContains(t, (&once.UnknownError{ID: "b", Reason: "reset", Err: reset}).Error(), "not called", "the first call has called it")
 	require.NoError(t, r.Resolve(ctx, "b", []byte("found")))
 	r.returns("b", notCalled, "found")
 	require.Error(t, r.Resolve(ctx, "b", []byte("other")))

@@ -31,7 +31,7 @@ func TestHide(t *testing.T) {
 // The library has the same rules, which this error shows.
 func TestSameRulesAsLibrary(t *testing.T) {
 	library := func(text string) string {
-		_, shown, _ := strings.Cut((&once.UnknownError{Reason: text}).Error(), `"": `)
+		_, shown, _ := strings.Cut((&once.UnknownError{Reason: text, Err: once.ErrLost}).Error(), `"": `)
 		return shown
 	}
 	texts := []string{"", "a b", "\xff\n\x1b", strings.Repeat("鍵\a", 1000), strings.Repeat("\x80", 5000)}
