@@ -244,6 +244,11 @@ var faults = map[string]fault{
 
 	"only the caller's limit counts": {"limit", "a fourth place", countPlaces(func(h store.Holder) int { return h.Places }), nil},
 	"holders count, not places":      {"several places", "two places of which one", countPlaces(func(store.Holder) int { return 1 }), nil},
+	"a limit of 1 admits two": {"permits", "a permit that is taken", beforeAcquire(func(r *holdfast.Request) {
+		if r.Limit == 1 {
+			r.Limit = 2
+		}
+	}), nil},
 	"each reader has a token": {"readers", "claims", afterAcquire(func(g *holdfast.Grant) {
 		if g.Token > 0 {
 			g.Token += fencing.Token(grants.Add(1))

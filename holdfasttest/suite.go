@@ -73,6 +73,7 @@ var checks = []check{
 	{"tokens", nil, tokens},
 	{"limit", nil, limit},
 	{"several places", nil, severalPlaces},
+	{"permits", nil, permits},
 	{"readers", nil, readers},
 	{"dead members", nil, deadMembers},
 	{"leaders", nil, leaders},

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -55,6 +56,12 @@ var uses = []use{{
 	name: "permits", key: "exports", takes: briefly,
 	call: func(ctx context.Context, l *holdfast.Locker, work task) error {
 		return l.Do(ctx, "exports", work, holdfast.WithLimit(2))
+	},
+}, {
+	name: "a key with permits", key: "transcoders", takes: briefly,
+	call: func(ctx context.Context, l *holdfast.Locker, work task) error {
+		video := "video:" + rand.Text()
+		return l.Do(ctx, video, work, holdfast.WithPermit("tenant:acme", 2), holdfast.WithPermit("transcoders", 1))
 	},
 }, {
 	name: "readers", key: "catalog", takes: briefly, oneRedis: true,
