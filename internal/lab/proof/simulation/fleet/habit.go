@@ -22,6 +22,7 @@ type Habit struct {
 	minHold     time.Duration
 	extendEvery time.Duration // If it is zero, the holder does not call Extend.
 	extensions  []time.Duration
+	permits     []Permit
 
 	fixed    bool // Its locks are not renewed.
 	unqueued bool // It has WithoutQueue.

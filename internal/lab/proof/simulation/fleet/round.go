@@ -69,6 +69,10 @@ func (r *round) acquire(ctx context.Context, cancel func()) {
 	case r.wait != judge.Forever:
 		opts = append(opts, holdfast.WithWait(r.wait))
 	}
+	if r.permits != nil {
+		r.acquireWithPermits(ctx, key, opts)
+		return
+	}
 	keys := r.drawKeys(key)
 	if len(keys) > 1 {
 		r.acquireAll(ctx, keys, opts)
@@ -101,7 +105,14 @@ func (r *round) acquireAll(ctx context.Context, keys []string, opts []holdfast.O
 	calls := make([]*judge.Call, len(keys))
 	for i, key := range keys {
 		calls[i] = r.ask(key)
-		calls[i].Partial = true
+	}
+	r.acquireTogether(ctx, calls, keys, opts)
+}
+
+// acquireTogether calls AcquireAll. calls has one for each of its locks, in the order in which it takes them.
+func (r *round) acquireTogether(ctx context.Context, calls []*judge.Call, keys []string, opts []holdfast.Option) {
+	for _, call := range calls {
+		call.Partial = true
 	}
 
 	// Only the last of the calls is judged by its length.
@@ -115,7 +126,7 @@ func (r *round) acquireAll(ctx context.Context, keys []string, opts []holdfast.O
 	}
 	if r.wait == 0 {
 		// Each key gets an attempt of its own.
-		last.Limit += time.Duration(len(keys)-1) * callLimit
+		last.Limit += time.Duration(len(calls)-1) * callLimit
 	}
 	all, err := r.p.locker.AcquireAll(ctx, keys, opts...)
 	for _, call := range calls {
