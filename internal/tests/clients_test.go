@@ -175,6 +175,8 @@ func TestReadsGoToThePrimary(t *testing.T) {
 	require.Len(t, records, 1)
 
 	require.NoError(t, primary.Admin().ZAdd(ctx, "{other}:queue", redis.Z{Member: wait.Place}).Err())
+	entry := fmt.Sprint("1 ", time.Now().Add(time.Minute).UnixMilli(), " 2000 0 PUBLISH channel")
+	require.NoError(t, primary.Admin().HSet(ctx, "{other}:waiters", wait.Place, entry).Err())
 	isQueued, err := redisStoreOf(l).Queued(ctx, wait)
 	require.NoError(t, err)
 	require.True(t, isQueued)
