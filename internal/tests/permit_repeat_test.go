@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -78,27 +79,49 @@ func TestRunThatWaitsForItsPermitAndAnOutage(t *testing.T) {
 	}
 }
 
-func TestRunThatHasWaitedForItsPermitIsRetried(t *testing.T) {
-	withReplicas(t, func(t *testing.T, r *replicas) {
-		const free = permitTick + 2*permitWindow + time.Minute
-		r.occupy("invoices", permitBusyFrom, free)
-		r.startWithPermit(time.Minute, 2*permitTick-time.Minute, failing)
-		r.requireSucceeded()
-		requireBetween(t, len(r.began), 2, 7)
-		require.Less(t, r.began[len(r.began)-1], free+permitWindow)
-		require.Equal(t, 1, r.logged("tick given up"))
-	})
+func TestWaitForAPermitOnlyShiftsTheRetries(t *testing.T) {
+	const period = 3 * permitWindow // The attempts of the second tick do not wait, and show the usual times.
+	for name, row := range map[string]struct {
+		from, to time.Duration // The permit is taken for this time, counted from the tick.
+		waiting  int           // This is the number of the attempt that waits, from 0.
+	}{
+		"a short wait of the first attempt": {-time.Minute, 3 * time.Minute, 0},
+		"a wait beyond the window":          {-time.Minute, permitWindow + 3*time.Minute, 0},
+		"a retry that waits":                {time.Second, permitWindow + 3*time.Minute, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withReplicas(t, func(t *testing.T, r *replicas) {
+				r.occupy("invoices", period+row.from, period+row.to)
+				r.start(time.Minute, 3*period-time.Minute, Every(period), failing, WithPermit("invoices", 1), WithWait(permitWindow))
+				r.requireSucceeded()
+				require.Equal(t, 2, r.logged("tick given up"))
+
+				second := slices.IndexFunc(r.began, func(at time.Duration) bool { return at >= 2*period })
+				shifted, usual := r.began[:second], r.began[second:]
+				require.Len(t, shifted, len(usual))
+				require.Equal(t, period+row.to, shifted[row.waiting])
+
+				// Each retry can be late by a random fraction of a second, which also lengthens the next pause.
+				pause := func(attempts []time.Duration) float64 { return (attempts[row.waiting+1] - attempts[row.waiting]).Seconds() }
+				require.InDelta(t, pause(usual), pause(shifted), 8)
+			})
+		})
+	}
 }
 
-// A retry may wait beyond the window too, but does not begin it again.
-func TestRetriesThatWaitForAPermitEnd(t *testing.T) {
-	const free = permitTick + 2*permitWindow
+func TestRetryThatLosesItsKeyInTheWaitIsTakenUpAgain(t *testing.T) {
+	const free = permitTick + 3*permitWindow
 	withReplicas(t, func(t *testing.T, r *replicas) {
 		r.occupy("invoices", permitTick+time.Second, free)
-		r.startWithPermit(time.Minute, 2*permitTick-time.Minute, failing)
+		r.startWithPermit(time.Minute, free+time.Second, failing)
+		r.at(permitTick+2*permitWindow, func() { r.server.Lose("job") })
 		r.requireSucceeded()
 		require.Equal(t, []time.Duration{permitTick, free}, r.began)
 	})
+}
+
+func TestRetryThatWaitsForAPermitOutlastsADeployment(t *testing.T) {
+	const free = permitTick + 2*permitWindow
 	withReplicas(t, func(t *testing.T, r *replicas) {
 		r.occupy("invoices", permitTick+time.Second, free)
 		r.startWithPermit(time.Minute, free-5*time.Minute, failing)
