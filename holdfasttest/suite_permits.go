@@ -34,6 +34,12 @@ func permits(s *suite) {
 		s.showsPermitFor(l, tenant, s.key+"-first")
 	}
 
+	// The call that has failed may release its permit in the background, and must not pass for the next one.
+	s.eventually("the refused call has released the tenant's other permit", func() bool {
+		k, err := other.TryAcquire(ctx, tenant, holdfast.WithLimit(2))
+		return err == nil && k.Release() == nil
+	})
+
 	done := make(chan error, 1)
 	go func() { // ends with the Locker's WithWait
 		done <- l.Do(ctx, s.key, func(ctx context.Context) error {

@@ -382,3 +382,26 @@ func TestBacklogForPermitsSharesItsHeartbeats(t *testing.T) {
 		}
 	})
 }
+
+func TestExtendReachesThePermits(t *testing.T) {
+	const ttl = 30 * time.Minute
+	extendAndWork := func(ctx context.Context) error {
+		if err := LockFrom(ctx).Extend(ctx, ttl); err != nil {
+			return err
+		}
+		return lasting(ttl / 2)(ctx)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := holdfasttest.New()
+		defer l.Close()
+		require.NoError(t, l.Do(t.Context(), "k", extendAndWork, WithoutRenewal(), WithPermit("p", 1)), "a fixed lease")
+		require.NoError(t, l.Do(t.Context(), "k", func(ctx context.Context) error {
+			return l.Do(ctx, "k", extendAndWork, Reentrant(), WithPermit("p", 1))
+		}), "the key is held already")
+
+		all, err := l.AcquireAll(t.Context(), []string{"k"}, WithPermit("p", 1))
+		require.NoError(t, err)
+		require.NoError(t, all.Lock("p").Release())
+		require.NoError(t, all.Lock("k").Extend(t.Context(), ttl), "a permit has been released")
+	})
+}
