@@ -138,6 +138,42 @@ func TestLimitOfConnectionsCostsOnePause(t *testing.T) {
 	})
 }
 
+func TestLimitOfConnectionsCostsNoPauseWhenItEnds(t *testing.T) {
+	hidingBubble(t, func(t *testing.T, e *endpoint) {
+		p := newHostedProcess(e)
+		p.growPool(t)
+		pausesWhile := func(dialsFail bool) (pauses int) {
+			p.dialsFail.Store(dialsFail)
+			for range 20 {
+				if p.waitForFreeLock(t) >= 2*time.Second {
+					pauses++
+				}
+				time.Sleep(500 * time.Millisecond)
+			}
+			return pauses
+		}
+		for range 3 {
+			require.LessOrEqual(t, pausesWhile(true), 1)
+			require.Zero(t, pausesWhile(false))
+			time.Sleep(20 * time.Second)
+		}
+	})
+}
+
+func TestOutageDuringALimitOfConnectionsGetsItsPause(t *testing.T) {
+	hidingBubble(t, func(t *testing.T, e *endpoint) {
+		p := newHostedProcess(e)
+		p.growPool(t)
+		p.dialsFail.Store(true)
+		p.waitForFreeLock(t)
+		p.outage()
+		require.Error(t, doAtOnce(t, &p.process))
+		time.Sleep(2 * time.Second)
+		p.dialsFail.Store(false)
+		require.GreaterOrEqual(t, p.waitForFreeLock(t), defaultGrace)
+	})
+}
+
 func TestOldConnectionOfThePoolShowsThatThereWasNoOutage(t *testing.T) {
 	hidingBubble(t, func(t *testing.T, e *endpoint) {
 		p := newHostedProcess(e)

@@ -17,6 +17,10 @@ type outage struct {
 	failedAt  clock.Instant // The latest dial that has failed began then.
 	upAt      clock.Instant // The latest reply that shows that the server has stayed up came then.
 	poolDials int64         // The client's pool had made this many connections before the first failure since upAt.
+
+	// poolIsVetted says that the Guard has seen the pool after a failed dial, and that the pool has not failed since. A reply on
+	// a connection of our own resets it.
+	poolIsVetted bool
 }
 
 // dialStart is the state of a node when a dial begins.
@@ -40,17 +44,23 @@ func (o *outage) noteFailedDial(began dialStart) {
 }
 
 // notePoolReply notes a reply through the client's pool. The pool's other users may have made it reconnect to a new primary. So
-// after a failed dial, a reply counts only if the pool is known to have no newer connection that the Guard has not seen.
+// after a failed dial, a reply counts only if the pool has no newer connection that the Guard has not seen. A pool that does
+// not count its dials must have been vetted instead.
 func (o *outage) notePoolReply(p *pool, now clock.Instant) {
 	if o.isSuspected() {
-		dials, known := p.dials()
-		mayHaveReconnected := !known || (dials != o.poolDials && p.identified.Load() != dials+1)
+		mayHaveReconnected := !o.poolIsVetted
+		if dials, known := p.dials(); known {
+			mayHaveReconnected = dials != o.poolDials && !p.isIdentified()
+		}
 		if mayHaveReconnected {
 			return
 		}
 	}
 	o.upAt = now
 }
+
+// noteOwnReply notes a reply on a connection that the Guard has seen when it was new.
+func (o *outage) noteOwnReply(now clock.Instant) { o.upAt, o.poolIsVetted = now, false }
 
 // UnreachableAt implements [wire.Link].
 func (n *node) UnreachableAt() clock.Instant {
