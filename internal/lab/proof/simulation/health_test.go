@@ -65,7 +65,8 @@ func (h *history) mayOverrun(c *judge.Call) bool {
 	// Beside an unresponsive Sentinel, "if a replica has just disconnected too, a call can outlast its WithWait by several seconds".
 	// A promotion disconnects a replica.
 	sentinelIsSilent := c.Meets(slices.Concat(h.frozenSentinels, h.vanishedSentinels)...)
-	isCutOffFromSentinels := h.topology == sentinel && c.Meets(c.Host.Away...)
+	isCutOff := func(away world.Span) bool { return c.Meets(away) && !slices.Contains(c.Host.Pauses, away) }
+	isCutOffFromSentinels := h.topology == sentinel && slices.ContainsFunc(c.Host.Away, isCutOff)
 	if (sentinelIsSilent || isCutOffFromSentinels) && h.changedWithin(world.Before(c.From, refusalTime)) {
 		return overrun <= 3*sec+100*ms
 	}
