@@ -26,7 +26,8 @@ import (
 var waysToRelease = map[string]func(*testing.T, *Locker) func() error{
 	"Release": func(t *testing.T, l *Locker) func() error { return hold(t, l, "{k}a").Release },
 	"batch": func(t *testing.T, l *Locker) func() error {
-		all, err := l.AcquireAll(t.Context(), []string{"{k}a", "{k}b"})
+		// Fewer keys would be released one by one.
+		all, err := l.AcquireAll(t.Context(), []string{"{k}a", "{k}b", "{k}c", "{k}d", "{k}e", "{k}f", "{k}g", "{k}h"})
 		require.NoError(t, err)
 		return all.Release
 	},
