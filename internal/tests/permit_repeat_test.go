@@ -102,7 +102,9 @@ func TestWaitForAPermitOnlyShiftsTheRetries(t *testing.T) {
 				require.Equal(t, period+row.to, shifted[row.waiting])
 
 				// Each retry can be late by a random fraction of a second, which also lengthens the next pause.
-				pause := func(attempts []time.Duration) float64 { return (attempts[row.waiting+1] - attempts[row.waiting]).Seconds() }
+				pause := func(attempts []time.Duration) float64 {
+					return (attempts[row.waiting+1] - attempts[row.waiting]).Seconds()
+				}
 				require.InDelta(t, pause(usual), pause(shifted), 8)
 			})
 		})

@@ -120,3 +120,16 @@ func TestContextOfAStartHookIsLoggedOnce(t *testing.T) {
 		})
 	}
 }
+
+func TestWindowThatReachesTheNextTickHasALateRetry(t *testing.T) {
+	const period = 2 * time.Hour
+	withReplicas(t, func(t *testing.T, r *replicas) {
+		r.start(time.Hour, 2*period+time.Minute, Every(period), func(context.Context) error {
+			if time.Since(r.midnight) < period+90*time.Minute {
+				return errCause
+			}
+			return nil
+		}, WithWait(period))
+		r.requireSucceeded(period, 2*period)
+	})
+}
