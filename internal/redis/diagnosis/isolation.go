@@ -38,14 +38,14 @@ func (s *server) checkIsolation(ctx context.Context) {
 
 // blindSpotTexts has the cause of each blind spot, and how to remove it.
 var blindSpotTexts = map[failover.BlindSpot]string{
-	failover.FewSentinels: "CLIENT LIST shows fewer than two Sentinels that reply. The others are down, or they set no name " +
-		"because their Redis user lacks the permission +client|setname.",
+	failover.FewSentinels: "CLIENT LIST shows fewer than two Sentinels that reply. Check that the others run, " +
+		"that they can log in to this server, and that their Redis user has the permission +client|setname.",
 	failover.SharedAddress: "CLIENT LIST shows most Sentinels with the same IP address, as on one machine or behind a sidecar or NAT. " +
-		"Their silence looks like the failure of that machine, so each should have an address of its own.",
+		"A Locker takes the silence of one address for a failed machine and not for a split, so give each Sentinel its own.",
 	failover.ManySentinels: "CLIENT LIST shows five or more Sentinels that reply. A split that leaves two of them with the primary " +
-		"looks like a rollout, which is not so with three Sentinels.",
+		"looks like a rollout, so run three.",
 	failover.ShortGrace: "The grace period is so short that a new primary can grant locks before the Locker has found the old one " +
-		"isolated. The default of WithGrace is long enough.",
+		"isolated. Raise WithGrace to 2 s, or use its default.",
 }
 
 // checkBlindSpots says on a healthy day which splits from the Sentinels a Locker cannot see. It also tries the permission
