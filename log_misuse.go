@@ -35,9 +35,9 @@ func (l *Locker) warnOfTimeLimit(ctx context.Context, cfg *config, method, key s
 // canceled when this call stops. The caller must call done when it returns.
 func (l *Locker) warnOfSecondRepeat(serving context.Context, cfg *config, key string) (done func()) {
 	full, repeats := cfg.prefix+key, &l.warnings.repeats
-	earlier := repeats.add(full, serving)
+	earlier := repeats.add(serving, full)
 	if len(earlier) == 0 {
-		return func() { repeats.remove(full, serving) }
+		return func() { repeats.remove(serving, full) }
 	}
 	isLive := func(call context.Context) bool { return call.Err() == nil }
 	warning := time.AfterFunc(reloadTime, func() {
@@ -48,7 +48,7 @@ func (l *Locker) warnOfSecondRepeat(serving context.Context, cfg *config, key st
 	})
 	return func() {
 		warning.Stop()
-		repeats.remove(full, serving)
+		repeats.remove(serving, full)
 	}
 }
 
@@ -60,7 +60,7 @@ type liveRepeats struct {
 }
 
 // add records a call, and returns the earlier ones with its key.
-func (r *liveRepeats) add(key string, call context.Context) (earlier []context.Context) {
+func (r *liveRepeats) add(call context.Context, key string) (earlier []context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byKey == nil {
@@ -71,7 +71,7 @@ func (r *liveRepeats) add(key string, call context.Context) (earlier []context.C
 	return earlier
 }
 
-func (r *liveRepeats) remove(key string, call context.Context) {
+func (r *liveRepeats) remove(call context.Context, key string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.byKey[key] = slices.DeleteFunc(r.byKey[key], func(c context.Context) bool { return c == call })
