@@ -128,6 +128,27 @@ func TestBackgroundReleaseOnAnotherServerHidesNoLoss(t *testing.T) {
 	})
 }
 
+// The Locker knows the new server before the release, whose first reply is lost there.
+func TestRetriedReleaseAfterAMoveIsNoLossOnlyIfTheLockWasRenewedThere(t *testing.T) {
+	for keyMoves, want := range map[bool]error{false: ErrLost, true: nil} {
+		movingClusterBubble(t, func(t *testing.T, c *movingCluster) {
+			l := newTestLocker(t, c.client)
+			k := hold(t, l, "k")
+			c.moveAfter(0)
+			time.Sleep(500 * time.Millisecond)
+			if keyMoves {
+				require.NoError(t, c.nets[1].m.Set("k", k.Owner()))
+				c.nets[1].m.SetTTL("k", defaultTTL)
+				time.Sleep(defaultTTL / 3)
+			}
+			require.NoError(t, l.Do(t.Context(), "other", noWork)) // The server learns the scripts.
+			dropped := c.nets[1].onNext(isScript, faultproxy.DropReplyAndClose())
+			require.ErrorIs(t, k.Release(), want)
+			require.Equal(t, 1, dropped.Fired())
+		})
+	}
+}
+
 func TestRetriedReleaseOnTheSameMemberIsNoLoss(t *testing.T) {
 	for name, take := range waysToRelease {
 		t.Run(name, func(t *testing.T) {
