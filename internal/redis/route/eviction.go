@@ -1,11 +1,5 @@
 package route
 
-import (
-	"context"
-
-	"github.com/holdfast-go/holdfast/internal/refusal"
-)
-
 // SetMayEvict implements [wire.Link].
 func (n *node) SetMayEvict(mayEvict bool) {
 	n.mayEvict.Store(mayEvict)
@@ -23,8 +17,6 @@ func (r *Router) MayEvict(key string) bool {
 	if r.only != nil {
 		return r.only.mayEvict.Load()
 	}
-	canceled, cancel := context.WithCancel(context.Background())
-	cancel()
-	n, err := refusal.Call(func() (*node, error) { return r.nodeFor(canceled, key) })
+	n, err := r.knownNodeFor(key)
 	return err != nil || n.mayEvict.Load()
 }
