@@ -14,7 +14,7 @@ import (
 
 // outage is what the failed dials to a server, and the replies since, say about that. It is guarded by node.mu.
 type outage struct {
-	failedAt  clock.Instant // The latest dial that has failed began then.
+	failedAt  clock.Instant // The latest dial that has failed began then. It is 0 if the server is known to have stayed up since.
 	upAt      clock.Instant // The latest reply that shows that the server has stayed up came then.
 	poolDials int64         // The client's pool had made this many connections before the first failure since upAt.
 
@@ -34,9 +34,13 @@ func (n *node) dialStart() dialStart {
 	return dialStart{clock.Now(), dials}
 }
 
-func (o *outage) isSuspected() bool { return o.failedAt > o.upAt }
+func (o *outage) isSuspected() bool { return o.failedAt != 0 }
 
+// noteFailedDial ignores a dial that a reply has overtaken. If the clock cannot tell which came first, the failure counts.
 func (o *outage) noteFailedDial(began dialStart) {
+	if began.at < o.upAt {
+		return
+	}
 	if !o.isSuspected() {
 		o.poolDials = began.poolDials
 	}
@@ -56,19 +60,16 @@ func (o *outage) notePoolReply(p *pool, now clock.Instant) {
 			return
 		}
 	}
-	o.upAt = now
+	o.upAt, o.failedAt = now, 0
 }
 
 // noteOwnReply notes a reply on a connection that the Guard has seen when it was new.
-func (o *outage) noteOwnReply(now clock.Instant) { o.upAt, o.poolIsVetted = now, false }
+func (o *outage) noteOwnReply(now clock.Instant) { o.upAt, o.failedAt, o.poolIsVetted = now, 0, false }
 
 // UnreachableAt implements [wire.Link].
 func (n *node) UnreachableAt() clock.Instant {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.outage.isSuspected() {
-		return 0
-	}
 	return n.outage.failedAt
 }
 
