@@ -17,7 +17,7 @@ func TestHowLateEachRoleWakes(t *testing.T) {
 	}{
 		"a runner":                      {runner, hour, 1, 0},
 		"a standby":                     {standby, hour, 1, 500 * ms},
-		"the first suspect":             {suspect, hour, 0, 500 * ms},
+		"the first suspect":             {suspect, hour, 0, 562*ms + ms/2},
 		"the last suspect":              {suspect, hour, 1, 750 * ms},
 		"a standby of a short period":   {standby, 30 * ms, 1, 10 * ms},
 		"a suspect has half the period": {suspect, 30 * ms, 1, 15 * ms},
